@@ -2,8 +2,11 @@
 
 use primer_core::commit::Refused;
 
-use super::wire::{Append, Message as _};
-use crate::wall_clock::WallTime;
+use super::{
+    limits::CLOCK_SET_FROM_UNIX_MS,
+    wire::{Append, Message as _},
+};
+use crate::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 
 /// Request that the head has not taken.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +60,14 @@ pub const fn outbox_time(time: WallTime, last_unix_ms: u64) -> Option<u64> {
         WallTime::InDoubt(unix_ms) if last_unix_ms > 0 && unix_ms >= last_unix_ms => Some(unix_ms),
         WallTime::InDoubt(_) => None,
     }
+}
+
+/// Returns the time of day for new records if the time of the log, `log_unix_ms`, is far ahead of it.
+///
+/// The time of a log never goes back, so it stands still after a clock was ahead. Records then carry their own time.
+pub(super) fn corrected_time(time: WallTime, log_unix_ms: u64) -> Option<u64> {
+    let WallTime::Agreed(unix_ms) = time else { return None };
+    (CLOCK_SET_FROM_UNIX_MS..log_unix_ms.saturating_sub(CLOCKS_APART_MS)).contains(&unix_ms).then_some(unix_ms)
 }
 
 /// Returns the number of requests at the front of an outbox that can go to the head as one, with about `bytes_max`.

@@ -1,7 +1,7 @@
 //! Changes of the directory. A proposer that loses a decision applies its amendments again, to the winning value.
 
 use super::{
-    limits::{CLOSED_RANGES_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
+    limits::{CLOSED_RANGES_MAX, DELETED_LOGS_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
     lives::Reach,
     wire::{ClosedRange, Directory, Layout, Life, LogId, Mark, Message as _, Rank},
 };
@@ -48,7 +48,7 @@ impl Directory {
     pub fn founded(founder: Life, unix_ms: u64) -> Self {
         // The complement gives the older directory the higher rank. Bits of the founder tell equal times apart.
         let rank = Rank { origin: !(unix_ms << 20 | founder & 0xF_FFFF), ..Rank::default() };
-        Self { rank, voters: vec![founder], founder, logs: Vec::new() }
+        Self { rank, voters: vec![founder], founder, ..Self::default() }
     }
 
     /// Returns the log with a name.
@@ -103,7 +103,11 @@ impl Directory {
                 }
                 self.logs.push(orphan);
             }
-            Amendment::Delete(id) => self.logs.retain(|layout| layout.id != id),
+            Amendment::Delete(id) => {
+                self.logs.retain(|layout| layout.id != id);
+                self.deleted.push(id);
+                self.deleted.drain(..self.deleted.len().saturating_sub(DELETED_LOGS_MAX));
+            }
             Amendment::Close(id, range, chain) => self.change(id, |layout| layout.close(range.end, chain)),
             Amendment::Voters(_, new) => self.voters = new,
             Amendment::Share => self.rank.is_shared = true,

@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
 use super::{
+    appending, encoded,
     entries::{APPENDER, GROUP, PRODUCER, TRIM},
     limits::{
         APPENDER_KEPT_MS, APPENDERS_MAX, APPENDERS_MIN, GROUPS_MAX, PRODUCER_KEPT_MS, PRODUCERS_MAX, RESEND_MS,
@@ -106,7 +107,10 @@ impl Replica {
                     }
                 }
             }
-            records.push(one.record.clone());
+            records.push(match appending::corrected_time(time, unix_ms) {
+                Some(corrected_ms) => encoded::dated(&one.record, corrected_ms),
+                None => one.record.clone(),
+            });
         }
         let mut entries = self.forgotten(time, entry_bytes_max);
         entries.extend(producers.iter().map(|(key, receipt)| Entry::of(key, receipt)));

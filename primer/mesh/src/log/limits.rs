@@ -28,6 +28,9 @@ pub const TAIL_BATCHES_MAX: usize = 128;
 /// Number of closed ranges in the directory. A replica that has missed more drops its uncommitted batches.
 pub const CLOSED_RANGES_MAX: usize = 16;
 
+/// Number of deleted logs that the directory names. An old image of a disk can bring back an earlier one.
+pub(super) const DELETED_LOGS_MAX: usize = 64;
+
 /// Number of earlier starts of which a node remembers the last generation.
 pub const STARTS_MAX: usize = 64;
 

@@ -365,6 +365,7 @@ impl LogNode {
         }
         let (rank, voters) = std::mem::replace(&mut self.applied, (directory.rank, directory.voters.clone()));
         let is_successor = (rank.origin, rank.era) == (directory.rank.origin, directory.rank.era);
+        let was_doubted = rank.version == 0; // see `doubt_directory`
         self.has_new_standing = true;
         self.propose_at_ms = 0;
         self.attempts = 0;
@@ -377,14 +378,18 @@ impl LogNode {
             // just yields to one with the same name.
             let is_empty = replica.end().offset == 0;
             // A log that has only ever been at this node may have been created while the node ran on an old image.
-            let is_of_lost_history =
-                rank.version == 0 && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
-            if is_successor && !is_of_lost_history || is_empty && directory.named(&layout.name).is_some() {
+            let is_of_lost_history = was_doubted && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
+            // With another founding, an operator has recovered the files of the deleted log at a lone node.
+            let has_tombstone = rank.origin == directory.rank.origin && directory.deleted.contains(id);
+            let was_deleted = has_tombstone || is_successor && !is_of_lost_history;
+            if was_deleted || is_empty && directory.named(&layout.name).is_some() {
                 self.deleted.push(*id);
                 continue;
             }
             let is_shared = layout.chain.contains(&self.own) && (voters != [self.own] || layout.chain.len() > 1);
-            if is_shared || is_of_lost_history {
+            // Only the head offers an orphan, and after an old image the chain names a former life of this node.
+            let needs_head = was_doubted && (!is_empty || voters.len() == 1);
+            if is_shared || needs_head {
                 layout.close(None, vec![self.own]); // the old directory may live on elsewhere
             }
             self.orphans.push(layout);

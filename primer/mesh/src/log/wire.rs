@@ -43,6 +43,9 @@ pub struct Directory {
     /// Logs in the order of their creation.
     #[prost(message, repeated, tag = "4")]
     pub logs: Vec<Layout>,
+    /// Logs that were deleted last. After a promotion, the mere absence of a log proves no deletion.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub deleted: Vec<LogId>,
 }
 
 /// Definition and ranges of a log.

@@ -1,5 +1,7 @@
 //! Logs at nodes that are gone, or whose disks are.
 
+use std::time::UNIX_EPOCH;
+
 use primer::{
     LogDefinition, Start,
     cluster::{FEATURE_LEVEL, Short},
@@ -38,6 +40,20 @@ pub(super) fn numbers(world: &mut World, at: usize) -> Vec<Number> {
     let (records, error) = world.until("the records", |_| read.try_recv().ok());
     assert_eq!(error, None);
     records.into_iter().map(|(_, number)| number).collect()
+}
+
+/// Returns the seconds between the times of neighbouring records; negative for a step back.
+fn pauses_s(world: &mut World, at: usize) -> Vec<f64> {
+    let mut read = world.spawn(at, |node| async move {
+        let mut reader = node.log(LOG).unwrap().read(Start::Earliest).await.unwrap();
+        let mut times = Vec::new();
+        while let Some(record) = reader.next().await {
+            times.push(record.unwrap().time.duration_since(UNIX_EPOCH).unwrap().as_secs_f64());
+        }
+        times
+    });
+    let times = world.until("the records", |_| read.try_recv().ok());
+    times.windows(2).map(|pair| pair[1] - pair[0]).collect()
 }
 
 /// Regression: the replacement of the only voter needed `promote --accept-loss`, although nothing was lost.
@@ -142,17 +158,7 @@ fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
         }
         world.boot(dead);
         world.run(10 * SECOND);
-        let mut read = world.spawn(dead, |node| async move {
-            let mut reader = node.log(LOG).unwrap().read(Start::Earliest).await.unwrap();
-            let mut times = Vec::new();
-            while let Some(record) = reader.next().await {
-                times.push(record.unwrap().time);
-            }
-            times
-        });
-        let times = world.until("the records", |_| read.try_recv().ok());
-        let pauses = times.windows(2).map(|pair| pair[1].duration_since(pair[0]).unwrap().as_secs_f64());
-        let pauses: Vec<f64> = pauses.collect();
+        let pauses = pauses_s(world, dead);
         // A head that goes on alone takes the first record only after its roll.
         assert!(pauses.len() == 2 && pauses.iter().all(|pause| (8.0..11.0).contains(pause)), "{pauses:?}");
     }
@@ -491,4 +497,24 @@ fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {
         world.cut_power(0);
         world.boot(0);
     }
+}
+
+/// Regression: after one boot with a wrong date, all records of the next three days had the same time.
+#[test]
+fn the_times_of_records_recover_with_the_clock() {
+    let world = &mut two_nodes_with_a_log();
+    let first = voter(world);
+    world.all().for_each(|at| world.kill(at));
+    world.machines[first].clock.set_ahead(3 * 86_400_000);
+    world.boot(first);
+    world.run(10 * SECOND);
+    append(world, first, 1..=1);
+    world.machines[first].clock.set_ahead(0);
+    world.boot(1 - first);
+    for number in 2..=3 {
+        world.run(10 * SECOND);
+        append(world, first, number..=number);
+    }
+    let pauses = pauses_s(world, 1 - first);
+    assert!(pauses[0] < -86_400.0 && (10.0..11.0).contains(&pauses[1]), "{pauses:?}");
 }

@@ -19,6 +19,11 @@ fn create(nodes: &[Broker], options: &str) -> Vec<usize> {
     await_chain(&nodes[0], if options.contains("--copies 1") { 1 } else { 2 })
 }
 
+/// Runs a script in the directory of a node.
+fn shell(node: &Broker, script: &str) {
+    assert!(Command::new("sh").args(["-c", script]).current_dir(node.dir()).status().expect("a shell").success());
+}
+
 pub(crate) fn await_voters(node: &Broker, count: usize) {
     eventually("all nodes know the voters", || {
         let status = json(node, &["cluster", "status"]);
@@ -232,9 +237,7 @@ fn a_damaged_block_and_an_old_disk_are_repaired() {
     assert_eq!(records(&nodes[1]), numbered(0..10_000));
     for (script, number) in [("cp -a data old", 10_000), ("rm -r data && mv old data", 10_001)] {
         nodes[1].kill9();
-        assert!(
-            Command::new("sh").args(["-c", script]).current_dir(nodes[1].dir()).status().expect("a shell").success()
-        );
+        shell(&nodes[1], script);
         nodes[1].start_again();
         eventually("the node appends", || produce(&nodes[1], number) == 0);
     }
@@ -256,8 +259,7 @@ fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
     for number in (0..6).step_by(2) {
         for (script, number) in [("cp -a data old", number), ("rm -r data && mv old data", number + 1)] {
             sites.nodes[1].kill9();
-            let shell = Command::new("sh").args(["-c", script]).current_dir(sites.nodes[1].dir()).status();
-            assert!(shell.expect("a shell").success());
+            shell(&sites.nodes[1], script);
             sites.relays_of(1).for_each(|(relay, _)| relay.slow_down(100));
             sites.nodes[1].start_again();
             eventually("the node appends", || produce(&sites.nodes[1], number) == 0);
@@ -351,4 +353,25 @@ fn a_node_with_an_outbox_is_not_ready_to_go() {
     nodes[head].start_again();
     json(&nodes[other], &["cluster", "leave"]);
     assert_eq!(records(&nodes[head]), numbered(0..100));
+}
+
+/// Regression: the other box had taken the vote, so the log counted as one that it had never known. The log stayed
+/// out of reach for ever, and could not be removed.
+#[test]
+fn a_deleted_log_stays_deleted_when_the_first_box_returns_on_an_old_image() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    create(&cluster.nodes, "");
+    let first = &mut cluster.nodes[0];
+    publish_numbers(first, "t", 0..10);
+    first.pause();
+    shell(first, "cp -a data old");
+    first.resume();
+    json(first, &["log", "rm", "l"]);
+    first.kill9();
+    shell(first, "rm -r data && mv old data");
+    first.start_again();
+    for node in &cluster.nodes {
+        eventually("the log is gone", || json(node, &["log", "ls"])["logs"] == serde_json::json!([]));
+        await_ready(node);
+    }
 }

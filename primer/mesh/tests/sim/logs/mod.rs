@@ -1,6 +1,7 @@
 //! Simulation of logs: the real state machines at 3 to 5 nodes, with models of disk, network and clients.
 
 mod joining;
+mod orphans;
 mod register;
 mod world;
 
