@@ -12,7 +12,8 @@ fn primer(name: &str) -> String {
 
 fn compare(words: &str, brokers: &[&str]) -> Ran {
     let options: Vec<&str> = brokers.iter().flat_map(|broker| ["--broker", *broker]).collect();
-    bench(&format!("compare --repeats 1 -d 0.15 --quiet {words}"), &options)
+    // A busy machine can deliver nothing for a fraction of a second, and the rate would then be 0.
+    bench(&format!("compare --repeats 1 -d 1 --quiet {words}"), &options)
 }
 
 fn has_run(median: &Value, name: &str) {

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::bench::fixture::{bench, count, number, start};
 
-const QUICK: &str = "--json --quiet -d 0.15 --warm-up 0.05";
+const QUICK: &str = "--json --quiet -d 0.5 --warm-up 0.05";
 
 fn options(broker: &Broker) -> Vec<String> {
     QUICK.split(' ').map(str::to_owned).chain(["-p".to_owned(), broker.port().to_string()]).collect()
@@ -32,7 +32,7 @@ fn each_qos_and_version(words: &str, check: impl Fn(&Value)) {
 
 fn has_traffic(report: &Value) {
     assert!(count(report, "sent") > 0 && count(report, "received") > 0, "{report}");
-    assert!(number(report, "/seconds") >= 0.15 && number(report, "/received_per_second") > 0.0, "{report}");
+    assert!(number(report, "/seconds") >= 0.5 && number(report, "/received_per_second") > 0.0, "{report}");
     let [p50, p99, max] = ["p50_ms", "p99_ms", "max_ms"].map(|name| number(report, &format!("/latency/{name}")));
     assert!(p50 > 0.0 && p50 <= p99 && p99 <= max, "{report}");
     assert_eq!(report["acknowledgement"].is_null(), report["qos"] == 0, "{report}");
@@ -73,8 +73,8 @@ fn open_loops_keep_their_rate() {
     each_qos_and_version("p2p -c 3 --rate 400 --threads 2", |report| {
         has_traffic(report);
         assert_eq!((report["rate"].to_string().as_str(), report["window"].is_null()), ("400.0", true), "{report}");
-        // 60 messages are due in 0.15 s, on time or late. A late snapshot contains more messages.
-        assert!(number(report, "/latency/count") >= 50.0, "{report}");
+        // 200 messages are due in 0.5 s, on time or late. A late snapshot contains more messages.
+        assert!(number(report, "/latency/count") >= 170.0, "{report}");
     });
     let broker = Broker::start();
     let report = run(&broker, "pub -c 4 -I 10 -q 1");
