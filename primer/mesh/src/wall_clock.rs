@@ -61,6 +61,15 @@ impl WallTime {
         unix_ms
     }
 
+    /// Returns the time if the members agree on it.
+    #[must_use]
+    pub const fn agreed(self) -> Option<u64> {
+        match self {
+            Self::Agreed(unix_ms) => Some(unix_ms),
+            Self::InDoubt(_) => None,
+        }
+    }
+
     /// Returns true if the members agree that `span_ms` has passed since the time of day `since_unix_ms`.
     #[must_use]
     pub const fn has_passed(self, since_unix_ms: u64, span_ms: u64) -> bool {

@@ -103,3 +103,19 @@ fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
         }
     }
 }
+
+/// Regression: the new node could not wait for a frozen one, whose late `disconnected` was the last event.
+#[test]
+fn the_last_event_of_a_client_that_has_left_a_frozen_node_is_connected() {
+    let mut cluster = Cluster::start_with(2, &["--sys-interval", "10"]);
+    let _old = cluster.client(0, "van");
+    let mut watcher = cluster.client(1, "");
+    watcher.subscribe("$SYS/brokers/+/clients/van/+", 0);
+    cluster.nodes[0].pause();
+    let _new = cluster.client(1, "van");
+    let connected = watcher.recv().topic;
+    assert!(connected.ends_with("/connected"), "{connected}");
+    cluster.nodes[0].resume();
+    assert!(watcher.recv().topic.ends_with("/disconnected"));
+    assert_eq!(watcher.recv().topic, connected);
+}

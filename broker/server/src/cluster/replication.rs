@@ -66,6 +66,8 @@ pub(crate) struct Replication {
     take_over_ms: u64,
     /// Last end of a connection whose client has connected to another node.
     yielded_ms: Mutex<Option<u64>>,
+    /// Held while `connected` is repeated, so that the `disconnected` of that connection comes after it.
+    pub(crate) event_order: Mutex<()>,
 }
 
 impl Replication {
@@ -86,6 +88,7 @@ impl Replication {
             cluster: OnceLock::new(),
             take_over_ms: (options.take_over_after.as_millis() as u64).max(LOST_MS),
             yielded_ms: Mutex::default(),
+            event_order: Mutex::default(),
         }
     }
 

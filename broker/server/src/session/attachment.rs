@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, task::Waker};
 use primer::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 
-use crate::{access::Identity, inspect::traffic::AckTimer};
+use crate::{access::Identity, inspect::traffic::AckTimer, sys::events::ConnectEvent};
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
 #[derive(Debug)]
@@ -49,6 +49,8 @@ pub(crate) struct Connected {
     pub(crate) intruders: u16,
     /// True once another node has been told that a client may take this identifier over.
     pub(crate) expects_successor: bool,
+    /// Content of the event `connected`, if a node of a cluster has published it to any subscriber.
+    pub(crate) announced: Option<Box<ConnectEvent>>,
 }
 
 /// Stage in the life of a session.
@@ -129,6 +131,7 @@ impl Connected {
             ack_timer: None,
             intruders: 0,
             expects_successor: false,
+            announced: None,
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Events of clients, in the log and on `$SYS/brokers/NODE/clients/CLIENTID/...` in EMQX's format.
 
-use std::{fmt, net::SocketAddr};
+use std::{fmt, net::SocketAddr, sync::Arc};
 
 use primer_mqtt::{ReasonCode, session::Terms};
 use serde_json::json;
 
 use crate::{
     access::{Identity, is_assigned},
+    cluster::sessions::connecting,
     device_port::Departure,
     hub::Hub,
     inspect::{
@@ -22,6 +23,16 @@ use crate::{
 
 /// Reason for a connection that has ended without a DISCONNECT.
 pub(crate) const CLOSED: &str = "tcp_closed";
+
+/// Content of an event `connected`, apart from the identity of the client.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConnectEvent {
+    unix_ms: u64,
+    protocol_level: u8,
+    clean_start: bool,
+    keep_alive_s: u16,
+    session_expiry_s: u32,
+}
 
 /// Reports that a client has its session.
 pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
@@ -49,18 +60,47 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
             username.as_ref().map(|name| format!(", u'{}'", name.escape_debug())).unwrap_or_default(),
         );
     }
-    let event = json!({
-        "clientid": &**client_id,
-        "username": username.as_deref(),
-        "ipaddress": peer.ip().to_string(),
-        "clean_start": terms.clean_start,
-        "proto_ver": terms.version.level(),
-        "keepalive": terms.keep_alive_s,
-        "expiry_interval": terms.session_expiry_s,
-        "connected_at": hub.plane.clock.unix_ms(),
+    let event = ConnectEvent {
+        unix_ms: hub.plane.clock.unix_ms(),
+        protocol_level: terms.version.level(),
+        clean_start: terms.clean_start,
+        keep_alive_s: terms.keep_alive_s,
+        session_expiry_s: terms.session_expiry_s,
+    };
+    if is_watched_in_cluster(hub, client_id)
+        && let Some(connection) = session.lock().attachment.connected_mut()
+    {
+        connection.announced = Some(Box::new(event));
+    }
+    publish_connected(hub, identity, event);
+}
+
+/// Publishes `connected` again if the client is connected here, because another node has published `disconnected` for
+/// an earlier connection since. Observers go by the last event.
+pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
+    let _order_guard = hub.replication.event_order.lock();
+    let Some(session) = hub.registry.get(client_id) else { return };
+    let mut state = session.lock();
+    let Some(connection) = state.attachment.connected_mut().filter(|one| one.close.is_none()) else { return };
+    let Some(&event) = connection.announced.as_deref() else { return };
+    let identity = Arc::clone(&connection.identity);
+    drop(state);
+    publish_connected(hub, &identity, event);
+}
+
+fn publish_connected(hub: &Hub, identity: &Identity, event: ConnectEvent) {
+    let payload = json!({
+        "clientid": &*identity.client_id,
+        "username": identity.username.as_deref(),
+        "ipaddress": identity.peer.ip().to_string(),
+        "clean_start": event.clean_start,
+        "proto_ver": event.protocol_level,
+        "keepalive": event.keep_alive_s,
+        "expiry_interval": event.session_expiry_s,
+        "connected_at": event.unix_ms,
         "ts": hub.plane.clock.unix_ms(),
     });
-    publish(hub, client_id, "connected", &event);
+    publish(hub, &identity.client_id, "connected", &payload);
 }
 
 /// Reports the end of a client's connection.
@@ -90,7 +130,13 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
         "disconnected_at": hub.plane.clock.unix_ms(),
         "ts": hub.plane.clock.unix_ms(),
     });
+    let is_watched = is_watched_in_cluster(hub, client_id);
+    let order_guard = is_watched.then(|| hub.replication.event_order.lock());
     publish(hub, client_id, "disconnected", &event);
+    drop(order_guard);
+    if is_watched {
+        connecting::tell_successor(hub, client_id);
+    }
 }
 
 /// Tells the device service about the end of a connection.

@@ -3,7 +3,9 @@
 use primer_core::commit::Refused;
 
 use super::{
-    limits::CLOCK_SET_FROM_UNIX_MS,
+    encoded,
+    limits::{BLOCKED_MS, CLOCK_SET_FROM_UNIX_MS},
+    query::Query,
     wire::{Append, Message as _},
 };
 use crate::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
@@ -62,11 +64,23 @@ pub const fn outbox_time(time: WallTime, last_unix_ms: u64) -> Option<u64> {
     }
 }
 
+/// Gives the records of a request the time of their publish, if it has waited out an outage on its way to the head.
+///
+/// The sender has put a dated copy into its outbox by now, but the head takes the one that arrives first.
+pub fn date_if_delayed(query: &mut Query, time: WallTime) {
+    let (Some(request), Some(published_ms)) = (&mut query.append, query.published_unix_ms) else { return };
+    if published_ms >= CLOCK_SET_FROM_UNIX_MS && time.has_passed(published_ms, BLOCKED_MS) {
+        for one in &mut request.records {
+            one.record = encoded::dated(&one.record, published_ms);
+        }
+    }
+}
+
 /// Returns the time of day for new records if the time of the log, `log_unix_ms`, is far ahead of it.
 ///
 /// The time of a log never goes back, so it stands still after a clock was ahead. Records then carry their own time.
 pub(super) fn corrected_time(time: WallTime, log_unix_ms: u64) -> Option<u64> {
-    let WallTime::Agreed(unix_ms) = time else { return None };
+    let unix_ms = time.agreed()?;
     (CLOCK_SET_FROM_UNIX_MS..log_unix_ms.saturating_sub(CLOCKS_APART_MS)).contains(&unix_ms).then_some(unix_ms)
 }
 

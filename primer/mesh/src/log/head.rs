@@ -24,6 +24,8 @@ pub(super) struct Followers {
     /// Time since which batches wait without progress.
     waiting_since_ms: Option<u64>,
     resend_at_ms: u64,
+    /// Index above which the disk has held up the batches of this head, until one of them is committed.
+    pub(super) held_up_above: Option<u64>,
 }
 
 /// Request that a head has taken. [`Replica::outcome`] tells when it is committed.
@@ -223,6 +225,8 @@ impl Replica {
     fn commit_confirmed(&mut self) {
         let confirmed = |life| self.followers.confirmed.get(life).map_or(0, |(index, _)| *index);
         self.commit(self.layout.chain.iter().skip(1).map(confirmed).min().unwrap_or(u64::MAX));
+        let committed = self.committed().index;
+        self.followers.held_up_above.take_if(|index| committed > *index);
     }
 
     /// Spreads the watermark, and sends batches again to replicas that have not confirmed them.

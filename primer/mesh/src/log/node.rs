@@ -212,6 +212,11 @@ impl LogNode {
         }
     }
 
+    /// Takes the news that the disk holds up the last writes, so that other nodes treat this one as failed.
+    pub fn handle_stuck_disk(&mut self) {
+        self.replicas.values_mut().for_each(Replica::handle_stuck_disk);
+    }
+
     /// Begins the rolls and the decisions that are due.
     pub fn decide(&mut self, now_ms: u64) {
         let directory = &self.register.voter().decided;

@@ -143,6 +143,9 @@ pub struct Query {
     /// [`fault::CONFLICT`], because the sender may no longer be among the replicas.
     #[prost(uint64, optional, tag = "9")]
     pub epoch: Option<u64>,
+    /// Time of the last publish in an append, in milliseconds since 1970, if the members agree on the time.
+    #[prost(uint64, optional, tag = "10")]
+    pub published_unix_ms: Option<u64>,
 }
 
 /// Request of a consumer.

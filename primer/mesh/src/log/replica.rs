@@ -132,6 +132,7 @@ impl Replica {
 
     /// Carries out a decision: cuts the tail at its agreed end (R5), and joins the open range if the chain says so.
     pub(super) fn adopt(&mut self, now_ms: u64, layout: &Layout) {
+        let held_up_above = self.followers.held_up_above;
         if layout.epoch != self.layout.epoch {
             self.followers = Followers::default();
             self.forwarded = 0;
@@ -143,7 +144,7 @@ impl Replica {
             return;
         }
         self.may_be_outdated = false;
-        self.close_tail();
+        self.close_tail(held_up_above);
         if !layout.chain.contains(&self.own) {
             return;
         }
@@ -164,16 +165,29 @@ impl Replica {
         self.write.get_or_insert_default();
     }
 
-    fn close_tail(&mut self) {
+    fn close_tail(&mut self, held_up_above: Option<u64>) {
         if self.tail.is_empty() {
             return;
         }
         match self.layout.closed.iter().find(|range| range.epoch == self.checkpoint.epoch).map(|range| range.end) {
             Some(Some(end)) if !self.differs_at(end) => self.commit(end.index),
-            Some(None) => self.commit(u64::MAX),
+            Some(None) => self.commit(held_up_above.unwrap_or(u64::MAX)),
             _ => {}
         }
         self.discard_tail();
+    }
+
+    /// Keeps the batches that a head has not sent yet out of a range that is closed by force.
+    ///
+    /// This head has acknowledged none of them. The chain goes on without it, and their appenders repeat them at the
+    /// next head. If that history loses and is appended again, the log would have them twice.
+    pub(super) fn handle_stuck_disk(&mut self) {
+        // A restarted head does not know which batches of its tail it has acknowledged.
+        let is_current_head = self.is_open() && self.layout.head() == self.own && !self.may_be_outdated;
+        let sent = self.forwarded.max(self.committed().index);
+        if is_current_head && self.end().index > sent {
+            self.followers.held_up_above.get_or_insert(sent);
+        }
     }
 
     /// Continues as a new life. A head on an old disk may have made other batches than those that the log has.
@@ -336,7 +350,24 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{log::wire::Append, wall_clock::WallTime};
+    use crate::{
+        log::wire::{Append, ClosedRange},
+        wall_clock::WallTime,
+    };
+
+    #[test]
+    fn a_forced_range_keeps_the_sent_batches_of_a_head_and_not_those_that_its_disk_has_held_up() {
+        let mut head = Replica::new(1, StoredReplica::default());
+        head.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
+        head.append(WallTime::Agreed(8), &Append::default(), usize::MAX).unwrap();
+        head.send(0, &mut Vec::new());
+        head.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
+        head.handle_stuck_disk();
+        head.send(0, &mut Vec::new());
+        let closed = vec![ClosedRange { epoch: 1, end: None }];
+        head.adopt(0, &Layout { epoch: 2, chain: vec![1], closed, ..Layout::default() });
+        assert_eq!(Vec::from_iter(head.commits.iter().map(|batch| batch.end.unix_ms)), [8]);
+    }
 
     /// The head came back on an old disk, and took a record before it heard of that. Its new life then refused each
     /// hand-over, because its tail differed. Later the hand-over of the real batch passed for the record's commit.

@@ -123,6 +123,9 @@ pub struct Notice {
     /// connection there.
     #[prost(string, optional, tag = "4")]
     pub taken_over: Option<String>,
+    /// Client for which the sender has just published the event `disconnected`.
+    #[prost(string, optional, tag = "5")]
+    pub disconnected: Option<String>,
 }
 
 /// Row for which a client waits.

@@ -428,7 +428,10 @@ impl Appender {
         // Without this wait, steady publishers could keep the outbox in use for ever.
         let is_behind = self.has_outbox && !outbox::await_empty(node, self, BEAT / 2).await;
         let is_unawaited = chunk.patience.is_none();
-        let query = Query { append: Some(chunk.request.clone()), is_unawaited, ..Query::default() };
+        let clock = &node.inner.clock;
+        let waited_ms = chunk.arrivals.last().map_or(0, |last| clock.now_ms().saturating_sub(last.at_ms));
+        let published_unix_ms = clock.wall_time().agreed().map(|unix_ms| unix_ms.saturating_sub(waited_ms));
+        let query = Query { append: Some(chunk.request.clone()), is_unawaited, published_unix_ms, ..Query::default() };
         let sent = if is_behind {
             Err(LogError::Blocked)
         } else if self.has_outbox && node.cluster().is_some() {

@@ -386,6 +386,7 @@ impl Driver {
 
     /// Lets requests fail after `patience_ms`.
     fn note_stuck(&mut self, node: &Node, patience_ms: u64) {
+        self.machine.handle_stuck_disk();
         self.lives.own.is_stuck = true;
         self.look(node);
         self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..) | Input::Leave));

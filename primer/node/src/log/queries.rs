@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer_mesh::log::{
-    GROUP, Reach,
+    GROUP, Reach, appending,
     query::{Answer, Frame, Query, Status, fault},
     wire::{Bytes, Entry, Life, Packet, Progress, Put},
 };
@@ -56,7 +56,11 @@ impl Logs {
         if let Some(answer) = frame.answer {
             // The asker may have given up.
             let _ = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
-        } else if let Some(query) = frame.query.take() {
+        } else if let Some(mut query) = frame.query.take() {
+            // At other times, a request that looks old only shows that two clocks differ.
+            if self.is_after_outage() {
+                appending::date_if_delayed(&mut query, self.clock.wall_time());
+            }
             let logs = Arc::clone(self);
             self.spawn(async move {
                 // The sender may have seen this node a moment before this node sees the sender.
@@ -72,6 +76,12 @@ impl Logs {
         } else {
             self.tell(Input::Frame(frame.into()));
         }
+    }
+
+    /// Returns true shortly after a pause of this process, or the return of another node.
+    fn is_after_outage(&self) -> bool {
+        let Some(node) = self.node() else { return false };
+        node.cluster().is_some_and(|cluster| cluster.membership().is_healing(self.clock.now_ms()))
     }
 
     /// Sends a frame. Returns false if the frame never arrives.

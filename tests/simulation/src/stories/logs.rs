@@ -164,6 +164,24 @@ fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
     }
 }
 
+/// Regression: a frozen head found a request in its socket, and gave the record the time at which it woke up.
+#[test]
+fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
+    for seed in 0..4 {
+        let world = &mut World::start_with(seed, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
+        world.run(5 * SECOND);
+        let frozen = voter(world);
+        append(world, 1 - frozen, 1..=1);
+        world.machines[frozen].process.as_mut().unwrap().fall_asleep();
+        append(world, 1 - frozen, 2..=2);
+        world.run(5 * SECOND);
+        world.machines[frozen].process.as_mut().unwrap().wake_up();
+        world.run(15 * SECOND);
+        let pauses = pauses_s(world, frozen);
+        assert!(matches!(pauses[..], [pause] if pause.abs() < 1.0), "seed {seed}: {pauses:?}");
+    }
+}
+
 /// Regression: a log acknowledged records with one copy, whatever `cluster.short` said.
 #[test]
 fn a_log_with_too_few_copies_obeys_short() {

@@ -308,3 +308,10 @@ fn a_message_outlives_its_rule_while_one_link_is_stuck() {
 fn a_head_with_a_wrong_date_takes_no_request_twice() {
     replay_seed(243_251);
 }
+
+/// A full disk held up a batch of the head, and the other box took the repeated request. That box then went back to an
+/// old image. The former head committed its batch by force, and the reconciliation appended the record again.
+#[test]
+fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
+    replay_seed(305_813);
+}
