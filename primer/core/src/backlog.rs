@@ -370,6 +370,12 @@ impl<T: Item> Backlog<T> {
         self.entries.is_empty() && self.cold_len() == 0
     }
 
+    /// Returns true if the queue has no messages, and its owner has taken all reports about former ones.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.entries.is_empty() && self.cold.is_none() && self.dropped.is_none()
+    }
+
     /// Returns the bytes of all messages, leased or not, in memory or not.
     #[must_use]
     pub fn bytes(&self) -> usize {

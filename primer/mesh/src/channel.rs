@@ -135,7 +135,8 @@ impl Request for Packet {
     }
 
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
+        // The messages of the packet share one copy.
+        Self::decode(Bytes::copy_from_slice(bytes)).ok()
     }
 }
 

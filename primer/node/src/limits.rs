@@ -14,3 +14,9 @@ pub const COPIES_DISK_PERCENT: u64 = 60;
 /// Time in which the home of a queue has to answer another node. Covers a take-over, and a page from a slow disk. A
 /// move may take longer once it has begun.
 pub const QUERY_PATIENCE: Duration = Duration::from_secs(15);
+
+/// Size of an allocation that the copies of small messages share on their way to another node.
+pub(crate) const COPIES_BUFFER_BYTES: usize = 1024;
+
+/// Usual bytes of such a copy beside its topic, properties and payload.
+pub(crate) const COPY_HEAD_BYTES: usize = 96;

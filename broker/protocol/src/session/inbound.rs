@@ -109,7 +109,7 @@ struct Exchange {
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
     received: BTreeMap<PacketId, Exchange>,
-    serials: u32,
+    pub(super) serials: u32,
 }
 
 impl Inbound {

@@ -36,6 +36,23 @@ use crate::{
     violation::Violation,
 };
 
+/// All that is left of a [`Session`] without a connection and without exchanges: the numbers that it goes on from.
+#[derive(Debug, Clone, Copy)]
+pub struct HibernatedSession {
+    epoch: u32,
+    serials: u32,
+    last_packet_id: u16,
+}
+
+impl From<HibernatedSession> for Session {
+    fn from(hibernated: HibernatedSession) -> Self {
+        let mut session = Self { epoch: hibernated.epoch, ..Self::default() };
+        session.inbound.serials = hibernated.serials;
+        session.outbound.last_packet_id = hibernated.last_packet_id;
+        session
+    }
+}
+
 /// Work for the caller that results from a packet.
 #[derive(Debug, Clone)]
 pub enum Step<'a> {
@@ -191,6 +208,15 @@ impl Session {
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.inbound.is_empty() && self.outbound.is_empty()
+    }
+
+    /// Returns the small form of the session; `None` if it has a connection, or anything is in flight.
+    #[must_use]
+    pub fn to_hibernated(&self) -> Option<HibernatedSession> {
+        let Self { link, epoch, inbound, outbound } = self;
+        let hibernated =
+            HibernatedSession { epoch: *epoch, serials: inbound.serials, last_packet_id: outbound.last_packet_id };
+        (link.is_none() && self.is_idle()).then_some(hibernated)
     }
 
     fn answer<'p>(

@@ -88,7 +88,7 @@ struct InFlight {
 #[derive(Debug, Default)]
 pub(super) struct Outbound {
     in_flight: ByPacketId<InFlight>,
-    last_packet_id: u16,
+    pub(super) last_packet_id: u16,
     next_order: u64,
     /// Packet identifiers to retransmit on this connection, oldest first.
     resend: VecDeque<PacketId>,

@@ -36,7 +36,7 @@ use crate::{
         delivery::Queued,
         end,
         keep_alive::KeepAliveCheck,
-        state::{durable::Durable, stub::SessionGuard},
+        state::{durable::Durable, form::SessionGuard},
         will::Will,
     },
 };

@@ -17,13 +17,14 @@ pub(crate) mod consuming;
 pub(crate) mod copy_intake;
 pub(crate) mod durable;
 mod exchanges;
+pub(crate) mod form;
 mod intake;
 mod orphans;
 mod pump;
 pub(crate) mod replay;
 mod replicated;
 mod rights;
-pub(crate) mod stub;
+mod stub;
 
 use std::{
     collections::VecDeque,
@@ -72,7 +73,7 @@ use crate::{
         state::{
             consuming::Consuming,
             durable::Durable,
-            stub::{Form, SessionGuard},
+            form::{Form, SessionGuard},
         },
         will::{StoredWill, Will},
     },
@@ -243,6 +244,7 @@ impl SharedSession {
         mut answer: impl FnMut(usize, Delivered),
     ) {
         let mut guard = self.lock();
+        guard.stay_awake();
         let state = &mut *guard;
         let is_subscriber = if wish.is_direct { !state.has_ended() } else { state.takes(hub, burst.first().topic) };
         if !is_subscriber {

@@ -21,6 +21,7 @@
 
 mod deletions;
 mod history;
+mod index;
 mod restamping;
 mod row;
 #[cfg(test)]
@@ -28,11 +29,10 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
     sync::Arc,
 };
 
-use self::{deletions::Deletions, history::History, restamping::Restamping};
+use self::{deletions::Deletions, history::History, index::RowIndex, restamping::Restamping};
 pub use self::{
     history::{SavedWriter, Writer, WriterTimes},
     row::{Row, RowValue},
@@ -137,8 +137,7 @@ pub struct Merged<V> {
 #[derive(Debug, Clone)]
 pub struct Feed<V> {
     origin: Origin,
-    rows: BTreeMap<Arc<[u8]>, Arc<Row<V>>>,
-    by_mark: BTreeMap<Mark, Arc<Row<V>>>,
+    rows: RowIndex<V>,
     known: Known,
     /// Highest time of a forgotten deletion.
     forgotten_ms: u64,
@@ -160,8 +159,7 @@ impl<V: RowValue> Feed<V> {
     pub fn new(origin: Origin) -> Self {
         Self {
             origin,
-            rows: BTreeMap::new(),
-            by_mark: BTreeMap::new(),
+            rows: RowIndex::new(),
             known: Known::default(),
             forgotten_ms: 0,
             lead_ms: 0,
@@ -193,13 +191,13 @@ impl<V: RowValue> Feed<V> {
 
     /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
     pub fn end_restoring(&mut self, now_ms: u64) {
-        let own = self.rows.values().filter(|row| row.stamp.is_by(self.origin.node));
+        let own = self.rows.iter().filter(|row| row.stamp.is_by(self.origin.node));
         let stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
         self.restamping.stored_ms = stored_ms;
         // The stored time can be a second older than the stored rows. A new row must not pass for one of these.
         self.advance(now_ms, stored_ms);
         self.observed_ms = self.observed_ms.max(stored_ms.min(TIME_MS_MAX));
-        let restored = self.rows.values().filter(|row| V::is_restored_first(&row.key));
+        let restored = self.rows.iter().filter(|row| V::is_restored_first(&row.key));
         restored.for_each(|row| self.history.handle_restored(row.stamp));
     }
 
@@ -303,7 +301,7 @@ impl<V: RowValue> Feed<V> {
         let row = Arc::new(Row { key, value, stamp, mark });
         self.known.seen.insert(self.origin, mark.number);
         self.note_in_turn(now_ms, &row);
-        self.put(now_ms, Arc::clone(&row));
+        self.put(now_ms, &row);
         Batch { origin: self.origin, after, rows: vec![row] }
     }
 
@@ -340,10 +338,10 @@ impl<V: RowValue> Feed<V> {
         let number = |numbers: &Seen, origin: &Origin| numbers.get(origin).copied().unwrap_or(0);
         let lacking = |(origin, last): (&Origin, &u64)| {
             let first = Mark { origin: *origin, number: number(&theirs.seen, origin).saturating_add(1) };
-            let last = *last;
-            self.by_mark.range(first..).take_while(move |(mark, _)| mark.origin == first.origin && mark.number <= last)
+            let last = Mark { number: *last, ..first };
+            self.rows.iter_from_mark(first).take_while(move |row| row.mark <= last)
         };
-        let mut lacking = self.known.seen.iter().flat_map(lacking).map(|(_, row)| row).peekable();
+        let mut lacking = self.known.seen.iter().flat_map(lacking).peekable();
         let mut rows: Vec<Arc<Row<V>>> = Vec::new();
         let mut bytes: usize = 0;
         while rows.len() < ROWS_PER_DIFFERENCE_MAX
@@ -363,7 +361,7 @@ impl<V: RowValue> Feed<V> {
         };
         let needs_list = !theirs.seen.is_empty() && self.known.forgotten.iter().any(has_missed);
         let list = needs_list.then(|| List {
-            marks: self.by_mark.keys().copied().collect(),
+            marks: self.rows.marks().collect(),
             seen: self.known.seen.clone(),
             forgotten_ms: self.forgotten_ms,
         });
@@ -395,7 +393,7 @@ impl<V: RowValue> Feed<V> {
     fn catch_up(&mut self, now_ms: u64, theirs: &List, merged: &mut Merged<V>) {
         let is_known = |mark: &Mark| theirs.seen.get(&mark.origin).is_some_and(|last| mark.number <= *last);
         let (known, unknown): (Vec<Mark>, Vec<Mark>) =
-            self.by_mark.keys().filter(|mark| !theirs.marks.contains(mark)).copied().partition(is_known);
+            self.rows.marks().filter(|mark| !theirs.marks.contains(mark)).partition(is_known);
         // Rows that the sender has seen and does not list were deleted.
         let deleted = known.iter().filter_map(|mark| self.forget(mark)).filter(|row| row.value.is_some());
         merged.changed.extend(deleted.map(|row| {
@@ -403,7 +401,7 @@ impl<V: RowValue> Feed<V> {
             Arc::new(Row { key: Arc::clone(key), value: None, stamp: *stamp, mark: *mark })
         }));
         // Rows that the sender has not seen may be older than a forgotten deletion. It judges restored rows by itself.
-        let unknown = unknown.iter().filter_map(|mark| self.by_mark.get(mark).cloned());
+        let unknown = unknown.iter().filter_map(|mark| self.rows.get_by_mark(mark).cloned());
         for row in unknown.filter(|row| !self.history.is_restored(row.stamp)).collect::<Vec<_>>() {
             if row.may_be_written_again() && row.stamp.unix_ms <= theirs.forgotten_ms {
                 let stamp = self.stamp_after(theirs.forgotten_ms);
@@ -446,8 +444,7 @@ impl<V: RowValue> Feed<V> {
 
     /// Returns the rows with a value whose keys begin with `prefix`, in the order of their keys.
     pub fn with_prefix<'f>(&'f self, prefix: &'f [u8]) -> impl Iterator<Item = &'f Row<V>> {
-        let from = self.rows.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        let rows = from.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, row)| &**row);
+        let rows = self.rows.iter_from_key(prefix).take_while(move |row| row.key.starts_with(prefix)).map(|row| &**row);
         rows.filter(|row| row.value.is_some())
     }
 
@@ -480,7 +477,7 @@ impl<V: RowValue> Feed<V> {
         let mut changed = Vec::new();
         let mut written = Vec::new();
         for row in rows {
-            let is_absent = !self.rows.contains_key(&row.key);
+            let is_absent = self.rows.get(&row.key).is_none();
             if !self.take(now_ms, row) {
                 continue;
             }
@@ -506,7 +503,7 @@ impl<V: RowValue> Feed<V> {
         // A row that was seen before has been replaced or deleted since. A mark with two keys comes from a copied disk.
         // Only this feed writes under its own origin.
         if row.mark.number <= self.seen_of(row.mark.origin)
-            || self.by_mark.contains_key(&row.mark)
+            || self.rows.get_by_mark(&row.mark).is_some()
             || row.mark.origin == self.origin
         {
             return false;
@@ -518,12 +515,12 @@ impl<V: RowValue> Feed<V> {
             return false;
         }
         let had_value = present.is_some_and(|present| present.value.is_some());
-        self.put(now_ms, Arc::clone(row));
+        self.put(now_ms, row);
         had_value || row.value.is_some()
     }
 
-    fn put(&mut self, now_ms: u64, row: Arc<Row<V>>) {
-        let replaced = self.rows.insert(Arc::clone(&row.key), Arc::clone(&row));
+    fn put(&mut self, now_ms: u64, row: &Arc<Row<V>>) {
+        let replaced = self.rows.insert(row);
         let was_due_ms = replaced.as_ref().and_then(|replaced| self.unlist(replaced));
         self.follow(now_ms, row.stamp);
         // A node that starts writes all its rows again, under new marks. That must make no deletion younger, or two
@@ -539,8 +536,6 @@ impl<V: RowValue> Feed<V> {
         if !is_repeated && (row.is_saved() || replaced.is_some_and(|replaced| replaced.is_saved())) {
             self.unsaved.insert(Arc::clone(&row.key));
         }
-        self.by_mark.insert(row.mark, row);
-        assert_eq!(self.rows.len(), self.by_mark.len(), "each key has one row");
         if self.deletions.bytes() > self.deletion_bytes_max {
             self.make_room_for_deletions();
         }
@@ -556,8 +551,7 @@ impl<V: RowValue> Feed<V> {
     }
 
     fn forget(&mut self, mark: &Mark) -> Option<Arc<Row<V>>> {
-        let row = self.by_mark.get(mark).cloned()?;
-        self.rows.remove(&row.key);
+        let row = self.rows.remove(mark)?;
         self.unlist(&row);
         if row.is_saved() {
             self.unsaved.insert(Arc::clone(&row.key));
@@ -565,9 +559,8 @@ impl<V: RowValue> Feed<V> {
         Some(row)
     }
 
-    /// Removes a row from the indexes. For a deletion, returns the time at which it was to be forgotten.
+    /// Removes a deletion from those that are remembered, and returns the time at which it was due; `None` for a value.
     fn unlist(&mut self, row: &Row<V>) -> Option<u64> {
-        self.by_mark.remove(&row.mark);
         if row.value.is_some() { None } else { self.deletions.remove(row.table(), &row.key, row.mark) }
     }
 
@@ -577,7 +570,7 @@ impl<V: RowValue> Feed<V> {
     where
         V: PartialEq,
     {
-        let rows = |feed: &Self| feed.rows.values().filter(|row| row.value.is_some()).cloned().collect::<Vec<_>>();
+        let rows = |feed: &Self| feed.rows.iter().filter(|row| row.value.is_some()).cloned().collect::<Vec<_>>();
         rows(self) == rows(other)
     }
 
@@ -585,7 +578,7 @@ impl<V: RowValue> Feed<V> {
     #[must_use]
     pub fn has_rows_of(&self, node: NodeId) -> bool {
         let first = Mark { origin: Origin { node, term: 0 }, number: 0 };
-        self.by_mark.range(first..).next().is_some_and(|(mark, _)| mark.origin.node == node)
+        self.rows.iter_from_mark(first).next().is_some_and(|row| row.mark.origin.node == node)
     }
 }
 

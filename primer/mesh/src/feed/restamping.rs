@@ -10,7 +10,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{Feed, Row, RowValue};
 use crate::{
-    id::Stamp,
+    id::{Mark, Stamp},
     limits::{RESTAMPED_LAG_MS_MIN, TIME_MS_MAX, TIME_STEPS_MAX},
 };
 
@@ -72,7 +72,8 @@ impl<V: RowValue> Feed<V> {
             is_own && row.stamp.unix_ms > self.restamping.stored_ms
         };
         let must_move = |row: &&Arc<Row<V>>| V::may_be_restamped(&row.key) && lag_of(row) >= RESTAMPED_LAG_MS_MIN;
-        let rows: Vec<Arc<Row<V>>> = self.by_mark.values().filter(is_new).filter(must_move).cloned().collect();
+        let from_own = self.rows.iter_from_mark(Mark { origin: self.origin, number: 0 });
+        let rows: Vec<Arc<Row<V>>> = from_own.filter(is_new).filter(must_move).cloned().collect();
         let first = self.written() + 1;
         let mut changed = Vec::new();
         for row in rows {

@@ -145,9 +145,12 @@ fn a_replaced_deletion_takes_no_memory() {
         feeds[0].delete(value, b"door").unwrap();
         assert_eq!(feeds[0].delete(value, b"door"), None, "once is enough");
     }
-    assert_eq!((feeds[0].deletions.bytes(), feeds[0].rows.len()), (b"door".len() + DELETION_OVERHEAD_BYTES, 1));
+    assert_eq!(
+        (feeds[0].deletions.bytes(), feeds[0].rows.iter().count()),
+        (b"door".len() + DELETION_OVERHEAD_BYTES, 1)
+    );
     feeds[0].forget_deletions(u64::MAX);
-    assert!(feeds[0].rows.is_empty() && feeds[0].by_mark.is_empty());
+    assert_eq!((feeds[0].rows.iter().count(), feeds[0].rows.marks().count()), (0, 0));
 }
 
 /// Regression: deletions were limited by their number alone, and the oldest went first. A client that cleared long
@@ -218,7 +221,7 @@ fn rows_that_were_deleted_during_a_long_cut_stay_deleted() {
     feeds.iter_mut().for_each(|feed| feed.forget_deletions(late));
     exchange(&mut feeds, 1, 0, late);
     exchange(&mut feeds, 0, 1, late);
-    assert!(feeds.iter().all(|feed| feed.rows.is_empty()), "{}", shown(&feeds));
+    assert!(feeds.iter().all(|feed| feed.rows.iter().next().is_none()), "{}", shown(&feeds));
 }
 
 /// A node whose clock stands in 1970 joins a cluster and writes a key twice. The receivers once took the first value
@@ -308,7 +311,7 @@ fn shown(feeds: &[Feed<u32>]) -> String {
         let Mark { origin, number } = row.mark;
         format!(" {:?}={:?}@{}/{}.{number}", row.key, row.value, row.stamp.unix_ms, origin.node.0)
     };
-    let feed = |feed: &Feed<u32>| feed.rows.values().map(|one| row(one)).collect::<String>();
+    let feed = |feed: &Feed<u32>| feed.rows.iter().map(|one| row(one)).collect::<String>();
     feeds.iter().map(|one| format!("\n{}:{}", one.origin.node.0, feed(one))).collect()
 }
 
@@ -385,7 +388,7 @@ fn feeds_become_equal_when_deletions_are_forgotten() {
 fn restarted(before: &Feed<u32>, writers: &[SavedWriter], now_ms: u64) -> Feed<u32> {
     let mut feed = Feed::new(origin(before.origin.node.0, before.origin.term + 1));
     writers.iter().for_each(|saved| feed.restore_writer(*saved));
-    before.rows.values().for_each(|row| feed.restore(now_ms, &row.key, row.value, row.stamp, 0));
+    before.rows.iter().for_each(|row| feed.restore(now_ms, &row.key, row.value, row.stamp, 0));
     feed.end_restoring(now_ms);
     feed
 }

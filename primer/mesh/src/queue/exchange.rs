@@ -54,7 +54,7 @@ impl<W> QueueReplica<W> {
     /// disk leaves such holes. The missing message then goes to the end of the queue, out of its order.
     fn has_hole(&self, elsewhere: &DotSet) -> bool {
         let is_overtaken =
-            |first: Dot| self.positions.range(first..=Dot { number: u64::MAX, ..first }).next().is_some();
+            |first: Dot| self.positions.between(first, Dot { number: u64::MAX, ..first }).next().is_some();
         elsewhere.without(&self.seen).runs().any(|(first, _)| is_overtaken(first))
     }
 
@@ -118,20 +118,20 @@ impl<W> QueueReplica<W> {
         let mut bytes = 0;
         let mut is_last = false;
         if round.takes_messages() {
-            let rest = self.dots.range(before.position..);
-            let mut wanted = rest.filter(|(position, dot)| **position < round.horizon || dot.actor == self.last.actor);
+            let rest = self.dots.iter_from(before.position);
+            let mut wanted = rest.filter(|(position, dot)| *position < round.horizon || dot.actor == self.last.actor);
             let stop = wanted.find(|(position, dot)| {
-                if round.has.contains(**dot) {
+                if round.has.contains(*dot) {
                     return false;
                 }
-                let found = if bytes < PAGE_BYTES_MAX { look(**position, **dot) } else { Lookup::Later };
+                let found = if bytes < PAGE_BYTES_MAX { look(*position, *dot) } else { Lookup::Later };
                 if let Lookup::Sent(more) = found {
                     bytes += more.max(1);
-                    round.has.insert(**dot);
+                    round.has.insert(*dot);
                 }
                 found == Lookup::Later
             });
-            round.cursor.position = stop.map_or(self.end, |(position, _)| *position);
+            round.cursor.position = stop.map_or(self.end, |(position, _)| position);
             is_last = stop.is_none();
         }
         round.cursor.wait = self.last_wait;

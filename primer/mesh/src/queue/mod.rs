@@ -32,6 +32,7 @@ use crate::{
     id::NodeId,
     limits::{FORMER_MAX, REFUSAL_MS},
     replica::{Dot, DotSet, View},
+    run_map::RunMap,
 };
 
 pub use self::{
@@ -60,8 +61,8 @@ pub struct QueueReplica<W> {
     /// Last dot assigned by the replica.
     last: Dot,
     summary: Summary,
-    dots: BTreeMap<u64, Dot>,
-    positions: BTreeMap<Dot, u64>,
+    dots: RunMap<u64, Dot>,
+    positions: RunMap<Dot, u64>,
     /// Position after the last message.
     end: u64,
     /// Held and done messages, and messages about to be done.
@@ -104,8 +105,8 @@ impl<W> QueueReplica<W> {
         Self {
             last: Dot { actor, number: 0 },
             summary: Summary::default(),
-            dots: BTreeMap::new(),
-            positions: BTreeMap::new(),
+            dots: RunMap::default(),
+            positions: RunMap::default(),
             end: 0,
             seen: DotSet::default(),
             placement: Placement::default(),
@@ -165,7 +166,7 @@ impl<W> QueueReplica<W> {
     /// If the position is not higher than all earlier positions, or if the message is held.
     pub fn insert(&mut self, position: u64, dot: Dot) {
         assert!(position >= self.end, "positions ascend");
-        assert!(self.positions.insert(dot, position).is_none(), "a message is held once");
+        self.positions.insert(dot, position);
         self.dots.insert(position, dot);
         self.seen.insert(dot);
         self.end = position + 1;
@@ -181,8 +182,8 @@ impl<W> QueueReplica<W> {
     /// Records that a message has left the host's queue. The host then calls [`finish`](Self::finish) or
     /// [`lose`](Self::lose). Returns `None` for a message that a merge has removed.
     pub fn remove(&mut self, position: u64) -> Option<Dot> {
-        let dot = self.dots.remove(&position)?;
-        self.positions.remove(&dot);
+        let dot = self.dots.remove(position)?;
+        self.positions.remove(dot);
         if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
             let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
             ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
@@ -289,19 +290,19 @@ impl<W> QueueReplica<W> {
 
     /// Returns the position and the dot of each held message, in order.
     pub fn messages(&self) -> impl DoubleEndedIterator<Item = (u64, Dot)> {
-        self.dots.iter().map(|(position, dot)| (*position, *dot))
+        self.dots.iter_from(0)
     }
 
     /// Returns the dot of a held message.
     #[must_use]
     pub fn dot_at(&self, position: u64) -> Option<Dot> {
-        self.dots.get(&position).copied()
+        self.dots.get(position)
     }
 
     /// Returns the position of a held message.
     #[must_use]
     pub fn position_of(&self, dot: Dot) -> Option<u64> {
-        self.positions.get(&dot).copied()
+        self.positions.get(dot)
     }
 
     /// Returns true if the replica needs no copy of a message.
@@ -361,8 +362,8 @@ impl<W> QueueReplica<W> {
     }
 
     fn find(&self, dots: &DotSet) -> Vec<u64> {
-        let held = dots.runs().flat_map(|(first, number)| self.positions.range(first..=Dot { number, ..first }));
-        held.map(|(_, position)| *position).collect()
+        let held = dots.runs().flat_map(|(first, number)| self.positions.between(first, Dot { number, ..first }));
+        held.map(|(_, position)| position).collect()
     }
 
     /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.

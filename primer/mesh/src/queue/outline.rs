@@ -53,7 +53,7 @@ impl<W> QueueReplica<W> {
         let figures = self.figures.as_ref().filter(|_| self.needs_outline(to))?.clone();
         // Done messages fill the gaps between the held ones, which keeps the set small.
         let is_in_use =
-            |&(first, number): &(Dot, u64)| self.positions.range(first..=Dot { number, ..first }).next().is_some();
+            |&(first, number): &(Dot, u64)| self.positions.between(first, Dot { number, ..first }).next().is_some();
         let mut dots = DotSet::default();
         self.seen.runs().filter(is_in_use).for_each(|(first, last)| dots.insert_run(first, last));
         Some(Outline { dots, figures })

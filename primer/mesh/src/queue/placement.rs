@@ -148,11 +148,9 @@ impl<W> QueueReplica<W> {
     }
 
     fn has_surplus(&self) -> bool {
-        let first_after = |dot: &Dot| {
-            let next_actor = Dot { actor: dot.actor.checked_add(1)?, number: 0 };
-            self.positions.range(next_actor..).next().map(|(dot, _)| *dot)
-        };
-        let mut one_of_each_actor = std::iter::successors(self.positions.keys().next().copied(), first_after);
+        let first_from = |actor| self.positions.iter_from(Dot { actor, number: 0 }).next().map(|(dot, _)| dot);
+        let first_after = |dot: &Dot| first_from(dot.actor.checked_add(1)?);
+        let mut one_of_each_actor = std::iter::successors(first_from(0), first_after);
         one_of_each_actor.any(|dot| !dot.is_of(self.placement.own))
     }
 

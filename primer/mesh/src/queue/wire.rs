@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use primer_core::{queue, shares::PartyId};
-pub use prost::Message;
+pub use prost::{
+    Message,
+    bytes::{Bytes, BytesMut},
+};
 
 use super::summary::Summary;
 use crate::replica::DotSet;
@@ -171,11 +174,11 @@ pub struct GroupFigures {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct QueueMessage {
     /// Note with the dot, as in the store.
-    #[prost(bytes = "vec", tag = "1")]
-    pub note: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub note: Bytes,
     /// Expiry, topic, properties and payload.
-    #[prost(bytes = "vec", tag = "2")]
-    pub content: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub content: Bytes,
     /// Time until the message is due.
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,

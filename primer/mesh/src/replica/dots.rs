@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::id::NodeId;
+use crate::{id::NodeId, run_map::Consecutive};
 
 /// Bits of an actor that tell its node.
 const NODE_BITS: u64 = 0x3FF << 22;
@@ -32,6 +32,16 @@ pub struct Dot {
     pub actor: u64,
     /// Number among the messages of the actor, from 1 and without gaps.
     pub number: u64,
+}
+
+impl Consecutive for Dot {
+    fn forward(self, steps: u64) -> Self {
+        self.with(self.number + steps)
+    }
+
+    fn steps_to(self, later: Self) -> Option<u64> {
+        self.number.steps_to(later.number).filter(|_| self.actor == later.actor)
+    }
 }
 
 impl Dot {

@@ -380,8 +380,14 @@ impl Replica {
     }
 
     /// Returns the position and dot of each held message, in the order of the queue.
-    pub fn messages(&self) -> impl ExactSizeIterator<Item = (u64, Dot)> {
+    pub fn messages(&self) -> impl Iterator<Item = (u64, Dot)> {
         self.held.iter()
+    }
+
+    /// Returns the number of entries in memory for the held messages. Consecutive messages of one node share an entry.
+    #[must_use]
+    pub fn entry_count(&self) -> usize {
+        self.held.entry_count()
     }
 
     /// Returns the held messages among `dots`, in the order of the queue.

@@ -77,6 +77,7 @@ fn takes_bundles(hub: &Hub, node: NodeId) -> bool {
 fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) {
     let first = burst.get(indexes.start);
     let mut payloads = Writer::default();
+    payloads.0.reserve(BUNDLE_BYTES_MAX.min((indexes.len() - 1) * first.len()));
     let mut count = 1;
     for next in indexes.skip(1).map(|index| burst.get(index)) {
         let is_alike = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;

@@ -32,7 +32,10 @@ impl SessionState {
     }
 
     /// Restores the identity of the client that was connected last before a restart.
-    pub(crate) fn was_read_by(&mut self, hub: &Hub, identity: Identity) {
+    pub(crate) fn was_read_by(&mut self, hub: &Hub, mut identity: Identity) {
+        if identity.client_id == self.client_id {
+            identity.client_id = Arc::clone(&self.client_id); // one copy of the text
+        }
         self.membership.join(&hub.parties, &identity);
         self.will.iter_mut().for_each(|will| will.set_user(&identity));
         self.reader = Some(Arc::new(identity));

@@ -189,7 +189,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         to: NodeId,
         room: usize,
         part: &mut Part,
-        encode: impl Fn(&C, Option<Dot>) -> QueueMessage,
+        mut encode: impl FnMut(&C, Option<Dot>) -> QueueMessage,
     ) -> bool {
         let remote = &mut self.peers.entry(to).or_default().consumers;
         let mut bytes = 0;

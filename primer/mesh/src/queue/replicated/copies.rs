@@ -102,7 +102,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         to: NodeId,
         mut room: usize,
         part: &mut Part,
-        encode: impl Fn(&C, Option<Dot>) -> QueueMessage,
+        mut encode: impl FnMut(&C, Option<Dot>) -> QueueMessage,
     ) -> Option<Unsent> {
         let peer = self.peers.entry(to).or_default();
         let stream = &mut peer.copies;

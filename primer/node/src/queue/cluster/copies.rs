@@ -7,7 +7,7 @@ use primer_mesh::{
     id::NodeId,
     queue::{
         replicated::{Admission, Arrival, Loaded, Unsent},
-        wire::{Part, QueueMessage},
+        wire::{Bytes, BytesMut, Part, QueueMessage},
     },
     replica::Dot,
     wire::Content as _,
@@ -18,7 +18,7 @@ use crate::{
     cluster::Forwarded,
     inner::Inner,
     journal::{self, Want, Whereabouts, content},
-    limits::COPIES_DISK_PERCENT,
+    limits::{COPIES_BUFFER_BYTES, COPIES_DISK_PERCENT, COPY_HEAD_BYTES},
     queue::{
         item::{Item, Shared, Wishes},
         reading, record,
@@ -26,18 +26,39 @@ use crate::{
     },
 };
 
-/// Encodes a message for another node. Deadlines travel as the time left.
-pub(super) fn encode(inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) -> QueueMessage {
-    let due_ms = item.due_unix_ms().map(|due| inner.clock.from_steady_ms(Some(due)));
-    let mut message = QueueMessage {
-        delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms),
-        note: Vec::with_capacity(64),
-        window_ms: 0,
-        content: Vec::with_capacity(item.message.len() + 16),
-    };
-    record::note(&mut message.note, item.priority, item.time_unix_ms, &item.extra(), dot);
-    Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, &mut message.content);
-    message
+/// Encoder of messages for another node.
+#[derive(Debug, Default)]
+pub(super) struct Encoder {
+    scratch: Vec<u8>,
+    buffer: BytesMut,
+}
+
+impl Encoder {
+    /// Encodes a message. Deadlines travel as the time left.
+    pub(super) fn encode(&mut self, inner: &Inner, now_ms: u64, item: &Item, dot: Option<Dot>) -> QueueMessage {
+        let scratch = &mut self.scratch;
+        scratch.reserve(item.message.len() + COPY_HEAD_BYTES);
+        record::note(scratch, item.priority, item.time_unix_ms, &item.extra(), dot);
+        let note_len = scratch.len();
+        Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
+        let mut content = self.take_encoded();
+        let note = content.split_to(note_len);
+        let due_ms = item.due_unix_ms().map(|due| inner.clock.from_steady_ms(Some(due)));
+        QueueMessage { note, content, delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms), window_ms: 0 }
+    }
+
+    /// Empties `scratch`. A small message moves to the shared buffer, and a large one keeps its allocation.
+    fn take_encoded(&mut self) -> Bytes {
+        if self.scratch.len() > COPIES_BUFFER_BYTES / 2 {
+            return std::mem::take(&mut self.scratch).into();
+        }
+        if self.buffer.capacity() < self.scratch.len() {
+            self.buffer = BytesMut::with_capacity(COPIES_BUFFER_BYTES);
+        }
+        self.buffer.extend_from_slice(&self.scratch);
+        self.scratch.clear();
+        self.buffer.split().freeze()
+    }
 }
 
 pub(super) fn decode(now_ms: u64, message: &QueueMessage) -> Option<(Item, Option<Dot>)> {
@@ -59,7 +80,8 @@ impl SharedQueue {
         part: &mut Part,
     ) -> bool {
         let Some(replicated) = &mut state.replicated else { return false };
-        let encode = |item: &Shared, dot| encode(inner, now_ms, &item.0, dot);
+        let mut encoder = Encoder::default();
+        let encode = |item: &Shared, dot| encoder.encode(inner, now_ms, &item.0, dot);
         let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
         if let Some(Unsent::Stored(from)) = unsent

@@ -37,7 +37,8 @@ impl QueueState {
     pub(super) fn send_deals(&mut self, inner: &Inner, now_ms: u64, to: NodeId, room: usize, part: &mut Part) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
         replicated.send_consumers(&self.machine, &self.inboxes, to, part);
-        replicated.send_deals(&self.inboxes, to, room, part, |item, dot| copies::encode(inner, now_ms, &item.0, dot))
+        let mut encoder = copies::Encoder::default();
+        replicated.send_deals(&self.inboxes, to, room, part, |item, dot| encoder.encode(inner, now_ms, &item.0, dot))
     }
 
     /// Sends the answer of a local consumer to the node that has dealt.

@@ -187,7 +187,7 @@ fn encode_seen(inner: &Inner, Seen { envelope, standing }: &Seen) -> SeenMessage
     let now_ms = inner.clock.now_ms();
     SeenMessage {
         position: envelope.position().0,
-        message: copies::encode(inner, now_ms, envelope.item(), None),
+        message: copies::Encoder::default().encode(inner, now_ms, envelope.item(), None),
         is_leased: *standing == Standing::Leased,
         wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
     }

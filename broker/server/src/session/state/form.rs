@@ -1,0 +1,332 @@
+//! Small forms of a session while it is not locked (docs/decisions/0073).
+//!
+//! Most sessions of a large site have no connection and no message. Their locks expand them and shrink them again, so
+//! no other module has to know the forms.
+
+use std::{
+    mem::take,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use parking_lot::MutexGuard;
+use primer::{
+    cluster::{
+        NodeId, Stamp,
+        replica::{ReplicaStub, ownership::Ownership},
+    },
+    face::Charge,
+};
+use primer_core::backlog::{Backlog, Bounds, Position};
+use primer_mqtt::session::HibernatedSession;
+
+use super::{SessionState, consuming::Consuming, durable::Durable};
+use crate::{
+    access::Identity,
+    inspect::traffic::{Traffic, Visit},
+    schema::ReplicaNote,
+    session::{attachment::Stage, filters::Filters, party::Membership, replica::SessionReplica},
+};
+
+/// Form in which the state of a session is in memory.
+#[derive(Debug)]
+pub(super) enum Form {
+    Whole(Box<SessionState>),
+    Hibernated(Box<Hibernated>),
+    Stub(Box<SessionStub>),
+}
+
+/// Fields of a [`SessionState`] that every form has.
+#[derive(Debug)]
+struct Essentials {
+    bounds: Arc<Bounds>,
+    next_position: Position,
+    claim: Option<Box<Stamp>>,
+    reader: Option<Arc<Identity>>,
+    is_restricted: bool,
+    session_expiry_s: u32,
+    connection: u32,
+    consuming: Option<Box<Consuming>>,
+    subscriptions: Filters,
+    subscription_bytes: usize,
+    charge: Charge,
+    membership: Membership,
+    traffic: Traffic,
+}
+
+/// Session without a connection, a message or a will.
+#[derive(Debug)]
+pub(super) struct Hibernated {
+    essentials: Essentials,
+    machine: HibernatedSession,
+    replica: Option<Box<SessionReplica>>,
+    durable: Option<Box<Durable>>,
+    ends_at_ms: u64,
+    visit: Option<Visit>,
+    /// Places of the last connection among the [`contenders`](SessionState::contenders).
+    accepted: u64,
+    answered: u64,
+}
+
+/// Session that [is a stub](SessionState::is_stub). It lacks what is left of past connections at this node.
+#[derive(Debug)]
+pub(super) struct SessionStub {
+    essentials: Essentials,
+    messages: ReplicaStub,
+    note: ReplicaNote,
+    ownership: Ownership,
+    placed: Option<(u64, NodeId)>,
+    may_lack: bool,
+}
+
+/// Lock of a session, whose state is whole meanwhile.
+#[derive(Debug)]
+pub(crate) struct SessionGuard<'s> {
+    form: MutexGuard<'s, Form>,
+    may_hibernate: bool,
+}
+
+impl<'s> SessionGuard<'s> {
+    #[inline]
+    pub(super) fn new(mut form: MutexGuard<'s, Form>, client_id: &Arc<str>) -> Self {
+        match &mut *form {
+            Form::Whole(_) => {}
+            Form::Hibernated(hibernated) => *form = Form::Whole(hibernated.expand(client_id)),
+            Form::Stub(stub) => *form = Form::Whole(stub.expand(client_id)),
+        }
+        Self { form, may_hibernate: true }
+    }
+
+    /// Leaves it to a later lock to let the session hibernate, because the next use is likely to come soon.
+    pub(super) const fn stay_awake(&mut self) {
+        self.may_hibernate = false;
+    }
+
+    #[inline(never)]
+    fn shrink(&mut self) {
+        if let Some(stub) = SessionStub::take(self) {
+            *self.form = Form::Stub(stub);
+        } else if self.may_hibernate
+            && let Some(hibernated) = Hibernated::take(self)
+        {
+            *self.form = Form::Hibernated(hibernated);
+        }
+    }
+}
+
+impl Deref for SessionGuard<'_> {
+    type Target = SessionState;
+
+    #[inline]
+    fn deref(&self) -> &SessionState {
+        match &*self.form {
+            Form::Whole(state) => state,
+            Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
+        }
+    }
+}
+
+impl DerefMut for SessionGuard<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut SessionState {
+        match &mut *self.form {
+            Form::Whole(state) => state,
+            Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
+        }
+    }
+}
+
+impl Drop for SessionGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.is_free() {
+            self.shrink();
+        }
+    }
+}
+
+impl Essentials {
+    fn take(state: &mut SessionState) -> Self {
+        // All fields are named, so that a new one cannot be forgotten.
+        let SessionState {
+            queue,
+            claim,
+            reader,
+            is_restricted,
+            consuming,
+            session_expiry_s,
+            subscriptions,
+            subscription_bytes,
+            connection,
+            charge,
+            membership,
+            traffic,
+            // The small forms keep these by themselves, as far as they need them.
+            replica: _,
+            machine: _,
+            durable: _,
+            ends_at_ms: _,
+            visit: _,
+            contenders: _,
+            // These are known, empty or without a meaning in a small form.
+            client_id: _,
+            outbox: _,
+            attachment: _,
+            stage: _,
+            replays: _,
+            receiving: _,
+            will: _,
+            will_queue: _,
+            will_due_ms: _,
+            marks: _,
+            ages: _,
+        } = state;
+        Self {
+            bounds: Arc::clone(queue.bounds()),
+            next_position: queue.next_position(),
+            claim: claim.take(),
+            reader: reader.take(),
+            is_restricted: *is_restricted,
+            session_expiry_s: *session_expiry_s,
+            connection: *connection,
+            consuming: consuming.take(),
+            subscriptions: take(subscriptions),
+            subscription_bytes: *subscription_bytes,
+            charge: take(charge),
+            membership: take(membership),
+            traffic: take(traffic),
+        }
+    }
+
+    fn expand(&mut self, client_id: &Arc<str>, replica: Option<Box<SessionReplica>>) -> Box<SessionState> {
+        let mut queue = Backlog::new(Arc::clone(&self.bounds));
+        queue.skip_to(self.next_position);
+        queue.report_all(replica.is_some());
+        Box::new(SessionState {
+            stage: Stage::Established,
+            ends_at_ms: u64::MAX,
+            replica,
+            claim: self.claim.take(),
+            reader: self.reader.take(),
+            is_restricted: self.is_restricted,
+            session_expiry_s: self.session_expiry_s,
+            connection: self.connection,
+            consuming: self.consuming.take(),
+            subscriptions: take(&mut self.subscriptions),
+            subscription_bytes: self.subscription_bytes,
+            charge: take(&mut self.charge),
+            membership: take(&mut self.membership),
+            traffic: take(&mut self.traffic),
+            ..SessionState::new(Arc::clone(client_id), queue)
+        })
+    }
+}
+
+impl Hibernated {
+    /// Takes the fields of a free session; `None` if it has more than this form can hold.
+    fn take(state: &mut SessionState) -> Option<Box<Self>> {
+        let has_messages = !state.queue.is_blank() || !state.replays.is_empty();
+        let has_will = state.will.is_some() || state.will_queue.is_some();
+        let is_opening = !state.is_established() || !state.contenders.waiting.is_empty();
+        // The inlet of a bridge has these without a connection.
+        let has_answers = state.marks.is_some() || !state.outbox.is_empty();
+        if has_messages || has_will || is_opening || has_answers {
+            return None;
+        }
+        let machine = state.machine.to_hibernated()?;
+        Some(Box::new(Self {
+            essentials: Essentials::take(state),
+            machine,
+            replica: state.replica.take(),
+            durable: state.durable.take(),
+            ends_at_ms: state.ends_at_ms,
+            visit: state.visit,
+            accepted: state.contenders.accepted,
+            answered: state.contenders.answered,
+        }))
+    }
+
+    #[cold]
+    fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
+        let mut state = self.essentials.expand(client_id, self.replica.take());
+        state.machine = self.machine.into();
+        state.durable = self.durable.take();
+        state.ends_at_ms = self.ends_at_ms;
+        state.visit = self.visit;
+        state.contenders.accepted = self.accepted;
+        state.contenders.answered = self.answered;
+        state
+    }
+}
+
+impl SessionStub {
+    /// Takes the fields of a session; `None` if it is no stub.
+    fn take(state: &mut SessionState) -> Option<Box<Self>> {
+        if !state.is_stub() {
+            return None;
+        }
+        let SessionReplica {
+            mut messages,
+            note,
+            ownership,
+            placed,
+            may_lack,
+            is_scheduled: _,
+            is_retiring: _,
+            exchanges: _,
+        } = *state.replica.take()?;
+        let essentials = Essentials::take(state);
+        Some(Box::new(Self { essentials, messages: messages.take_stub(), note, ownership, placed, may_lack }))
+    }
+
+    #[cold]
+    fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
+        let mut replica = SessionReplica::new(take(&mut self.messages).into(), self.note, self.ownership.clone());
+        replica.placed = self.placed;
+        replica.may_lack = self.may_lack;
+        self.essentials.expand(client_id, Some(Box::new(replica)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use primer::face::SubscriberKey;
+    use primer_mqtt::codec::packet::PacketId;
+
+    use super::*;
+    use crate::session::SharedSession;
+
+    fn offline_session() -> SharedSession {
+        let session =
+            SharedSession::new(SubscriberKey(1), "pump".into(), Backlog::new(crate::Options::default().queue));
+        session.lock().stage = Stage::Established;
+        session
+    }
+
+    fn is_hibernated(session: &SharedSession) -> bool {
+        matches!(*session.state.lock(), Form::Hibernated(_))
+    }
+
+    #[test]
+    fn an_offline_session_hibernates_in_256_bytes_and_wakes_up_as_it_was() {
+        let session = offline_session();
+        let mut state = session.lock();
+        state.queue.skip_to(Position(7));
+        state.ends_at_ms = 8;
+        state.contenders.accepted = 9;
+        state.contenders.answered = 10;
+        state.connection = 11;
+        let before = format!("{:?}", *state);
+        drop(state);
+        assert!(is_hibernated(&session));
+        assert!(size_of::<Hibernated>() <= 256, "{} bytes", size_of::<Hibernated>());
+        assert_eq!(format!("{:?}", *session.lock()), before);
+    }
+
+    #[test]
+    fn a_session_with_an_open_exchange_stays_whole() {
+        let session = offline_session();
+        session.lock().machine.restore_received(PacketId::new(1).unwrap(), None);
+        assert!(!is_hibernated(&session));
+    }
+}

@@ -1,0 +1,144 @@
+//! Ordered map that keeps consecutive keys with consecutive values as one *run* (run-length encoding).
+//!
+//! The messages that one node adds to a queue have consecutive positions and consecutive dots. A backlog therefore
+//! needs one entry for each change of the publishing node, and not one for each message.
+
+use std::collections::BTreeMap;
+
+/// Key or value that has successors.
+pub(crate) trait Consecutive: Copy + Ord {
+    /// Returns the successor after this number of steps, which exists.
+    fn forward(self, steps: u64) -> Self;
+
+    /// Returns the number of steps to `later`; `None` if no number of steps leads there.
+    fn steps_to(self, later: Self) -> Option<u64>;
+}
+
+impl Consecutive for u64 {
+    fn forward(self, steps: u64) -> Self {
+        self + steps
+    }
+
+    fn steps_to(self, later: Self) -> Option<u64> {
+        later.checked_sub(self)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RunMap<K, V> {
+    /// Runs by their first keys. They do not overlap, and none is empty.
+    runs: BTreeMap<K, Run<V>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Run<V> {
+    first_value: V,
+    len: u64,
+}
+
+impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
+    /// Adds a new key.
+    ///
+    /// # Panics
+    /// Panics if the map has the key.
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        if let Some((steps, run)) = self.run_before_mut(key) {
+            assert!(steps >= run.len, "a key has one value");
+            if steps == run.len && run.first_value.steps_to(value) == Some(steps) {
+                run.len += 1;
+                return;
+            }
+        }
+        self.runs.insert(key, Run { first_value: value, len: 1 });
+    }
+
+    pub(crate) fn remove(&mut self, key: K) -> Option<V> {
+        let (steps, run) = self.run_before_mut(key).filter(|(steps, run)| *steps < run.len)?;
+        let value = run.first_value.forward(steps);
+        let behind = run.len - steps - 1;
+        run.len = steps;
+        if steps == 0 {
+            self.runs.remove(&key);
+        }
+        if behind > 0 {
+            self.runs.insert(key.forward(1), Run { first_value: value.forward(1), len: behind });
+        }
+        Some(value)
+    }
+
+    pub(crate) fn get(&self, key: K) -> Option<V> {
+        self.rest_of_run(key).map(|rest| rest.first_value)
+    }
+
+    /// Returns the keys from `first` on with their values, in ascending order.
+    pub(crate) fn iter_from(&self, first: K) -> impl DoubleEndedIterator<Item = (K, V)> {
+        let begun = self.rest_of_run(first).map(|rest| (first, rest));
+        let later = self.runs.range(first..).map(|(key, run)| (*key, *run)).filter(move |(key, _)| *key > first);
+        let entries = |(key, run): (K, Run<V>)| {
+            (0..run.len).map(move |steps| (key.forward(steps), run.first_value.forward(steps)))
+        };
+        begun.into_iter().chain(later).flat_map(entries)
+    }
+
+    /// Returns the keys from `first` up to and including `last` with their values, in ascending order.
+    pub(crate) fn between(&self, first: K, last: K) -> impl Iterator<Item = (K, V)> {
+        self.iter_from(first).take_while(move |(key, _)| *key <= last)
+    }
+
+    /// Returns the number of runs, by which the memory grows.
+    pub(crate) fn run_count(&self) -> usize {
+        self.runs.len()
+    }
+
+    /// Returns the part of a run that begins with `key`.
+    fn rest_of_run(&self, key: K) -> Option<Run<V>> {
+        let (first, run) = self.runs.range(..=key).next_back()?;
+        let steps = first.steps_to(key).filter(|steps| *steps < run.len)?;
+        Some(Run { first_value: run.first_value.forward(steps), len: run.len - steps })
+    }
+
+    /// Returns the last run that begins at `key` or before, with the steps from its beginning to `key`.
+    fn run_before_mut(&mut self, key: K) -> Option<(u64, &mut Run<V>)> {
+        let (first, run) = self.runs.range_mut(..=key).next_back()?;
+        Some((first.steps_to(key)?, run))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::replica::Dot;
+
+    proptest! {
+        #[test]
+        fn runs_answer_like_a_plain_map(changes in prop::collection::vec((0..2u64, 0..12u64, 0..2u64), 0..200)) {
+            let mut runs = RunMap::default();
+            let mut plain = BTreeMap::new();
+            for (actor, place, shift) in changes {
+                // A peer can send any number, so the keys reach the end of the type.
+                let key = Dot { actor, number: u64::MAX - 11 + place };
+                let removed = plain.remove(&key);
+                prop_assert_eq!(runs.get(key), removed);
+                prop_assert!(runs.iter_from(key).skip(removed.iter().len()).eq(plain.clone().split_off(&key)));
+                prop_assert_eq!(runs.remove(key), removed);
+                if removed.is_none() {
+                    runs.insert(key, place + shift);
+                    plain.insert(key, place + shift);
+                }
+                prop_assert!(runs.iter_from(Dot::default()).eq(plain.clone()));
+            }
+        }
+    }
+
+    #[test]
+    fn a_backlog_of_one_node_is_one_run() {
+        let mut dots = RunMap::default();
+        for position in 0..1_000 {
+            dots.insert(position, Dot { actor: 7, number: position + 1 });
+            dots.remove(position.wrapping_sub(500));
+        }
+        assert_eq!((dots.iter_from(0).count(), dots.run_count()), (500, 1));
+    }
+}
