@@ -306,9 +306,9 @@ impl Found {
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
         state.replicate(hub, note, done, |position| self.dots.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
-        if let Some(missing) = known.entries.get(schema::GAPS).and_then(|value| Runs::decode(value).ok()) {
-            replica.messages.restore_gaps(DotSet::from(&missing));
-        }
+        let dots_at = |key| DotSet::from(&Runs::decode(known.entries.get(key).unwrap_or_default()).unwrap_or_default());
+        replica.messages.restore_gaps(dots_at(schema::GAPS));
+        replica.messages.restore_spares(&dots_at(schema::SPARES));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.machine.set_last_packet_id(primer::system::random() as u16);
         replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));

@@ -39,7 +39,10 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
     let mut released: BTreeMap<u64, u16> = BTreeMap::new();
     for (key, value) in queue.entries.iter() {
         let taken = match (key, key.first()) {
-            (schema::EXPIRY | schema::GONE_AT | schema::REPLICA | schema::EXCHANGES | schema::GAPS, _)
+            (
+                schema::EXPIRY | schema::GONE_AT | schema::REPLICA | schema::EXCHANGES | schema::GAPS | schema::SPARES,
+                _,
+            )
             | (_, Some(&schema::DONE)) => Some(()),
             (schema::USER, _) => schema::read_identity(value).map(|identity| session.by = Some(identity.into())),
             (schema::WILL, _) => will(value).map(|will| session.will = Some(will)),

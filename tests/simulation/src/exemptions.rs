@@ -41,11 +41,8 @@ pub(crate) enum Reason {
     ConnectUnwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,
-    /// The node has started with a wrong clock and could not ask another node, so it did not know the time. Changes of
-    /// subscriptions keep the stamps of that time.
-    TimeUnknown,
-    /// The same for all other changes, if the node has not learnt the right time afterwards: it has stopped again
-    /// first, the other node's clock was wrong too, or the link has held up that node's hello.
+    /// The node has started with a wrong clock and could not ask another node, and has not learnt the right time
+    /// afterwards: it has stopped again first, the other node's clock was wrong too, or the link has held up its hello.
     TimeNeverLearnt,
     /// The node is on one side of a split, and a session that returns to it may have no copy there.
     CutOff,
@@ -83,9 +80,8 @@ impl Exemptions {
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
                     for steps in time_unknown(schedule, spell) {
                         if never_learns_time(schedule, node, &steps) {
-                            all.add(Reason::TimeNeverLearnt, node, steps.clone());
+                            all.add(Reason::TimeNeverLearnt, node, steps);
                         }
-                        all.add(Reason::TimeUnknown, node, steps);
                     }
                 }
                 Fault::Joins => all.add(Reason::NoMember, node, 0..schedule.end()),

@@ -143,6 +143,11 @@ impl RowValue for Common {
         key.first() != Some(&SESSION)
     }
 
+    /// Only the key of a subscription has a zero. The claim of a session is also in its connection and in its reports.
+    fn has_movable_claim(key: &[u8]) -> bool {
+        key.first() == Some(&SESSION) && key.contains(&0)
+    }
+
     fn returns_groups(&self) -> bool {
         matches!(self, Self::Member(member) if member.level >= 2)
     }

@@ -191,7 +191,7 @@ impl<V: RowValue> Feed<V> {
 
     /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
     pub fn end_restoring(&mut self, now_ms: u64) {
-        let own = self.rows.iter().filter(|row| row.stamp.is_by(self.origin.node));
+        let own = self.rows.iter().filter(|row| claim::is_by(row.stamp, self.origin.node));
         let stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
         self.restamping.stored_ms = stored_ms;
         // The stored time can be a second older than the stored rows. A new row must not pass for one of these.

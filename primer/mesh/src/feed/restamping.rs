@@ -12,6 +12,7 @@ use super::{Feed, Row, RowValue};
 use crate::{
     id::{Mark, Stamp},
     limits::{RESTAMPED_LAG_MS_MIN, TIME_MS_MAX, TIME_STEPS_MAX},
+    replica::claim,
 };
 
 #[derive(Debug, Clone)]
@@ -67,13 +68,9 @@ impl<V: RowValue> Feed<V> {
             let next_step = steps.iter().find(|step| row.mark.number <= step.written);
             their_lead_ms.saturating_sub(next_step.map_or(own_lead_ms, |step| step.lead_ms))
         };
-        let is_new = |row: &&Arc<Row<V>>| {
-            let is_own = row.mark.origin == self.origin && row.stamp.is_by(self.origin.node);
-            is_own && row.stamp.unix_ms > self.restamping.stored_ms
-        };
-        let must_move = |row: &&Arc<Row<V>>| V::may_be_restamped(&row.key) && lag_of(row) >= RESTAMPED_LAG_MS_MIN;
+        let must_move = |row: &&Arc<Row<V>>| self.is_dated_here(row) && lag_of(row) >= RESTAMPED_LAG_MS_MIN;
         let from_own = self.rows.iter_from_mark(Mark { origin: self.origin, number: 0 });
-        let rows: Vec<Arc<Row<V>>> = from_own.filter(is_new).filter(must_move).cloned().collect();
+        let rows: Vec<Arc<Row<V>>> = from_own.filter(must_move).cloned().collect();
         let first = self.written() + 1;
         let mut changed = Vec::new();
         for row in rows {
@@ -82,6 +79,18 @@ impl<V: RowValue> Feed<V> {
         }
         self.restamping.done = Some(Restamped { numbers: first..=self.written(), lag_ms: self.lead_ms - own_lead_ms });
         changed
+    }
+
+    /// Returns true if this process has given a row the time of its writing, and may correct that time.
+    fn is_dated_here(&self, row: &Row<V>) -> bool {
+        let node = self.origin.node;
+        let is_own = if V::may_be_restamped(&row.key) {
+            row.stamp.is_by(node)
+        } else {
+            // A revision has the time of its claim, and not that of its writing.
+            V::has_movable_claim(&row.key) && claim::is_by(row.stamp, node) && claim::of(row.stamp) == row.stamp
+        };
+        is_own && row.mark.origin == self.origin && row.stamp.unix_ms > self.restamping.stored_ms
     }
 
     /// Returns the stamp for a change that was due at `time_ms`, before the start of this process. The stamp replaces
@@ -100,7 +109,7 @@ impl<V: RowValue> Feed<V> {
     pub(super) fn stamp_against(&self, present: &Row<V>, stamp: Stamp) -> Stamp {
         let Some(Restamped { numbers, lag_ms }) = &self.restamping.done else { return stamp };
         let is_restamped = present.mark.origin == self.origin && numbers.contains(&present.mark.number);
-        let is_from_before = stamp.is_by(self.origin.node) && stamp < present.stamp;
+        let is_from_before = claim::is_by(stamp, self.origin.node) && stamp < present.stamp;
         if is_restamped && is_from_before { later(stamp, *lag_ms) } else { stamp }
     }
 }

@@ -14,6 +14,14 @@ pub trait RowValue: Clone {
         true
     }
 
+    /// Returns true if a node that has written this key before it knew the time may date its [claim] anew, although the
+    /// key [may not be restamped](Self::may_be_restamped) otherwise.
+    ///
+    /// [claim]: crate::replica::claim
+    fn has_movable_claim(_key: &[u8]) -> bool {
+        false
+    }
+
     /// Returns false for the value of a member that needs a message of its own for each share group, because it does
     /// not say which groups have refused a message.
     fn returns_groups(&self) -> bool {

@@ -66,6 +66,10 @@ impl<V: RowValue> RowValue for Value<V> {
         key.strip_prefix(&[HOST]).is_none_or(V::may_be_restamped)
     }
 
+    fn has_movable_claim(key: &[u8]) -> bool {
+        key.strip_prefix(&[HOST]).is_some_and(V::has_movable_claim)
+    }
+
     /// Routes and members count as one table.
     fn table_len(key: &[u8]) -> usize {
         key.strip_prefix(&[HOST]).map_or(0, |key| 1 + V::table_len(key))

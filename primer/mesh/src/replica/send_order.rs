@@ -25,6 +25,8 @@ pub(super) struct SendOrder {
     reserve: Option<Range<u64>>,
     /// Unsent [spare copies](super::Supply::Spare) that no catch-up has dealt with.
     spares: DotSet,
+    /// True if the host's store says that there are spare copies.
+    has_stored_spares: bool,
     /// True if the last search has found only messages that have to wait.
     is_blocked: bool,
     /// True if something has changed since the last search.
@@ -65,6 +67,23 @@ impl SendOrder {
 
     pub(super) fn has_spares(&self) -> bool {
         !self.spares.is_empty()
+    }
+
+    /// Returns the spare copies if the first one has come, or the last one has gone, since the last call.
+    pub(super) fn take_unstored_spares(&mut self) -> Option<&DotSet> {
+        let has_spares = self.has_spares();
+        let has_changed = std::mem::replace(&mut self.has_stored_spares, has_spares) != has_spares;
+        has_changed.then_some(&self.spares)
+    }
+
+    /// Makes spare copies of the unsent messages that the node of `first` has numbered from that one on.
+    pub(super) fn restore_spares(&mut self, first: Dot) {
+        self.has_stored_spares = true;
+        for (start, last) in self.unsent.runs() {
+            if start.is_of_same_node(first) && start.actor >= first.actor {
+                self.spares.insert_run(start.max(first), last);
+            }
+        }
     }
 
     /// Returns the messages among `seen` that a catch-up need not fetch.

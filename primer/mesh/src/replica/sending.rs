@@ -88,4 +88,17 @@ impl Replica {
     pub fn restore_gaps(&mut self, missing: DotSet) {
         self.gaps.restore(missing);
     }
+
+    /// Returns the first spare copies, or none after the last one has gone, if the host's store has to learn of that.
+    /// Further ones need no change there, because they follow the first.
+    pub fn take_unstored_spares(&mut self) -> Option<&DotSet> {
+        self.order.take_unstored_spares()
+    }
+
+    /// Takes back the last result of [`take_unstored_spares`](Self::take_unstored_spares), after the messages.
+    pub fn restore_spares(&mut self, stored: &DotSet) {
+        if let Some((first, _)) = stored.runs().next() {
+            self.order.restore_spares(first);
+        }
+    }
 }

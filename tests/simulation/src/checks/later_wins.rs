@@ -4,7 +4,7 @@
 use super::{Evidence, Verdict};
 use crate::{
     exemptions::Reason,
-    load::registers::{Kind, Operation},
+    load::registers::Operation,
     world::{SECOND, seconds},
 };
 
@@ -49,16 +49,11 @@ fn is_binding(evidence: &Evidence<'_>, operation: &Operation) -> bool {
         steps.any(|step| evidence.exemptions.covers(reason, operation.node, step))
     };
     let may_be_lost = is_exempt(Reason::OnlyCopy) || is_exempt(Reason::Unwritten);
-    operation.is_acknowledged && !may_be_lost && !is_exempt(misdated(operation))
+    operation.is_acknowledged && !may_be_lost && !is_exempt(Reason::TimeNeverLearnt)
 }
 
 /// Returns true if nobody can know that an operation took effect well before the last one.
 fn may_win(evidence: &Evidence<'_>, operation: &Operation, last: &Operation) -> bool {
     let is_older = operation.ended_at.is_some_and(|ended_at| ended_at + SECOND < last.sent_at);
-    !is_older || evidence.exemptions.covers(misdated(operation), operation.node, operation.sent_at)
-}
-
-/// Returns the reason for which an operation may have the stamp of another time.
-fn misdated(operation: &Operation) -> Reason {
-    if operation.register.kind == Kind::Subscription { Reason::TimeUnknown } else { Reason::TimeNeverLearnt }
+    !is_older || evidence.exemptions.covers(Reason::TimeNeverLearnt, operation.node, operation.sent_at)
 }

@@ -615,3 +615,26 @@ fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
         assert!(got.iter().copied().eq(1..=sent), "awake for {awake} steps, cut for {cut}: {got:?}");
     }
 }
+
+/// Regression: a box without a battery clock started during the cut, and dated the SUBSCRIBE before the UNSUBSCRIBE.
+#[test]
+fn a_subscription_at_a_box_that_has_started_in_1970_replaces_an_earlier_unsubscription() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut van = world.connect(0, persistent("van"), &[("orders", 1)]);
+    world.run(5 * SECOND);
+    world.cut_off(1);
+    world.cut_power(1);
+    world.run(30 * SECOND);
+    van.send(&wire::unsubscribe(Version::V5, 9, &["orders"]));
+    world.until("the UNSUBACK", |_| van.next());
+    van.send(&wire::disconnect());
+
+    world.machines[1].clock.set_to_1970();
+    world.boot(1);
+    world.run(5 * SECOND);
+    let mut van = world.connect(1, persistent("van"), &[("orders", 1)]);
+    world.heal();
+    world.run(10 * SECOND);
+    publish(world, 0, "orders", "go");
+    assert_eq!(payloads(world, &mut van), ["go"]);
+}

@@ -80,6 +80,23 @@ fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
     assert_eq!(receive(world, 0), Vec::from_iter(0..10));
 }
 
+/// Regression: a node forgot with its process that its copies were only spare ones, and sent them before older messages.
+#[test]
+fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
+    let world = &mut five_nodes();
+    let [keeper, absent, _] = stubs(world)[..] else { panic!("three stubs") };
+    world.cut_power(absent); // the client may be there, so the nodes of publishers keep spare copies
+    world.run(5 * SECOND);
+    publish(world, 0, 0..10);
+    publish(world, keeper, 10..20);
+    world.run(SECOND / 5);
+    assert!(!stubs(world).contains(&keeper));
+    world.kill(keeper);
+    world.boot(keeper);
+    world.boot(absent);
+    assert_eq!(receive(world, keeper), Vec::from_iter(0..20));
+}
+
 #[test]
 fn a_start_makes_no_node_a_holder() {
     let world = &mut five_nodes();

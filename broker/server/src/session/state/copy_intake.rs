@@ -146,6 +146,7 @@ impl SessionState {
             // The next cut may leave this node with the client and without the holders. Its new messages would then
             // overtake this one. The acknowledgement does not depend on the spare copy.
             self.hold(hub, batch, &Held { burst, index, wish, dot, supply: Supply::Spare, is_first: false });
+            self.store_spares(hub);
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
             if replica.messages.handle_own_refusal(own, &mut message) {

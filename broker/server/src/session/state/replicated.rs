@@ -172,6 +172,7 @@ impl SessionState {
             self.pump(hub, hub.plane.clock.now_ms());
             self.wake();
         }
+        self.store_spares(hub);
         self.count_dropped(hub); // also notifies the store
         self.account(hub);
         reports.into_iter().map(|(node, report)| (node, self.encode(hub, &report))).collect()
@@ -263,6 +264,15 @@ impl SessionState {
             self.store_gone(position, at);
         }
         self.schedule(hub);
+    }
+
+    /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
+    pub(super) fn store_spares(&mut self, hub: &Hub) {
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
+        let Some(spares) = self.replica.as_mut().and_then(|one| one.messages.take_unstored_spares()) else { return };
+        let value = Runs::from(spares).encode_to_vec().into();
+        durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
+        durable.note(journal);
     }
 
     /// Removes messages that the replica does not hold any more.
