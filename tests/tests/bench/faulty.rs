@@ -131,7 +131,8 @@ fn a_lower_qos_than_asked_for_is_an_error() {
 /// ending with only an error.
 #[test]
 fn a_backlog_that_was_trimmed_is_lost_messages() {
-    let broker = Launch::new().args(&["--max-queued-messages", "100"]).start();
+    // The first messages can overtake the subscriber's DISCONNECT. Those in flight cannot be trimmed.
+    let broker = Launch::new().args(&["--max-queued-messages", "100", "--max-inflight", "10"]).start();
     let words = format!("backlog -n 1000 -c 2 -d 1 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
     let received = count(&report, "received");

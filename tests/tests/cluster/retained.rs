@@ -92,12 +92,16 @@ fn a_subscriber_ends_with_the_winner_of_two_simultaneous_publishes() {
             }
         });
     }
-    let stored = retained(&cluster, 0, "valve/+", TOPICS);
+    let mut looker = cluster.client(0, "looker");
+    looker.subscribe("valve/+", 1);
+    // This client can get the repetitions of the winners as well, which have no retain flag.
+    let from_store = std::iter::repeat_with(|| looker.recv()).filter(|message| message.retain).take(TOPICS);
+    let stored: BTreeMap<_, _> = from_store.map(|message| (message.topic.clone(), message.text())).collect();
     let mut last = BTreeMap::new();
     let mut count = 0;
-    while count < 2 * TOPICS || !last.values().eq(&stored) {
+    while count < 2 * TOPICS || last != stored {
         let message = subscriber.recv();
-        last.insert(message.topic.clone(), format!("{}={}", message.topic, message.text()));
+        last.insert(message.topic.clone(), message.text());
         count += 1;
     }
 }
