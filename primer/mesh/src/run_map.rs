@@ -28,6 +28,7 @@ impl Consecutive for u64 {
 pub(crate) struct RunMap<K, V> {
     /// Runs by their first keys. They do not overlap, and none is empty.
     runs: BTreeMap<K, Run<V>>,
+    len: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +43,7 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
     /// # Panics
     /// Panics if the map has the key.
     pub(crate) fn insert(&mut self, key: K, value: V) {
+        self.len += 1;
         if let Some((steps, run)) = self.run_before_mut(key) {
             assert!(steps >= run.len, "a key has one value");
             if steps == run.len && run.first_value.steps_to(value) == Some(steps) {
@@ -57,6 +59,7 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
         let value = run.first_value.forward(steps);
         let behind = run.len - steps - 1;
         run.len = steps;
+        self.len -= 1;
         if steps == 0 {
             self.runs.remove(&key);
         }
@@ -85,9 +88,9 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
         self.iter_from(first).take_while(move |(key, _)| *key <= last)
     }
 
-    /// Returns the number of runs, by which the memory grows.
-    pub(crate) fn run_count(&self) -> usize {
-        self.runs.len()
+    /// Returns the number of keys.
+    pub(crate) const fn len(&self) -> usize {
+        self.len
     }
 
     /// Returns the part of a run that begins with `key`.
@@ -139,6 +142,6 @@ mod tests {
             dots.insert(position, Dot { actor: 7, number: position + 1 });
             dots.remove(position.wrapping_sub(500));
         }
-        assert_eq!((dots.iter_from(0).count(), dots.run_count()), (500, 1));
+        assert_eq!((dots.len(), dots.runs.len()), (500, 1));
     }
 }

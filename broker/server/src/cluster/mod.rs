@@ -22,14 +22,17 @@ use std::{io, sync::Arc};
 use primer::{
     cluster::{
         Cluster, OWN_TABLE, Request, Responder, Transport,
-        replica::stopping::{MayStop, Readiness},
+        replica::{
+            stopping::{MayStop, Readiness},
+            wire::Notice,
+        },
     },
     face::name,
     tls::{self, KEY_ENTRY, TlsTransport},
 };
 use serde_json::{Value, json};
 
-use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored};
+use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored, sys::events};
 
 pub(crate) use self::arrivals::deliver;
 pub use self::options::ClusterOptions;
@@ -77,9 +80,14 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         responder.send(&());
     });
     on(hub, |hub, question, responder| responder.send(&client_ids::answer(&hub, &question)));
-    on(hub, |hub, notice, responder| match sessions::reports::handle(&hub, notice) {
-        Some(carried_out) => carried_out.then(|_| responder.send(&())),
-        None => responder.send(&()),
+    on(hub, |hub, notice: Notice, responder| {
+        if let Some(client_id) = &notice.disconnected {
+            events::repeat_connected(&hub, client_id);
+        }
+        match sessions::reports::handle(&hub, notice) {
+            Some(carried_out) => carried_out.then(|_| responder.send(&())),
+            None => responder.send(&()),
+        }
     });
     on(hub, |hub, answer, responder| responder.send(&questions::settle(&hub, &answer)));
     on(hub, |hub, will, responder| responder.send(&refused_wills::handle(&hub, will)));

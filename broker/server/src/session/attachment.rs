@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, task::Waker};
 use primer::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 
-use crate::{access::Identity, inspect::traffic::AckTimer, sys::events::ConnectEvent};
+use crate::{access::Identity, inspect::traffic::AckTimer};
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
 #[derive(Debug)]
@@ -51,6 +51,16 @@ pub(crate) struct Connected {
     pub(crate) expects_successor: bool,
     /// Content of the event `connected`, if a node of a cluster has published it to any subscriber.
     pub(crate) announced: Option<Box<ConnectEvent>>,
+}
+
+/// Content of an event `connected`, apart from the identity of the client.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConnectEvent {
+    pub(crate) unix_ms: u64,
+    pub(crate) protocol_level: u8,
+    pub(crate) clean_start: bool,
+    pub(crate) keep_alive_s: u16,
+    pub(crate) session_expiry_s: u32,
 }
 
 /// Stage in the life of a session.

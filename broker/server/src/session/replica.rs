@@ -50,7 +50,7 @@ impl SessionReplica {
     pub(crate) fn is_unused(&self) -> bool {
         let is_elsewhere = !self.ownership.is_home() && self.placed.is_some() && !self.is_holder();
         let is_at_rest = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
-        is_elsewhere && is_at_rest && self.messages.messages().next().is_none()
+        is_elsewhere && is_at_rest && self.messages.held_count() == 0
     }
 
     /// Returns true if the holders are those of the present view and home.
@@ -60,6 +60,6 @@ impl SessionReplica {
 
     /// Returns the bytes charged to the session.
     pub(crate) fn memory(&self) -> usize {
-        REPLICA_BYTES + (self.messages.entry_count() + self.messages.held_back()) * DOT_BYTES
+        REPLICA_BYTES + (self.messages.held_count() + self.messages.held_back()) * DOT_BYTES
     }
 }

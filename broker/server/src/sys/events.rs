@@ -17,22 +17,13 @@ use crate::{
     publish::{batch::Batch, pipeline},
     session::{
         SharedSession,
+        attachment::ConnectEvent,
         ending::{Ending, Farewell},
     },
 };
 
 /// Reason for a connection that has ended without a DISCONNECT.
 pub(crate) const CLOSED: &str = "tcp_closed";
-
-/// Content of an event `connected`, apart from the identity of the client.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ConnectEvent {
-    unix_ms: u64,
-    protocol_level: u8,
-    clean_start: bool,
-    keep_alive_s: u16,
-    session_expiry_s: u32,
-}
 
 /// Reports that a client has its session.
 pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {

@@ -44,8 +44,8 @@ impl HeldMessages {
         self.by_position.iter_from(0)
     }
 
-    pub(super) fn entry_count(&self) -> usize {
-        self.by_position.run_count() + self.index.len()
+    pub(super) const fn len(&self) -> usize {
+        self.by_position.len()
     }
 
     /// Returns the held messages among `dots`. The order is that of the queue if each actor's messages are in order.

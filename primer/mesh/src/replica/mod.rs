@@ -384,10 +384,10 @@ impl Replica {
         self.held.iter()
     }
 
-    /// Returns the number of entries in memory for the held messages. Consecutive messages of one node share an entry.
+    /// Returns the number of held messages.
     #[must_use]
-    pub fn entry_count(&self) -> usize {
-        self.held.entry_count()
+    pub const fn held_count(&self) -> usize {
+        self.held.len()
     }
 
     /// Returns the held messages among `dots`, in the order of the queue.

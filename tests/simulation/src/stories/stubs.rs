@@ -80,7 +80,7 @@ fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
     assert_eq!(receive(world, 0), Vec::from_iter(0..10));
 }
 
-/// Regression: a node forgot with its process that its copies were only spare ones, and sent them before older messages.
+/// Regression: a restarted node forgot that its copies were only spare ones, and sent them before older messages.
 #[test]
 fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
     let world = &mut five_nodes();

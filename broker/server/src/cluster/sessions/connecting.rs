@@ -205,8 +205,8 @@ pub(crate) async fn await_predecessor(hub: &Hub, client_id: &str) {
     }
 }
 
-/// Tells the other nodes of a client's event `disconnected`. The node of its next connection cannot wait for a node that
-/// is stalled or cut off, and may have published `connected` already.
+/// Tells the other nodes of a client's event `disconnected`. The node of its next connection cannot wait for a node
+/// that is stalled or cut off, and may have published `connected` already.
 pub(crate) fn tell_successor(hub: &Hub, client_id: &str) {
     let Some(cluster) = hub.plane.node.cluster().cloned() else { return };
     // Subscribers at a third node need the event before its correction.

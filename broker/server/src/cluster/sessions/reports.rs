@@ -16,7 +16,6 @@ use crate::{
     hub::Hub,
     limits::{NODES_PATIENCE, SWEEP_PAUSE_MS},
     session::{SessionState, SharedSession},
-    sys::events,
 };
 
 /// Lets replicas act, and sends each node its reports in one notice.
@@ -47,7 +46,7 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
 
 /// Carries out a notice. Returns the confirmation that the answer has to wait for.
 pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>> {
-    let Notice { from, rows, reports, taken_over, disconnected } = notice;
+    let Notice { from, rows, reports, taken_over, .. } = notice;
     let from = NodeId(from);
     let mut merged = Vec::new();
     let mut unknown = Vec::new();
@@ -63,9 +62,6 @@ pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>
     }
     send(hub, from, unknown);
     poll(hub, merged);
-    if let Some(client_id) = disconnected {
-        events::repeat_connected(hub, &client_id);
-    }
     // Most clients had no connection here, and need no further round of notices.
     let taken_over = taken_over.filter(|_| hub.replication.has_just_yielded(hub.plane.clock.now_ms()));
     let ended = taken_over.map(|client_id| when_ended(hub, client_id.into()));
