@@ -49,18 +49,8 @@ pub(crate) struct Connected {
     pub(crate) intruders: u16,
     /// True once another node has been told that a client may take this identifier over.
     pub(crate) expects_successor: bool,
-    /// Content of the event `connected`, if a node of a cluster has published it to any subscriber.
-    pub(crate) announced: Option<Box<ConnectEvent>>,
-}
-
-/// Content of an event `connected`, apart from the identity of the client.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ConnectEvent {
-    pub(crate) unix_ms: u64,
-    pub(crate) protocol_level: u8,
-    pub(crate) clean_start: bool,
-    pub(crate) keep_alive_s: u16,
-    pub(crate) session_expiry_s: u32,
+    /// Time of the event `connected`, in milliseconds since 1970; `None` until it is published.
+    pub(crate) announced_unix_ms: Option<u64>,
 }
 
 /// Stage in the life of a session.
@@ -141,7 +131,7 @@ impl Connected {
             ack_timer: None,
             intruders: 0,
             expects_successor: false,
-            announced: None,
+            announced_unix_ms: None,
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     publish::{batch::Batch, pipeline},
     session::{
         SharedSession,
-        attachment::ConnectEvent,
+        attachment::Connected,
         ending::{Ending, Farewell},
     },
 };
@@ -51,19 +51,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
             username.as_ref().map(|name| format!(", u'{}'", name.escape_debug())).unwrap_or_default(),
         );
     }
-    let event = ConnectEvent {
-        unix_ms: hub.plane.clock.unix_ms(),
-        protocol_level: terms.version.level(),
-        clean_start: terms.clean_start,
-        keep_alive_s: terms.keep_alive_s,
-        session_expiry_s: terms.session_expiry_s,
-    };
-    if is_watched_in_cluster(hub, client_id)
-        && let Some(connection) = session.lock().attachment.connected_mut()
-    {
-        connection.announced = Some(Box::new(event));
-    }
-    publish_connected(hub, identity, event);
+    publish_connected(hub, session);
 }
 
 /// Publishes `connected` again if the client is connected here, because another node has published `disconnected` for
@@ -71,24 +59,30 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
 pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
     let _order_guard = hub.replication.event_order.lock();
     let Some(session) = hub.registry.get(client_id) else { return };
-    let mut state = session.lock();
-    let Some(connection) = state.attachment.connected_mut().filter(|one| one.close.is_none()) else { return };
-    let Some(&event) = connection.announced.as_deref() else { return };
-    let identity = Arc::clone(&connection.identity);
-    drop(state);
-    publish_connected(hub, &identity, event);
+    let is_announced_and_open = |one: &Connected| one.announced_unix_ms.is_some() && one.close.is_none();
+    let must_repeat = session.lock().attachment.connected().is_some_and(is_announced_and_open);
+    if must_repeat {
+        publish_connected(hub, &session);
+    }
 }
 
-fn publish_connected(hub: &Hub, identity: &Identity, event: ConnectEvent) {
+fn publish_connected(hub: &Hub, session: &SharedSession) {
+    let mut state = session.lock();
+    let session_expiry_s = state.session_expiry_s;
+    let Some(visit) = state.visit else { return };
+    let Some(connection) = state.attachment.connected_mut() else { return };
+    let connected_unix_ms = *connection.announced_unix_ms.get_or_insert(hub.plane.clock.unix_ms());
+    let identity = Arc::clone(&connection.identity);
+    drop(state);
     let payload = json!({
         "clientid": &*identity.client_id,
         "username": identity.username.as_deref(),
         "ipaddress": identity.peer.ip().to_string(),
-        "clean_start": event.clean_start,
-        "proto_ver": event.protocol_level,
-        "keepalive": event.keep_alive_s,
-        "expiry_interval": event.session_expiry_s,
-        "connected_at": event.unix_ms,
+        "clean_start": visit.clean_start,
+        "proto_ver": visit.level,
+        "keepalive": visit.keep_alive_s,
+        "expiry_interval": session_expiry_s,
+        "connected_at": connected_unix_ms,
         "ts": hub.plane.clock.unix_ms(),
     });
     publish(hub, &identity.client_id, "connected", &payload);
