@@ -34,6 +34,8 @@ pub enum Evidence {
     Same,
     /// The log has another record there, or has never had one.
     Different,
+    /// The replica has a record there, and does not know yet whether it is committed.
+    Pending,
     /// The two records at this offset decide.
     Compare(u64),
 }
@@ -119,6 +121,9 @@ pub fn evidence(own: &Status, theirs: &Status, restored_end: u64, offset: u64) -
     if offset >= theirs.first && theirs.next_held(offset) == Some(offset) {
         return Evidence::Compare(offset);
     }
+    if offset >= theirs.end && offset - theirs.end < theirs.uncommitted {
+        return Evidence::Pending;
+    }
     // Records in a gap that both histories have are older than the fork.
     let is_in_new_gap = theirs.gaps.iter().any(|gap| gap.contains(offset) && !own.gaps.contains(gap));
     if offset >= theirs.end || is_in_new_gap {
@@ -148,6 +153,15 @@ pub fn has_no_rival(directory: &Directory, chain: &[Life], reach: &Reach) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The second of two replicas commits a record before the head does, and must not append it again.
+    #[test]
+    fn a_record_in_the_tail_of_a_replica_is_not_judged_yet() {
+        let own = Status { end: 12, held: vec![Span { first: 0, end: 12 }], ..Status::default() };
+        let head = Status { end: 10, uncommitted: 1, held: vec![Span { first: 0, end: 10 }], ..Status::default() };
+        let found = [9, 10, 11].map(|offset| evidence(&own, &head, 11, offset));
+        assert_eq!(found, [Evidence::Compare(9), Evidence::Pending, Evidence::Different]);
+    }
 
     #[test]
     fn each_fork_is_found_with_few_probes() {

@@ -36,10 +36,12 @@ pub struct LocalLog {
     pub appended_end: u64,
     /// End of the committed batches.
     pub committed: Mark,
-    /// Offset behind the records that the start of this process has found.
+    /// Offset behind the committed records that the start of this process has found.
     pub restored_end: u64,
-    /// Index of the last batch, committed or not.
-    pub last_index: u64,
+    /// Ends of the batches that the start has found above the stored watermark.
+    restored_tail: Vec<Mark>,
+    /// End of the last batch, committed or not.
+    pub last: Mark,
     /// Trim point.
     pub first: u64,
     /// Part of the trim point that the log has committed.
@@ -86,8 +88,9 @@ pub struct Divergence {
 impl LocalLog {
     /// Takes the batches that a start has found, of which those up to `committed` are known to be committed.
     pub fn restore(&mut self, committed: Mark, batches: &[Batch]) {
-        let (known, tail) = batches.iter().cloned().partition(|batch| batch.end.index <= committed.index);
+        let (known, tail): (_, Vec<_>) = batches.iter().cloned().partition(|batch| batch.end.index <= committed.index);
         self.restored_end = committed.offset;
+        self.restored_tail = tail.iter().map(|batch| batch.end).collect();
         self.add(known);
         self.provisional.restore_tail(committed, tail);
     }
@@ -95,6 +98,9 @@ impl LocalLog {
     /// Adds committed batches.
     pub fn add(&mut self, batches: Vec<Batch>) {
         for batch in batches.into_iter().filter(|batch| !batch.records.is_empty()) {
+            if self.restored_tail.contains(&batch.end) {
+                self.restored_end = batch.end.offset;
+            }
             self.provisional.handle_commit(&batch);
             self.recent_bytes += bytes_of(&batch);
             self.recent.push_back(Batch { entries: Vec::new(), ..batch });
@@ -103,7 +109,7 @@ impl LocalLog {
 
     /// Takes over the state of the replica. Returns true if readers have to look again.
     pub fn follow(&mut self, replica: &Replica, own: Life) -> bool {
-        self.last_index = replica.end().index;
+        self.last = replica.end();
         self.provisional.follow(replica);
         self.has_caught_up |= replica.end() == replica.committed();
         let is_same = self.layout == *replica.layout() && self.committed == replica.committed();
@@ -253,6 +259,7 @@ impl LocalLog {
             is_member: self.is_member,
             first: self.first,
             end: self.committed.offset,
+            uncommitted: self.last.offset.saturating_sub(self.committed.offset),
             held: self.held(),
             gaps: self.gaps.clone(),
             bytes: self.file_bytes + self.recent_bytes as u64,

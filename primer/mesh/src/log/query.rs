@@ -296,6 +296,9 @@ pub struct Status {
     /// True if the disk limit of the node may have removed its oldest records.
     #[prost(bool, tag = "11")]
     pub may_have_evicted: bool,
+    /// Number of records that the node has above the watermark.
+    #[prost(uint64, tag = "12")]
+    pub uncommitted: u64,
 }
 
 /// Offsets from `first` to before `end`.

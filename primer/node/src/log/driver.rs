@@ -464,7 +464,7 @@ impl Driver {
     fn answer(&mut self) {
         for (log, admitted, asker) in std::mem::take(&mut self.waiting) {
             if let Some((shared, replica)) = self.shared.get(&log).zip(self.machine.replica(log)) {
-                shared.state.lock().last_index = replica.end().index;
+                shared.state.lock().last = replica.end();
             }
             let replica = self.machine.replica(log);
             let copies = replica.map(|replica| replica.layout().chain.len() as u32);

@@ -268,7 +268,7 @@ impl Logs {
 /// Answers with records, or else with the status.
 async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
     if query.waits {
-        let index = log.state.lock().last_index;
+        let index = log.state.lock().last.index;
         let is_ready = log.until(|state| state.can_answer(now_ms, query.read, index));
         // The status shows whether the log has become ready.
         let _ = timeout(BEAT, is_ready).await;

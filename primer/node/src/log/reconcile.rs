@@ -98,6 +98,7 @@ impl Comparison<'_> {
         match fork::evidence(own, theirs, restored_end, offset) {
             Evidence::Same => Some(false),
             Evidence::Different => Some(true),
+            Evidence::Pending => None,
             Evidence::Compare(offset) => self.records_differ(offset).await,
         }
     }

@@ -315,3 +315,10 @@ fn a_head_with_a_wrong_date_takes_no_request_twice() {
 fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
     replay_seed(305_813);
 }
+
+/// An old image had a record above its stored watermark, and the only replica that answered had not fetched it. The
+/// node took it for one that it had written on the old image, and appended it again.
+#[test]
+fn the_last_record_of_an_old_image_is_not_appended_again() {
+    replay_seed(313_640);
+}
