@@ -240,9 +240,14 @@ impl Membership {
         if able.clone().any(is_unknown) {
             return able.filter(|member| !member.is_steady && !member.candidate.is_program).count() < copies;
         }
-        let all = View { nodes: able.map(|member| member.candidate.clone()).collect(), ..View::default() };
-        let holders = all.choose(queue, None, copies);
-        holders.is_empty() || holders.iter().any(|node| self.queues.get(*node).is_some())
+        let reaches_chosen = |nodes| {
+            let holders = View { nodes, ..View::default() }.choose(queue, None, copies);
+            holders.is_empty() || holders.iter().any(|node| self.queues.get(*node).is_some())
+        };
+        let all = able.map(|member| member.candidate.clone());
+        // Full nodes may have kept their places, or have stepped back.
+        let in_place = all.clone().map(|one| Candidate { is_full: one.is_unwritable, ..one });
+        reaches_chosen(all.collect()) && reaches_chosen(in_place.collect())
     }
 
     /// Returns true in the last moments of a node in its cluster. The node is then alone in its view of the queues.

@@ -6,7 +6,8 @@ use primer_harness::{
 };
 
 use crate::cluster::fixture::{
-    Cluster, DATA, await_messages, await_ready, eventually, json, resume, status_of, subscribe_and_leave, worker,
+    Cluster, DATA, await_messages, await_ready, eventually, json, primer, resume, status_of, subscribe_and_leave,
+    worker,
 };
 
 #[test]
@@ -82,4 +83,34 @@ fn a_due_message_is_not_rejected_for_missing_copies() {
     for (queue, count) in [("wait", 1), ("reject", 1), ("$delayed", 0)] {
         await_messages(&cluster.nodes[0], queue, count);
     }
+}
+
+/// Regression: full nodes handed over all their queues, and so filled each node that was added for more room.
+#[test]
+fn a_full_node_keeps_its_share_when_nodes_are_added() {
+    let mut cluster = Cluster::start_with(4, &["--data", "data", "--disk-limit", "40M"]);
+    cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::terminate);
+    let queues: Vec<String> = (0..16).map(|number| format!("photos-{number}")).collect();
+    let mut camera = cluster.client(0, "camera");
+    for queue in &queues {
+        assert_eq!(camera.publish(&format!("$queue/{queue}"), "photo", 1), 0);
+    }
+    for at in 0..2 {
+        json(&cluster.nodes[at], &["queue", "create", &format!("ballast-{at}"), "--local"]);
+        let mut filler = cluster.client(at, "");
+        let topic = format!("$queue/ballast-{at}");
+        assert!((0..400).any(|_| filler.publish(&topic, vec![0; 150_000], 1) != 0), "the disk has no end");
+        eventually("the node is full", || status_of(&cluster.nodes[1 - at], at)["is_full"] == true);
+    }
+    cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::start_again);
+    let copies_at = |at: usize, queue: &String| {
+        let info = primer(&cluster.nodes[at], &["queue", "info", queue, "--json"]).stdout;
+        serde_json::from_slice::<serde_json::Value>(&info).ok()?["messages_here"].as_u64()
+    };
+    let mut moved = None;
+    eventually("the new nodes know all queues", || {
+        moved = queues.iter().flat_map(|queue| [2, 3].map(|at| copies_at(at, queue))).sum::<Option<u64>>();
+        moved > Some(0)
+    });
+    assert!(moved < Some(28), "{moved:?} of 32 copies have moved, and the share of two nodes is about 16");
 }

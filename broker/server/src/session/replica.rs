@@ -1,8 +1,10 @@
 //! Data of a persistent session in a cluster. Every node has a replica of each such session.
 
+use std::mem::take;
+
 use primer::cluster::{
     NodeId,
-    replica::{Replica, exchanges::ExchangeReplica, ownership::Ownership},
+    replica::{Replica, ReplicaStub, exchanges::ExchangeReplica, ownership::Ownership},
 };
 
 use crate::{
@@ -27,6 +29,28 @@ pub(crate) struct SessionReplica {
     pub(crate) exchanges: ExchangeReplica,
 }
 
+/// Form of a [`SessionReplica`] in a stub or a hibernated session.
+#[derive(Debug)]
+pub(crate) struct SmallReplica {
+    messages: ReplicaStub,
+    note: ReplicaNote,
+    ownership: Ownership,
+    placed: Option<(u64, NodeId)>,
+    may_lack: bool,
+    exchanges: Option<Box<ExchangeReplica>>,
+}
+
+impl SmallReplica {
+    pub(crate) fn expand(&mut self) -> Box<SessionReplica> {
+        Box::new(SessionReplica {
+            placed: self.placed,
+            may_lack: self.may_lack,
+            exchanges: self.exchanges.take().map(|exchanges| *exchanges).unwrap_or_default(),
+            ..SessionReplica::new(take(&mut self.messages).into(), self.note, self.ownership.clone())
+        })
+    }
+}
+
 impl SessionReplica {
     pub(crate) fn new(messages: Replica, note: ReplicaNote, ownership: Ownership) -> Self {
         Self {
@@ -38,6 +62,34 @@ impl SessionReplica {
             is_retiring: false,
             may_lack: false,
             exchanges: ExchangeReplica::default(),
+        }
+    }
+
+    /// Takes the fields of a replica that knows no message.
+    pub(crate) fn take_stub(&mut self) -> SmallReplica {
+        let messages = self.messages.take_stub();
+        self.shrink(messages)
+    }
+
+    /// Takes the fields of a replica whose messages are all done. Returns `None`, and changes nothing, for any other.
+    pub(crate) fn hibernate(&mut self) -> Option<SmallReplica> {
+        if self.is_scheduled || self.is_retiring {
+            return None;
+        }
+        let messages = self.messages.hibernate()?;
+        Some(self.shrink(messages))
+    }
+
+    fn shrink(&mut self, messages: ReplicaStub) -> SmallReplica {
+        // All fields are named, so that a new one cannot be forgotten.
+        let Self { note, ownership, placed, may_lack, exchanges, messages: _, is_scheduled: _, is_retiring: _ } = self;
+        SmallReplica {
+            messages,
+            note: *note,
+            ownership: ownership.clone(),
+            placed: *placed,
+            may_lack: *may_lack,
+            exchanges: (!exchanges.is_blank()).then(|| Box::new(take(exchanges))),
         }
     }
 

@@ -38,11 +38,12 @@ impl<W> QueueReplica<W> {
         if takes_copies {
             self.unbroken.insert(from, (actor, update.round, update.number));
         }
+        self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
         let changes = Changes { takes_copies, ..self.merge(&update.summary) };
         let is_of_present_queue = update.summary.deleted_ms == self.summary.deleted_ms;
         if self.summary.home.holder() == Some(from) && is_of_present_queue {
-            self.outline.clone_from(&update.outline);
+            self.take_outline(update.outline.as_ref());
         }
         if self.has_hole(&update.seen) {
             self.intact_node = Some(from);
@@ -190,6 +191,7 @@ impl<W> QueueReplica<W> {
             is_backlog,
             has_backlog: round.has_backlog(),
             is_chosen: self.placement.is_chosen(self.placement.own),
+            keeps_place: !self.placement.has_stepped_back(self.placement.own),
             is_to_holder: round.is_to_holder,
             wants_stored: self.placement.asks_to_store(to) && !round.is_caught_up,
             outline,

@@ -19,6 +19,8 @@ impl<W> QueueReplica<W> {
     /// each other can deliver a message twice. At-least-once groups allow that, and at-most-once groups also need the
     /// token.
     pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
+        self.follow_full_nodes(now_ms, view, name);
+        let view = &*self.placement.view_for_queue(view);
         // A node whose replica does not answer counts as absent. As the home or the successor it would block the queue.
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
         let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();

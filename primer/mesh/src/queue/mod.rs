@@ -70,6 +70,8 @@ pub struct QueueReplica<W> {
     placement: Placement,
     /// Outline in the last update of a home.
     outline: Option<Outline>,
+    /// Messages that any outline has named, and that were neither held nor done here at the last one.
+    outlined: DotSet,
     /// Figures of the host's queue, for the outlines of the local node.
     figures: Option<Figures>,
     /// Rounds with the nodes of the view.
@@ -111,6 +113,7 @@ impl<W> QueueReplica<W> {
             seen: DotSet::default(),
             placement: Placement::default(),
             outline: None,
+            outlined: DotSet::default(),
             figures: None,
             rounds: BTreeMap::new(),
             unbroken: BTreeMap::new(),
@@ -132,6 +135,7 @@ impl<W> QueueReplica<W> {
     /// Chooses `copies` holders for the queue `name`, and begins a new round with each node. The host calls the
     /// function whenever the view or `copies` changes.
     pub fn place(&mut self, now_ms: u64, view: &View, name: &str, copies: usize) {
+        self.update_own_place(view);
         self.placement = self.placement.next(view, name, copies);
         self.last_round = self.last_round.saturating_add(1);
         self.refusal_ms = None;

@@ -43,6 +43,21 @@ impl<W> QueueReplica<W> {
         }
     }
 
+    pub(super) fn take_outline(&mut self, outline: Option<&Outline>) {
+        if let Some(outline) = outline {
+            self.outlined.add(&outline.dots);
+            self.outlined = self.outlined.without(&self.seen);
+        }
+        self.outline = outline.cloned();
+    }
+
+    /// Returns true if the local node or the home has messages, and among them all that a former home has named.
+    pub(super) fn has_backlog_within_reach(&self) -> bool {
+        let at_home = self.unseen();
+        let has_messages = self.messages().next().is_some() || !at_home.is_empty();
+        has_messages && self.outlined.without(&self.seen).without(&at_home).is_empty()
+    }
+
     /// Returns the messages of the outline that are neither held nor done here.
     pub(super) fn unseen(&self) -> DotSet {
         self.outline().map(|outline| outline.dots.without(&self.seen)).unwrap_or_default()

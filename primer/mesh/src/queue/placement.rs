@@ -6,6 +6,11 @@
 //!
 //! A replica has either all older messages of an origin before a message, or no message of that origin. Any replica can
 //! therefore deal, or fill another one, without breaking the order of a publisher.
+//!
+//! A full node keeps its place in the queues whose messages it has. Another node in its place would fetch these too,
+//! and become full in turn. It *steps back* from a queue once it has refused a message, or if it holds none.
+
+use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{QueueReplica, round::Round};
 use crate::{
@@ -26,6 +31,9 @@ pub(super) struct Placement {
     /// True if the local node keeps its copies although it is not chosen.
     keeps_surplus: bool,
     shedding: Option<Shedding>,
+    copies: usize,
+    /// Nodes that have stepped back, as each has last told.
+    stepped_back: BTreeSet<NodeId>,
 }
 
 /// Step on the way to dropping the surplus.
@@ -41,13 +49,36 @@ impl Placement {
     /// Returns the choice that follows this one.
     pub(super) fn next(&self, view: &View, name: &str, copies: usize) -> Self {
         let copies = copies.max(view.copies);
+        let view = &*self.view_for_queue(view);
         let chosen = choose(view, name, copies);
         let keeps_surplus = view.get(view.own).is_some_and(|own| own.is_draining)
             // A node that made room by dropping these copies would be chosen again, fill up again, and so on.
             || choose(&with_room(view), name, copies).contains(&view.own);
         let was_holder = |node: &NodeId| self.chosen.contains(node) || self.former.contains(node);
         let former = view.others().filter(|node| was_holder(node) && !chosen.contains(node)).collect();
-        Self { own: view.own, chosen, former, keeps_surplus, shedding: None }
+        let stepped_back = self.stepped_back.iter().copied().filter(|node| view.get(*node).is_some()).collect();
+        Self { own: view.own, chosen, former, keeps_surplus, shedding: None, copies, stepped_back }
+    }
+
+    /// Returns the view in which the nodes that keep their places are not full.
+    pub(super) fn view_for_queue<'v>(&self, view: &'v View) -> Cow<'v, View> {
+        let keeps_place = |one: &Candidate| one.is_full && !one.is_unwritable && !self.has_stepped_back(one.node);
+        let mut view = Cow::Borrowed(view);
+        if view.nodes.iter().any(keeps_place) {
+            for one in view.to_mut().nodes.iter_mut().filter(|one| keeps_place(one)) {
+                one.is_full = false;
+            }
+        }
+        view
+    }
+
+    pub(super) fn has_stepped_back(&self, node: NodeId) -> bool {
+        self.stepped_back.contains(&node)
+    }
+
+    /// Returns true if that is news.
+    pub(super) fn set_stepped_back(&mut self, node: NodeId, has_stepped_back: bool) -> bool {
+        if has_stepped_back { self.stepped_back.insert(node) } else { self.stepped_back.remove(&node) }
     }
 
     pub(super) fn is_chosen(&self, node: NodeId) -> bool {
@@ -90,6 +121,33 @@ impl<W> QueueReplica<W> {
         self.placement.is_chosen(node)
             || self.summary.home.holder() == Some(node)
             || self.placement.former.contains(&node)
+    }
+
+    /// Lets the local node step back, until it has room again. Returns true if that has changed.
+    pub(super) fn update_own_place(&mut self, view: &View) -> bool {
+        let is_full = view.get(view.own).is_some_and(|own| own.is_full);
+        let is_of_no_use = self.refusal_ms.is_some() || self.messages().next().is_none();
+        let steps_back = is_full && (is_of_no_use || self.placement.has_stepped_back(view.own));
+        self.placement.set_stepped_back(view.own, steps_back)
+    }
+
+    /// Chooses the holders anew if a node has stepped back.
+    pub(super) fn follow_full_nodes(&mut self, now_ms: u64, view: &View, name: &str) {
+        if !view.nodes.iter().any(|one| one.is_full && !one.is_unwritable) {
+            return;
+        }
+        let copies = self.placement.copies;
+        let has_news = self.update_own_place(view);
+        if has_news || choose(&self.placement.view_for_queue(view), name, copies) != self.placement.chosen {
+            self.place(now_ms, view, name, copies);
+        }
+    }
+
+    /// Returns true if a chosen node takes messages, and has yet to confirm those up to a position.
+    pub(super) fn is_filling_chosen(&self, view: &View, position: u64) -> bool {
+        let chosen = view.staying().filter(|one| !one.is_unwritable && self.placement.is_chosen(one.node));
+        let mut rounds = chosen.filter_map(|one| self.rounds.get(&one.node));
+        rounds.any(|round| !round.is_refused && round.confirmed.position <= position)
     }
 
     /// Lets the holders of an earlier choice go, once the chosen nodes have all older messages.

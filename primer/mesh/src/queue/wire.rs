@@ -99,6 +99,9 @@ pub struct Update {
     /// From the home, for a receiver that lacks messages.
     #[prost(message, optional, tag = "14")]
     pub outline: Option<Outline>,
+    /// True if the sender keeps its place among the holders even while it is full. Older versions never do.
+    #[prost(bool, tag = "15")]
+    pub keeps_place: bool,
 }
 
 /// Messages of the home, without their contents.

@@ -13,7 +13,7 @@ use super::{
 use crate::limits::DONE_RUNS_MAX;
 
 /// Knowledge about missing messages.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Gaps {
     /// Missing messages that another node is known to hold.
     elsewhere: DotSet,

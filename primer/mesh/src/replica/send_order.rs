@@ -34,6 +34,17 @@ pub(super) struct SendOrder {
 }
 
 impl SendOrder {
+    /// Creates an order without messages, whose search goes on at a position.
+    pub(super) fn at(cursor: u64) -> Self {
+        Self { cursor, ..Self::default() }
+    }
+
+    /// Returns the position from which [`at`](Self::at) makes this order again; `None` if there is more to it.
+    pub(super) fn cursor_if_empty(&self) -> Option<u64> {
+        let has_messages = !self.unsent.is_empty() || !self.held_back.is_empty() || self.has_spares();
+        (!has_messages && self.reserve.is_none() && !self.has_stored_spares).then_some(self.cursor)
+    }
+
     /// Returns the position for a new message during a catch-up. `end` is the end of the queue.
     pub(super) fn park(&mut self, end: u64) -> u64 {
         self.reserve.get_or_insert(end..end + PARKING_DISTANCE).end.max(end)

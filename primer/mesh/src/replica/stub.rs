@@ -1,15 +1,41 @@
-//! Small form of a replica that knows no message (docs/decisions/0073).
+//! Small form of a replica that holds no message (docs/decisions/0073).
 
-use super::{Dot, DotSet, Replica};
-use crate::id::NodeId;
+use std::mem::take;
 
-/// Everything that a [blank](Replica::is_blank) replica knows: how to number and address the next message.
+use super::{Dot, DotSet, Replica, gaps::Gaps, send_order::SendOrder};
+use crate::{id::NodeId, limits::OFFER_PAUSE_MS_MIN};
+
+/// Replica without messages and work. It knows how to number and address the next message.
 #[derive(Debug, Default)]
 pub struct ReplicaStub {
     last: Dot,
-    holders: Vec<NodeId>,
+    holders: Box<[NodeId]>,
     placement: u32,
     rounds: u64,
+    past: Option<Box<Past>>,
+}
+
+/// Knowledge that is left of the messages that are done.
+#[derive(Debug, PartialEq)]
+struct Past {
+    /// Runs of the done messages. A [`DotSet`] takes 280 bytes even for one run.
+    done: Box<[(Dot, u64)]>,
+    arrived: Box<[Dot]>,
+    gaps: Option<Box<Gaps>>,
+    cursor: u64,
+    offer_pause_ms: u64,
+}
+
+impl Default for Past {
+    fn default() -> Self {
+        Self {
+            done: Box::default(),
+            arrived: Box::default(),
+            gaps: None,
+            cursor: 0,
+            offer_pause_ms: OFFER_PAUSE_MS_MIN,
+        }
+    }
 }
 
 impl Replica {
@@ -25,14 +51,72 @@ impl Replica {
     /// Panics if the replica holds a message.
     pub fn take_stub(&mut self) -> ReplicaStub {
         assert!(self.held.dots().is_empty(), "a stub has no messages");
-        let holders = std::mem::take(&mut self.holders);
-        ReplicaStub { last: self.last, holders, placement: self.placement, rounds: self.rounds }
+        let holders = take(&mut self.holders).into();
+        ReplicaStub { last: self.last, holders, placement: self.placement, rounds: self.rounds, past: None }
+    }
+
+    /// Like [`take_stub`](Self::take_stub), but the stub keeps the done messages. Returns `None`, and changes nothing,
+    /// if the replica has messages or work.
+    pub fn hibernate(&mut self) -> Option<ReplicaStub> {
+        let has_work = !self.is_idle() || self.lost.is_some() || !self.leftovers.is_empty() || !self.owed.is_empty();
+        if has_work || !self.held.dots().is_empty() || self.seen != self.done {
+            return None;
+        }
+        let past = Past {
+            cursor: self.order.cursor_if_empty()?,
+            done: self.done.runs().collect(),
+            arrived: take(&mut self.arrived).into(),
+            gaps: (self.gaps != Gaps::default()).then(|| Box::new(take(&mut self.gaps))),
+            offer_pause_ms: self.offer_pause_ms,
+        };
+        let past = (past != Past::default()).then(|| Box::new(past));
+        Some(ReplicaStub { past, ..self.take_stub() })
     }
 }
 
 /// The replica goes on with the same actor, because only the numbers of one actor keep the order of a publisher.
 impl From<ReplicaStub> for Replica {
-    fn from(ReplicaStub { last, holders, placement, rounds }: ReplicaStub) -> Self {
-        Self { last, holders, placement, rounds, ..Self::new(last.actor, DotSet::default()) }
+    fn from(ReplicaStub { last, holders, placement, rounds, past }: ReplicaStub) -> Self {
+        let past = past.map_or_else(Past::default, |past| *past);
+        let mut done = DotSet::default();
+        for (first, last) in past.done {
+            done.insert_run(first, last);
+        }
+        Self {
+            last,
+            holders: holders.into(),
+            placement,
+            rounds,
+            arrived: past.arrived.into(),
+            gaps: past.gaps.map(|gaps| *gaps).unwrap_or_default(),
+            order: SendOrder::at(past.cursor),
+            offer_pause_ms: past.offer_pause_ms,
+            ..Self::new(last.actor, done)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOT: Dot = Dot { actor: 3, number: 9 };
+
+    #[test]
+    fn a_replica_whose_messages_are_done_wakes_up_as_it_was() {
+        let mut replica = Replica::new(7, DOT.into());
+        replica.holders = vec![NodeId(1), NodeId(2)];
+        replica.order = SendOrder::at(5);
+        replica.note_arrival(DOT);
+        replica.gaps.give_up(DOT.with(1), 8);
+        let before = format!("{replica:?}");
+        assert_eq!(format!("{:?}", Replica::from(replica.hibernate().unwrap())), before);
+    }
+
+    #[test]
+    fn a_replica_with_work_stays_awake() {
+        let mut replica = Replica::new(7, DotSet::default());
+        replica.offer(0);
+        assert!(replica.hibernate().is_none());
     }
 }

@@ -99,6 +99,8 @@ pub struct Page {
     pub next: Option<BrowseFrom>,
     /// Number of messages whose records are damaged or cannot be read now.
     pub unreadable: usize,
+    /// True if no holder has answered, so that the page has only the messages of this node.
+    pub is_partial: bool,
 }
 
 /// Maximum number of messages examined per page.
@@ -113,7 +115,8 @@ impl Queue {
     pub async fn browse(&self, browse: &Browse) -> Page {
         match self.browse_at_home(browse).await {
             AtHome::Answered(page) => page,
-            AtHome::Here | AtHome::Unanswered => self.browse_here(browse).await,
+            AtHome::Here => self.browse_here(browse).await,
+            AtHome::Unanswered => Page { is_partial: true, ..self.browse_here(browse).await },
         }
     }
 

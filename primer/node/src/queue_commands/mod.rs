@@ -173,7 +173,10 @@ async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, ro
     let clock = &node.inner.clock;
     let now_ms = node.inner.clock.now_ms();
     let due_unix_ms = |due_ms: u64| clock.unix_ms().saturating_add(due_ms.saturating_sub(now_ms));
-    let Page { messages, mut next, unreadable } = queue.browse(&browse).await;
+    let Page { messages, mut next, unreadable, is_partial } = queue.browse(&browse).await;
+    if is_partial && messages.is_empty() {
+        return Err(QueueError::OutOfReach(queue.name().to_owned()).to_string());
+    }
     let mut shown = Vec::new();
     let mut bytes = 0;
     for seen in &messages {

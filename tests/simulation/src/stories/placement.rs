@@ -355,3 +355,50 @@ fn a_purge_without_any_holder_is_an_error() {
     let purged = at_node(world, others[0], async |queue| queue.purge().await);
     assert_eq!(purged, Err(QueueError::OutOfReach(JOBS.to_owned())));
 }
+
+/// Regression: the purge was refused, and a node without a copy showed an empty queue.
+#[test]
+fn a_queue_that_has_outlived_both_holders_is_browsed_and_purged() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..20);
+    for holder in holders {
+        world.cut_power(holder);
+        world.run(SETTLED);
+    }
+    for at in &others {
+        let page = at_node(world, *at, async |queue| queue.browse(&Browse::default()).await);
+        assert_eq!(page.messages.len(), 20, "at node{at}");
+    }
+    assert_eq!(at_node(world, others[0], async |queue| queue.purge().await), Ok(20));
+}
+
+#[test]
+fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    push(world, holders[0], 0..20);
+    world.run(SETTLED);
+    holders.into_iter().for_each(|holder| world.cut_power(holder));
+    world.run(SETTLED);
+    let browsed = world.command(others[0], "queue", &json!({"command": "browse", "name": JOBS}));
+    assert!(browsed["error"].as_str().is_some_and(|error| error.contains("out of reach")), "{browsed}");
+    push(world, others[0], 20..22);
+    for at in others {
+        let purged = at_node(world, at, async |queue| queue.purge().await);
+        assert_eq!(purged, Err(QueueError::OutOfReach(JOBS.to_owned())), "at node{at}");
+    }
+}
+
+/// Regression: the drain ended as soon as the other holder had confirmed, which then had the only copy.
+#[test]
+fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    let backlog = vec![Message::new(vec![0; 1_000]); 200];
+    at_node(world, holders[0], async move |queue| queue.push_all(&backlog).await);
+    world.slow_down();
+    let drained = world.command(holders[1], "cluster", &json!({"command": "drain"}));
+    assert!(drained["error"].is_null(), "{drained}");
+    assert_eq!(messages_at(world, &others).iter().sum::<usize>(), 200);
+}

@@ -10,13 +10,7 @@ use std::{
 };
 
 use parking_lot::MutexGuard;
-use primer::{
-    cluster::{
-        NodeId, Stamp,
-        replica::{ReplicaStub, ownership::Ownership},
-    },
-    face::Charge,
-};
+use primer::{cluster::Stamp, face::Charge};
 use primer_core::backlog::{Backlog, Bounds, Position};
 use primer_mqtt::session::HibernatedSession;
 
@@ -24,8 +18,12 @@ use super::{SessionState, consuming::Consuming, durable::Durable};
 use crate::{
     access::Identity,
     inspect::traffic::{Traffic, Visit},
-    schema::ReplicaNote,
-    session::{attachment::Stage, filters::Filters, party::Membership, replica::SessionReplica},
+    session::{
+        attachment::Stage,
+        filters::Filters,
+        party::Membership,
+        replica::{SessionReplica, SmallReplica},
+    },
 };
 
 /// Form in which the state of a session is in memory.
@@ -59,7 +57,7 @@ struct Essentials {
 pub(super) struct Hibernated {
     essentials: Essentials,
     machine: HibernatedSession,
-    replica: Option<Box<SessionReplica>>,
+    replica: Option<Box<SmallReplica>>,
     durable: Option<Box<Durable>>,
     ends_at_ms: u64,
     visit: Option<Visit>,
@@ -72,11 +70,7 @@ pub(super) struct Hibernated {
 #[derive(Debug)]
 pub(super) struct SessionStub {
     essentials: Essentials,
-    messages: ReplicaStub,
-    note: ReplicaNote,
-    ownership: Ownership,
-    placed: Option<(u64, NodeId)>,
-    may_lack: bool,
+    replica: SmallReplica,
 }
 
 /// Lock of a session, whose state is whole meanwhile.
@@ -234,10 +228,14 @@ impl Hibernated {
             return None;
         }
         let machine = state.machine.to_hibernated()?;
+        let replica = match &mut state.replica {
+            Some(replica) => Some(Box::new(replica.hibernate()?)),
+            None => None,
+        };
         Some(Box::new(Self {
             essentials: Essentials::take(state),
             machine,
-            replica: state.replica.take(),
+            replica,
             durable: state.durable.take(),
             ends_at_ms: state.ends_at_ms,
             visit: state.visit,
@@ -248,7 +246,7 @@ impl Hibernated {
 
     #[cold]
     fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
-        let mut state = self.essentials.expand(client_id, self.replica.take());
+        let mut state = self.essentials.expand(client_id, self.replica.as_deref_mut().map(SmallReplica::expand));
         state.machine = self.machine.into();
         state.durable = self.durable.take();
         state.ends_at_ms = self.ends_at_ms;
@@ -265,26 +263,13 @@ impl SessionStub {
         if !state.is_stub() {
             return None;
         }
-        let SessionReplica {
-            mut messages,
-            note,
-            ownership,
-            placed,
-            may_lack,
-            is_scheduled: _,
-            is_retiring: _,
-            exchanges: _,
-        } = *state.replica.take()?;
-        let essentials = Essentials::take(state);
-        Some(Box::new(Self { essentials, messages: messages.take_stub(), note, ownership, placed, may_lack }))
+        let replica = state.replica.as_mut()?.take_stub();
+        Some(Box::new(Self { essentials: Essentials::take(state), replica }))
     }
 
     #[cold]
     fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
-        let mut replica = SessionReplica::new(take(&mut self.messages).into(), self.note, self.ownership.clone());
-        replica.placed = self.placed;
-        replica.may_lack = self.may_lack;
-        self.essentials.expand(client_id, Some(Box::new(replica)))
+        self.essentials.expand(client_id, Some(self.replica.expand()))
     }
 }
 

@@ -50,12 +50,15 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Election { is_adopted, has_token_moved, awaits_token, silent_keeper }
     }
 
-    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on the
-    /// result.
+    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on that.
+    ///
+    /// A draining node also waits for the holder that replaces it, or the queue would be left with one copy less.
     pub fn check_copies(&mut self, position: u64) -> bool {
         let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
         self.handed_over_below = if is_safe { position + 1 } else { 0 };
-        is_safe
+        let is_draining = self.view.get(self.view.own).is_some_and(|own| own.is_draining);
+        let awaits_successor = is_draining && self.replica.is_filling_chosen(&self.view, position);
+        is_safe && !awaits_successor
     }
 
     /// Makes the queue a lone queue with only the messages that the cluster lacks. `is_at_most_once` is the mode of
@@ -105,7 +108,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns the node that carries out an operation on all messages.
     #[must_use]
     pub fn route(&self, membership: &Membership) -> Route {
-        if !self.reaches_holder(membership) {
+        // Other nodes may have taken the places of the holders, one after the other.
+        if !self.reaches_holder(membership) && !self.replica.has_backlog_within_reach() {
             return Route::OutOfReach;
         }
         let has_all = self.is_holder() && self.replica.outline().is_none() && !self.replica.is_behind();

@@ -80,7 +80,7 @@ impl Queue {
         self.ask_home(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
             let now_ms = self.node.inner.clock.now_ms();
             let messages = messages.iter().filter_map(|one| decode_seen(now_ms, one)).collect();
-            Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable) }
+            Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
         })
     }
 
@@ -167,7 +167,7 @@ impl Queue {
 
     /// Returns a page, cut to a size that leaves the link to others.
     async fn reply_with_page(&self, browse: &Browse) -> Reply {
-        let Page { messages, next, unreadable } = self.browse_here(browse).await;
+        let Page { messages, next, unreadable, .. } = self.browse_here(browse).await;
         let mut reply = Reply { unreadable: unreadable as u64, next: next.map(Cursor::from), ..Reply::default() };
         let mut bytes = 0;
         for seen in messages {
