@@ -133,7 +133,7 @@ mod time_functions {
     /// Returns the milliseconds of a duration such as `"250ms"` or `"1h30m"`. The units are ms, s, m, h, d and w.
     #[rhai_fn(return_raw)]
     pub fn duration(ctx: NativeCallContext, text: &str) -> Outcome<INT> {
-        duration::parse_ms(text)
+        primer_core::quantity::duration_ms(text)
             .and_then(|ms| INT::try_from(ms).ok())
             .ok_or_else(|| failed(&ctx, duration::expected(text)))
     }

@@ -117,7 +117,7 @@ pub(super) fn number(value: &Dynamic) -> Result<FLOAT, StateError> {
 }
 
 pub(super) fn length_ms(text: &str) -> Result<u64, StateError> {
-    match duration::parse_ms(text) {
+    match primer_core::quantity::duration_ms(text) {
         Some(ms) if ms > 0 => Ok(ms),
         Some(_) => Err(StateError::Other("a length of time of 0 holds nothing".to_owned())),
         None => Err(StateError::Other(duration::expected(text))),

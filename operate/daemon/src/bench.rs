@@ -216,9 +216,8 @@ fn milliseconds(text: &str) -> Result<f64, String> {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let number: f64 = text.trim_end_matches('s').parse().map_err(|_| "expected seconds, such as 10 or 0.5")?;
-    match Duration::try_from_secs_f64(number) {
-        Ok(time) if time <= Duration::from_secs(7 * 24 * 3600) => Ok(time),
+    match crate::units::time(text).map_err(|_| "expected seconds, such as 10 or 0.5, or a time such as 1h30m")? {
+        time if time <= Duration::from_secs(7 * 24 * 3600) => Ok(time),
         _ => Err("expected 0 seconds to 7 days".to_owned()),
     }
 }

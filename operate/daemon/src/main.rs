@@ -17,6 +17,7 @@ mod http;
 mod import;
 mod inspect;
 mod log;
+mod log_level;
 mod machine;
 mod passwd;
 mod probe;
@@ -73,8 +74,11 @@ enum Command {
     Audit(Box<inspect::audit::Audit>),
     /// Print the packets from and to one client.
     Trace(Box<inspect::trace::Trace>),
-    /// Manage, append to and read the logs of a running broker. Without a command, show or change its log level.
-    Log(Box<log::Log>),
+    /// Manage, append to and read the logs of a running broker.
+    #[command(subcommand)]
+    Log(Box<log::LogCommand>),
+    /// Show how much a running broker writes to standard error, or change that for a while.
+    LogLevel(Box<log_level::Level>),
     /// Print a link to the dashboard that works once, and open the link on a desktop.
     Dashboard(Box<http::Dashboard>),
     /// Manage the keys of the REST API.
@@ -128,6 +132,7 @@ fn main() -> ExitCode {
         Command::Audit(arguments) => control::unless_unread(inspect::audit::run(&arguments)),
         Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
         Command::Log(arguments) => control::unless_unread(log::run(*arguments).map(|()| ExitCode::SUCCESS)),
+        Command::LogLevel(arguments) => control::unless_unread(log_level::run(&arguments).map(|()| ExitCode::SUCCESS)),
         Command::Dashboard(arguments) => http::dashboard(&arguments),
         Command::Key(what) => http::key(&what),
         Command::Queue(what) => queue::run(*what),

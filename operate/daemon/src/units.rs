@@ -4,7 +4,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-pub(crate) use primer_core::{quantity::count_text as count, readable::span};
+pub(crate) use primer_core::{
+    quantity::{count_text as count, time},
+    readable::span,
+};
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
@@ -31,25 +34,6 @@ pub(crate) fn age(unix_ms: Option<u64>) -> String {
 pub(crate) fn now_unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Parses a time span: a number of seconds, or a number with `ms`, `s`, `m`, `h` or `d`.
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a time; examples: 1.5, 500ms, 30s, 5m, 2h, 7d");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match text.get(digits.len()..).unwrap_or_default() {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return Err(wrong()),
-    };
-    let number: f64 = digits.parse().map_err(|_| wrong())?;
-    Duration::try_from_secs_f64(number * unit)
-        .ok()
-        .filter(|time| *time <= Duration::from_secs(100 * 366 * 86_400))
-        .ok_or_else(|| format!("`{text}` is out of range: 0 to 100 years"))
 }
 
 pub(crate) fn millis(time: Duration) -> u64 {
@@ -97,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_and_written() {
+    fn times_are_written() {
         for (ms, wanted) in [
             (0, "0 ms"),
             (999, "999 ms"),
@@ -108,12 +92,6 @@ mod tests {
             (2 * 86_400_000 + 4 * 3_600_000, "2 d 4 h"),
         ] {
             assert_eq!(span(ms), wanted);
-        }
-        for (text, ms) in [("0", 0), ("1.5", 1500), ("250ms", 250), ("2m", 120_000), ("7d", 604_800_000)] {
-            assert_eq!(time(text).map(millis), Ok(ms), "{text}");
-        }
-        for text in ["", "s", "-1", "1w", "1 s", "1e300", "NaN"] {
-            assert!(time(text).is_err(), "{text}");
         }
     }
 }

@@ -5,8 +5,11 @@ use std::time::Duration;
 const SIZES: [(char, u64); 3] = [('G', 1 << 30), ('M', 1 << 20), ('K', 1 << 10)];
 const TIMES: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// Longest time accepted, in milliseconds. `Duration` and the clock support longer times.
-const TIME_MS_MAX: f64 = 100.0 * 366.0 * 86_400_000.0;
+/// Unit that is read and never written, because older versions do not know it.
+const WEEK: (&str, u64) = ("w", 604_800_000);
+
+/// Longest time accepted. `Duration` and the clock support longer times.
+const TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// Parses a number of bytes: `1048576`, `1024K`, `1M`, `1MB` or `1MiB`. K, M and G are powers of 1024.
 ///
@@ -31,22 +34,50 @@ pub fn size(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
 }
 
-/// Parses a time: a number of seconds, or a number with the unit `ms`, `s`, `m`, `h` or `d`.
+/// Parses a time: a number of seconds, or a text as for [`duration_ms`].
 ///
 /// # Errors
 /// The text has none of these forms, or the time exceeds a hundred years.
 pub fn time(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a time; examples: 1.5, 500ms, 30s, 5m, 2h, 7d");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = text.get(digits.len()..).unwrap_or_default();
-    let unit = if unit.is_empty() { "s" } else { unit };
-    let (_, factor) = TIMES.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
-    let number: f64 = digits.parse().map_err(|_| wrong())?;
-    let ms = number * (*factor as f64);
-    if !(0.0..=TIME_MS_MAX).contains(&ms) {
-        return Err(format!("`{text}` is out of range: 0 to 100 years"));
+    let seconds = text.parse::<f64>().ok().map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+    match seconds.or_else(|| duration(text)) {
+        Some(time) if time <= TIME_MAX => Ok(time),
+        Some(_) => Err(format!("`{text}` is out of range: 0 to 100 years")),
+        None => Err(format!("`{text}` is not a time; examples: 1.5, 500ms, 30s, 5m, 2h, 7d, 1h30m")),
     }
-    Duration::try_from_secs_f64(ms / 1000.0).map_err(|_| wrong())
+}
+
+/// Returns the milliseconds of a text of numbers with units (ms, s, m, h, d, w). Numbers may have a fraction (`1.5h`).
+///
+/// This is the one syntax for durations, in options, files, topics and rules: `250ms`, `1h30m`.
+/// Returns `None` for any other text: a missing or unknown unit, or a value beyond `u64`.
+#[must_use]
+pub fn duration_ms(text: &str) -> Option<u64> {
+    u64::try_from(duration(text)?.as_millis()).ok()
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    let mut rest = text.trim();
+    let mut total: Option<Duration> = None;
+    while !rest.is_empty() {
+        let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?;
+        let (number, after) = rest.split_at(digits);
+        let after = after.trim_start();
+        let letters = after.find(|letter: char| !letter.is_ascii_alphabetic()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(letters);
+        let (_, unit_ms) = TIMES.iter().chain([&WEEK]).find(|(name, _)| *name == unit)?;
+        total = Some(total.unwrap_or_default().checked_add(part(number, *unit_ms)?)?);
+        rest = after.trim_start();
+    }
+    total
+}
+
+fn part(number: &str, unit_ms: u64) -> Option<Duration> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let whole: u64 = if number.starts_with('.') { 0 } else { whole.parse().ok()? };
+    let scale = 10_u32.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let rest = Duration::from_millis(unit_ms).checked_mul(fraction.parse().ok()?)? / scale;
+    Duration::from_millis(whole.checked_mul(unit_ms)?).checked_add(rest)
 }
 
 /// Formats a number of bytes with the largest unit that gives a whole number.
@@ -104,6 +135,28 @@ mod tests {
     }
 
     #[test]
+    fn lengths_of_time_are_read() {
+        for (text, ms) in [
+            ("5s", 5_000),
+            ("250ms", 250),
+            ("1h30m", 5_400_000),
+            ("1h 30m", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("2w", 1_209_600_000),
+            ("0s", 0),
+        ] {
+            assert_eq!(duration_ms(text), Some(ms), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_none_is_not_read() {
+        for text in ["", "5", "s", "5 s s", "-5s", "5y", "1..5s", "1.s", "99999999999999999999s", "9999999999999999w"] {
+            assert_eq!(duration_ms(text), None, "{text}");
+        }
+    }
+
+    #[test]
     fn times_are_read_and_written() {
         for (text, ms, short) in [
             ("0", 0, "0s"),
@@ -112,14 +165,17 @@ mod tests {
             ("250ms", 250, "250ms"),
             ("120s", 120_000, "2m"),
             ("2h", 7_200_000, "2h"),
+            ("1h30m", 5_400_000, "90m"),
+            ("1w", 604_800_000, "7d"),
             ("7d", 604_800_000, "7d"),
         ] {
             assert_eq!(time(text), Ok(Duration::from_millis(ms)), "{text}");
             assert_eq!(time_text(Duration::from_millis(ms)), short);
         }
-        for text in ["", "s", "-1", "1w", "1 s", "1e300", "NaN", "inf", "36601d"] {
+        for text in ["", "s", "-1", "1y", "1e300", "NaN", "inf", "36601d"] {
             assert!(time(text).is_err(), "{text}");
         }
+        assert_eq!(time(".5ms"), Ok(Duration::from_micros(500)));
         assert_eq!(count_text(1_234_567), "1,234,567");
     }
 }

@@ -379,7 +379,7 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
         entries.as_array().expect("a list").iter().rev().map(line).map(|line| line.replace('"', "")).collect::<Vec<_>>()
     };
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
-    json(first, &["log", "error"]);
+    json(first, &["log-level", "error"]);
     json(first, &["cluster", "forget", "0000000000000007"]);
     json(first, &["cluster", "forget", "--undo", "0000000000000007"]);
     json(first, &["cluster", "status"]);

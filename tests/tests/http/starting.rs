@@ -99,17 +99,17 @@ fn a_log_level_goes_back_by_itself() {
     let broker = Broker::start();
     let is_debug = |mark: &str| {
         let before = broker.stderr().len();
-        against(&broker, "log").printed(0, &[]);
+        against(&broker, "log-level").printed(0, &[]);
         Client::v5(broker.addr(), mark).ping();
         let _flushed = broker.wait_for_line(mark);
         broker.stderr()[before..].contains("DEBUG")
     };
-    against(&broker, "log debgu").failed(1, &["one of error"]);
+    against(&broker, "log-level debgu").failed(1, &["one of error"]);
     for (at, level) in ["debug", "primer_broker=debug"].iter().enumerate() {
-        against(&broker, &format!("log {level} --for 10m")).printed(0, &["for 600 s"]);
+        against(&broker, &format!("log-level {level} --for 10m")).printed(0, &["for 600 s"]);
         assert!(is_debug(&format!("mark{at}")));
     }
-    against(&broker, "log debug --for 1").printed(0, &[]);
+    against(&broker, "log-level debug --for 1").printed(0, &[]);
     let _back = broker.wait_for_line("level is info again");
     assert!(!is_debug("last-mark"));
 }

@@ -1,6 +1,5 @@
 //! `primer log`: commands about the logs of a running broker. This module has the arguments; the broker does the work.
 
-mod level;
 mod records;
 mod show;
 
@@ -17,23 +16,14 @@ use crate::{
 
 const CONTROL: Channel = Channel { name: "log", about: "logs" };
 
-/// Options of `primer log`.
-#[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Log {
-    #[command(subcommand)]
-    command: Option<LogCommand>,
-    #[command(flatten)]
-    level: level::Level,
-}
-
+/// Commands of `primer log`.
 #[derive(Debug, Subcommand)]
-enum LogCommand {
+pub(crate) enum LogCommand {
     /// List the logs.
     #[command(alias = "list")]
     Ls(Ls),
-    /// Show a log with its replicas and groups. Without a name, set the log level `info`.
-    Info(Info),
+    /// Show a log with its replicas and groups.
+    Info(One),
     /// Create a log.
     Create(Define),
     /// Change the given settings of a log. For a log in the configuration, the next start undoes that.
@@ -60,26 +50,14 @@ enum LogCommand {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Ls {
+pub(crate) struct Ls {
     #[command(flatten)]
     target: Target,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Info {
-    /// Name of the log.
-    name: Option<String>,
-    /// Time for the log level.
-    #[arg(long = "for", hide = true, value_parser = units::time, default_value = "10m")]
-    duration: std::time::Duration,
-    #[command(flatten)]
-    target: Target,
-}
-
-#[derive(Debug, Args)]
-#[command(disable_help_flag = true)]
-struct One {
+pub(crate) struct One {
     /// Name of the log.
     name: String,
     #[command(flatten)]
@@ -88,7 +66,7 @@ struct One {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Define {
+pub(crate) struct Define {
     /// Name of the log.
     name: String,
     /// Append the publishes to these topics; may be repeated. `--bind ''` binds none.
@@ -139,7 +117,7 @@ struct Define {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Trim {
+pub(crate) struct Trim {
     /// Name of the log.
     name: String,
     /// First record to keep: an offset, a time, an age such as 1h, or `latest` to keep none.
@@ -151,7 +129,7 @@ struct Trim {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Reset {
+pub(crate) struct Reset {
     /// Name of the log.
     name: String,
     /// Name of the group.
@@ -174,7 +152,7 @@ struct Reset {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct Rm {
+pub(crate) struct Rm {
     /// Name of the log.
     name: String,
     /// Delete only this group.
@@ -189,7 +167,7 @@ struct Rm {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-struct ForceClose {
+pub(crate) struct ForceClose {
     /// Name of the log.
     name: String,
     /// Accept the loss of the records that only the missing replicas have.
@@ -199,14 +177,10 @@ struct ForceClose {
     target: Target,
 }
 
-pub(crate) fn run(Log { command, level }: Log) -> anyhow::Result<()> {
-    let Some(command) = command else { return level::run(&level) };
+pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
     match command {
         LogCommand::Ls(Ls { target }) => list(&target),
-        LogCommand::Info(Info { name: None, duration, target }) => {
-            level::run(&level::Level { level: Some("info".to_owned()), duration, target })
-        }
-        LogCommand::Info(Info { name, target, .. }) => {
+        LogCommand::Info(One { name, target }) => {
             control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::log)
         }
         LogCommand::Groups(One { name, target }) => {

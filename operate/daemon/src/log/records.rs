@@ -18,7 +18,7 @@ const INPUT_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(super) struct Append {
+pub(crate) struct Append {
     /// Name of the log.
     name: String,
     /// Payloads. Without any, each line of standard input is a record.
@@ -45,7 +45,7 @@ pub(super) struct Append {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(super) struct Read {
+pub(crate) struct Read {
     /// First record: earliest, latest, an offset, a time in UTC such as 2026-12-01, or an age such as 1h. `last` begins
     /// with the last record of each topic [default: earliest; for `follow`, latest].
     #[arg(long, value_name = "START")]
@@ -60,7 +60,7 @@ pub(super) struct Read {
 /// Options of `primer log last`, which `read` and `follow` have too.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(super) struct Last {
+pub(crate) struct Last {
     /// Name of the log.
     name: String,
     /// Only the records whose topics match this filter.

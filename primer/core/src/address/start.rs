@@ -2,6 +2,8 @@
 
 use std::{str::FromStr, time::Duration};
 
+use crate::quantity::duration_ms;
+
 /// First record of a reader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
@@ -15,7 +17,7 @@ pub enum Start {
     Offset(u64),
     /// The first record from this time on, in milliseconds since 1970: `2026-12-01` or `2026-12-01T18:30:00Z`.
     Time(u64),
-    /// The first record of at most this age: `500ms`, `30s`, `15m`, `1h`, `7d`.
+    /// The first record of at most this age: `500ms`, `30s`, `15m`, `1h30m`, `7d`.
     Ago(Duration),
 }
 
@@ -33,29 +35,17 @@ impl FromStr for Start {
     type Err = StartError;
 
     fn from_str(text: &str) -> Result<Self, StartError> {
-        let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-        let unit_ms = match (digits, unit) {
-            ("", "earliest") => return Ok(Self::Earliest),
-            ("", "latest") => return Ok(Self::Latest),
-            ("", "last") => return Ok(Self::Last),
-            (_, "") => return digits.parse().map(Self::Offset).map_err(|_| StartError),
-            (_, "ms") => 1,
-            (_, "s") => 1_000,
-            (_, "m") => 60_000,
-            (_, "h") => 3_600_000,
-            (_, "d") => 86_400_000,
-            _ => {
-                return unix_ms(text)
-                    .or_else(|| unix_ms(&format!("{text}T00:00:00Z")))
-                    .or_else(|| zoned(text))
-                    .map(Self::Time)
-                    .ok_or(StartError);
+        let date = || unix_ms(text).or_else(|| unix_ms(&format!("{text}T00:00:00Z"))).or_else(|| zoned(text));
+        let age = || duration_ms(text).map(Duration::from_millis);
+        match text {
+            "earliest" => Ok(Self::Earliest),
+            "latest" => Ok(Self::Latest),
+            "last" => Ok(Self::Last),
+            _ if text.bytes().all(|byte| byte.is_ascii_digit()) => {
+                text.parse().map(Self::Offset).map_err(|_| StartError)
             }
-        };
-        digits
-            .parse()
-            .map(|count: u64| Self::Ago(Duration::from_millis(count.saturating_mul(unit_ms))))
-            .map_err(|_| StartError)
+            _ => age().map(Self::Ago).or_else(|| date().map(Self::Time)).ok_or(StartError),
+        }
     }
 }
 
@@ -118,7 +108,8 @@ mod tests {
         ] {
             assert_eq!(text.parse(), Ok(start));
         }
-        for wrong in ["", "h", "-1", "1y", "1.5h", "yesterday", "2026-13-01", "2026-02-29", "99999999999999999999"] {
+        assert_eq!("1h30m".parse(), Ok(Start::Ago(Duration::from_secs(5_400))));
+        for wrong in ["", "h", "-1", "1y", "yesterday", "2026-13-01", "2026-02-29", "99999999999999999999"] {
             assert_eq!(wrong.parse::<Start>(), Err(StartError), "{wrong}");
         }
     }

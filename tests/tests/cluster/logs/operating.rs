@@ -35,7 +35,7 @@ fn commands_say_what_they_did_and_what_is_wrong() {
     }
     against(&broker, "log append l --producer p --seq 1 d").printed(0, &["3"]);
     assert_eq!(against(&broker, "log append l --producer p --seq 1 d e").text(), "duplicate\n4\n");
-    against(&broker, "log info").printed(0, &["the log level is info"]);
+    against(&broker, "log info").failed(2, &["<NAME>"]);
     let scratch = ScratchDir::new("logs");
     scratch.write("p.toml", "[logs.l]\nage = 1\ncopies = 0");
     run(&["serve", "-c", &scratch.arg("p.toml")], b"").said(1, &["p.toml:2", "no such key", "p.toml:3", "1 to 5"]);

@@ -1,4 +1,4 @@
-//! `primer log LEVEL`: the log level of a running broker.
+//! `primer log-level`: the log level of a running broker.
 
 use std::time::Duration;
 
@@ -10,20 +10,20 @@ use crate::{
     units,
 };
 
-/// Options of `primer log LEVEL`.
+/// Options of `primer log-level`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(super) struct Level {
+pub(crate) struct Level {
     /// error, warn, info, debug, trace, or a filter such as primer_broker=debug.
-    pub(super) level: Option<String>,
+    level: Option<String>,
     /// Time until the configured level returns: seconds, or 5m, 2h; a day at most.
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
-    pub(super) duration: Duration,
+    duration: Duration,
     #[command(flatten)]
-    pub(super) target: Target,
+    target: Target,
 }
 
-pub(super) fn run(log: &Level) -> anyhow::Result<()> {
+pub(crate) fn run(log: &Level) -> anyhow::Result<()> {
     let (command, fields) = match &log.level {
         Some(level) => ("setLevel", json!({"level": level, "seconds": log.duration.as_secs()})),
         None => ("getLevel", json!({})),
