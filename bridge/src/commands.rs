@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use primer::face::{Carrying, Commands, Fields};
+use primer::face::{Carrying, CommandError, Commands, Fields};
 use primer_broker::bridging::Repeat;
 use serde_json::{Map, Value, json};
 
@@ -42,13 +42,15 @@ impl Commands for BridgeCommands {
     }
 
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, _: usize) -> Carrying<'c> {
-        Box::pin(async move { carry_out(&*self.0.upgrade().ok_or("the broker is stopping")?, command, fields).await })
+        Box::pin(
+            async move { carry_out(&*self.0.upgrade().ok_or_else(CommandError::stopping)?, command, fields).await },
+        )
     }
 }
 
-async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Result<Value, String> {
+async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Result<Value, CommandError> {
     if !COMMANDS.contains(&command) {
-        return Err(format!("there is no command `{command}`: it is one of {}", COMMANDS.join(", ")));
+        return Err(format!("there is no command `{command}`: it is one of {}", COMMANDS.join(", ")).into());
     } else if command.starts_with("list") {
         fields.finish()?;
         let all = registry.statuses(|_| true).await;
@@ -64,7 +66,9 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
     fields.finish()?;
     let lacks_secrets = || registry.state.lock().running.get(&name).is_some_and(|one| one.supervisor.lacks_secrets);
     if command == "resumeBridge" && lacks_secrets() {
-        return Err(format!("a dump has left out the secrets of this bridge: `primer bridge update {name}` sets them"));
+        return Err(
+            format!("a dump has left out the secrets of this bridge: `primer bridge update {name}` sets them").into()
+        );
     }
     let mut more = json!({});
     match (command, keys) {
@@ -97,7 +101,7 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
         registry.tick(&mut registry.state.lock());
     }
     if !registry.node().sync().await {
-        return Err("it was done, and the disk did not take it: it does not outlive this process".to_owned());
+        return Err(CommandError::not_stored());
     } else if command == "deleteBridge" {
         return Ok(more);
     }
@@ -106,8 +110,8 @@ async fn carry_out(registry: &Registry, command: &str, mut fields: Fields) -> Re
     Ok(all)
 }
 
-fn unknown(name: &str) -> String {
-    format!("there is no bridge {name:?}: `primer bridge ls` lists them")
+fn unknown(name: &str) -> CommandError {
+    CommandError::not_found(format!("there is no bridge {name:?}: `primer bridge ls` lists them"))
 }
 
 fn refuse_configured(is_configured: bool, name: &str) -> Result<(), String> {
@@ -116,12 +120,12 @@ fn refuse_configured(is_configured: bool, name: &str) -> Result<(), String> {
     if is_configured { Err(why) } else { Ok(()) }
 }
 
-fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, String> {
+fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, CommandError> {
     registry.state.lock().running.get(name).map(|one| Arc::clone(&one.supervisor.bridge)).ok_or_else(|| unknown(name))
 }
 
 /// Returns the status and the definition of a bridge.
-async fn show(registry: &Registry, name: &str) -> Result<Value, String> {
+async fn show(registry: &Registry, name: &str) -> Result<Value, CommandError> {
     let keys = find(registry, name)?.orders.borrow().plan.definition.without_secrets().to_keys();
     let status =
         registry.statuses(|one| one.supervisor.bridge.name == name).await.pop().ok_or_else(|| unknown(name))?;
@@ -131,7 +135,7 @@ async fn show(registry: &Registry, name: &str) -> Result<Value, String> {
 }
 
 /// Creates a bridge, or changes the given keys of a bridge. `null` stands for the default.
-fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: bool) -> Result<(), String> {
+fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: bool) -> Result<(), CommandError> {
     let mut state = registry.state.lock();
     let present = state.running.get(name);
     refuse_configured(present.is_some_and(|one| one.is_configured), name)?;
@@ -139,7 +143,7 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
     if present.is_none() && !is_new {
         return Err(unknown(name));
     } else if present.is_none() && state.running.len() >= BRIDGES_MAX {
-        return Err(format!("a broker has {BRIDGES_MAX} bridges at most"));
+        return Err(format!("a broker has {BRIDGES_MAX} bridges at most").into());
     }
     let mut keys = present.as_ref().filter(|_| !is_new).map(BridgeDefinition::to_keys).unwrap_or_default();
     let shown = present.as_ref().map(|present| present.without_secrets().to_keys()).unwrap_or_default();
@@ -151,7 +155,8 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
             if value.to_string().contains(&format!("{HIDDEN}\"")) {
                 return Err(format!(
                     "{key}: {HIDDEN} stands for a hidden secret; give the whole value with its secrets"
-                ));
+                )
+                .into());
             }
             let one = Map::from_iter([(key.clone(), value.clone())]);
             serde_json::from_value::<BridgeDefinition>(one.into()).map_err(|error| format!("{key}: {error}"))?;
@@ -161,19 +166,21 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
     let mut definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
     definition.check(name).map_err(|error| error.to_string())?;
     if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
-        return Err(why);
+        return Err(why.into());
     }
     for (key, file) in definition.files_mut() {
         if file.is_relative() {
-            return Err(format!("{key}: give the whole path of {} at the broker's machine", file.display()));
+            return Err(format!("{key}: give the whole path of {} at the broker's machine", file.display()).into());
         } else if key == "password_file" && file.extension().is_none_or(|extension| extension != PASSWORD_EXTENSION) {
-            return Err(format!("{key}: in a command, the name of the file ends with .{PASSWORD_EXTENSION}"));
+            return Err(format!("{key}: in a command, the name of the file ends with .{PASSWORD_EXTENSION}").into());
         }
     }
     if is_new && present.is_some_and(|present| present != definition) {
-        return Err(format!("the bridge {name:?} exists, with another definition: use `primer bridge update`"));
+        return Err(CommandError::exists(format!(
+            "the bridge {name:?} exists, with another definition: use `primer bridge update`"
+        )));
     }
-    registry.define(&mut state, name, Some(&definition))
+    Ok(registry.define(&mut state, name, Some(&definition))?)
 }
 
 /// Ends the pauses of a bridge. Returns the number of dead letters moved back into the lanes.

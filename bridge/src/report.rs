@@ -255,8 +255,8 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
         name: kind.to_owned(),
         text,
         advice,
-        client: None,
-        queue: None,
+        bridge: Some(name.clone()),
+        ..Finding::default()
     };
     let is_trying = matches!(status.state, Phase::Connecting | Phase::Disconnected);
     let down = (is_trying || status.state == Phase::Standby && !status.is_connected)

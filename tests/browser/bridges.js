@@ -29,7 +29,7 @@ play({
     stop = await broker.publisher('meter-1', 'meter/1/power', 200, String, { qos: 1 });
     await tab.go('activity');
     await tab.shows(/bridge office.*▲ no connection/, 'tr.warning');
-    await tab.go('');
+    await tab.go('overview');
     await tab.shows(/▲ the bridge office has had no connection/);
     await tab.press('bridge →', 'link');
     await tab.shows(/no connection for.*refused.*Backlog [\d,]{3,}.*Oldest \d+ s Outlook full in \d+ min/);

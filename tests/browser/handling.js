@@ -136,7 +136,9 @@ play({
     await viewer.shows(/sensor secret 6 B/);
     await broker.run('pub -i rare -t once/a -m x');
     await viewer.shows(/rare \d+ s ago once\/a/, '.lanes');
-    await viewer.go('topics');
+    await viewer.go('topics?topic=secret');
+    await viewer.shows(/^(?!.*hidden).*secret 6 B.*Operators see payloads/);
+    await viewer.press('Retained');
     await viewer.shows(/^(?!.*(hidden|Delete)).*by sensor/);
   },
   async 'two tabs outlive a frozen broker and kill -9'() {

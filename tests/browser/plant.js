@@ -70,9 +70,9 @@ async function twins(broker) {
 const stuckCommand = async (broker) =>
   (await broker.client('old-app')).publishAsync('lamp/set', 'ON', { qos: 1, retain: true });
 
-async function secondSite(broker) {
+async function secondSite(broker, name = 'gate-2', more = '') {
   const { join } = JSON.parse(await broker.run('cluster create --json'));
-  const other = await gateway('gate-2', ` --join ${join}`);
+  const other = await gateway(name, ` --join ${join}${more}`);
   await broker.says('cluster ready --json', /"is_ready":true/);
   return other;
 }

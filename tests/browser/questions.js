@@ -11,6 +11,7 @@ play({
     broker = await plant.gateway('gate-1');
     devices = await plant.work(broker);
     tab = await Tab.open(broker.link, PHONE);
+    await tab.press('✓ All is well', 'link');
     await tab.shows(/All is well Clients 15 /);
     assert.equal(await (await fetch(`http://${broker.address}/readyz`)).text(), 'ok\n');
     devices.workers.forEach(plant.stall);
@@ -26,7 +27,7 @@ play({
     await broker.says('queue ls', /alarms +\d\d/);
   },
   async 'Who is connected?'() {
-    await tab.press('Clients', 'link');
+    await tab.press('Connections', 'link');
     await tab.shows(/1\d clients connected.*panel/);
     await tab.picture('connected', 540);
     await broker.says('top --once', /panel +127.0.0.1/);
@@ -46,7 +47,7 @@ play({
   },
   async 'Who is flooding?'() {
     const stop = await broker.publisher('scanner', 'scan/raw', 2000, String);
-    await tab.go('');
+    await tab.go('overview');
     await tab.shows(/Busiest clients Client Publishes Traffic scanner/);
     await tab.go('clients');
     await tab.shows(/Waiting scanner/);
@@ -65,7 +66,6 @@ play({
     await tab.shows(/acknowledged after/);
     await tab.page.waitForTimeout(4_000);
     await tab.page.locator('.dot:visible').first().waitFor();
-    await tab.picture('activity', 600);
     await tab.page.setViewportSize(PHONE);
   },
   async 'What wears my card?'() {
@@ -84,6 +84,7 @@ play({
   async 'Which retained message switches my lamp?'() {
     await plant.stuckCommand(broker);
     await tab.go('topics');
+    await tab.press('Retained');
     await tab.press('lamp/', 'link');
     await tab.shows(/lamp\/set = ON \d+ s ago by old-app.*looks like a command/);
     await tab.picture('retained', 500);

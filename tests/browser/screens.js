@@ -4,9 +4,10 @@ const plant = require('./plant.js');
 const { DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
-  '', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
+  'overview', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
   'logs', 'logs?name=temperatures', 'bridges', 'bridges?name=office', 'devices', 'devices?name=lamp',
-  'topics?prefix=lamp/', 'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
+  'topics?view=retained&prefix=lamp/',
+  'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'settings', 'test',
 ].filter((place) => place.match(process.env.PAGES ?? '')); // `PAGES=bridges` is quicker
 
 let broker, tab, devices, other, office;
@@ -24,8 +25,8 @@ async function shoot(name) {
 
 async function tour(state, afterEach = () => {}) {
   for (const place of PAGES) {
-    const name = (place || 'overview').replace(/s\?name.*|\?.*/, '');
-    await tab.go(state === 'empty' ? place.replace(/\?prefix.*/, '') : place);
+    const name = place.replace(/s\?name.*|\?.*/, '');
+    await tab.go(state === 'empty' ? place.replace(/\?view.*/, '') : place);
     await tab.shows(/^Primer(?!.*(Loading|Counting|trying again))/);
     await shoot(`${state}/${name}`);
     await afterEach(name);

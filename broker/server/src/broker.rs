@@ -39,7 +39,7 @@ use crate::{
     },
     housekeeper,
     hub::{Hub, alarm},
-    inspect::{commands::BrokerCommands, overview::Observer},
+    inspect::{commands::BrokerCommands, inspector::Inspector},
     options::{Bind, DataOptions, Options},
     publish::{
         batch::{Batch, Publication, qos_of},
@@ -137,7 +137,7 @@ pub struct Broker {
     entrances: Vec<Entrance>,
     listeners: Vec<Arc<Listener>>,
     tasks: Vec<JoinHandle<()>>,
-    observer: Observer,
+    inspector: Inspector,
 }
 
 impl Broker {
@@ -195,8 +195,8 @@ impl Broker {
         hub.plane.node.backend().set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         cluster::serve(&hub);
         hub.plane.node.backend().set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
-        let observer = Observer::default();
-        hub.plane.node.backend().set_commands("broker", Arc::new(BrokerCommands::new(&hub, observer.clone())));
+        let inspector = Inspector::start(&hub);
+        hub.plane.node.backend().set_commands("broker", Arc::new(BrokerCommands(inspector.clone())));
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
         prepare(&Bridging(Arc::clone(&hub)));
@@ -237,7 +237,7 @@ impl Broker {
             tasks.push(tokio::spawn(listener::run_when_there(Arc::clone(&front), place, listener)));
         }
         let program_listener = Arc::new(Listener::of_the_program());
-        Ok(Self { hub, front, program_listener, addresses, entrances, listeners, tasks, observer })
+        Ok(Self { hub, front, program_listener, addresses, entrances, listeners, tasks, inspector })
     }
 
     /// Returns the result of opening the store; `None` for a broker in memory.
@@ -278,7 +278,7 @@ impl Broker {
     /// Returns a handle for another face of the broker, such as HTTP.
     #[must_use]
     pub fn console(&self) -> Console {
-        Console::new(&self.front, &self.listeners, self.observer.clone())
+        Console::new(&self.front, &self.listeners, self.inspector.clone())
     }
 
     /// Returns the endpoints to which clients connect.

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use primer::face::{Carrying, Commands, Fields};
+use primer::face::{Carrying, CommandError, Commands, Fields};
 use primer_core::{address::queue_topic, topic};
 use serde_json::{Map, Value, json};
 
@@ -56,14 +56,20 @@ impl Commands for Taker {
 
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move {
-            let shared = self.0.upgrade().ok_or("the rules of this node have ended")?;
+            let shared =
+                self.0.upgrade().ok_or_else(|| CommandError::unavailable("the rules of this node have ended"))?;
             carry_out(&shared, command, fields, room).await
         })
     }
 }
 
 #[expect(clippy::too_many_lines, reason = "a table with one short arm for each command")]
-async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room: usize) -> Result<Value, String> {
+async fn carry_out(
+    shared: &Arc<Shared>,
+    command: &str,
+    mut fields: Fields,
+    room: usize,
+) -> Result<Value, CommandError> {
     match command {
         "listRules" => {
             fields.finish()?;
@@ -110,7 +116,7 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
         }
         "dryRun" => {
             let trial = Trial::read(fields)?;
-            beside(shared, move |shared| trial.run(shared)).await?
+            Ok(beside(shared, move |shared| trial.run(shared)).await??)
         }
         "listResting" => {
             fields.finish()?;
@@ -134,7 +140,8 @@ async fn carry_out(shared: &Arc<Shared>, command: &str, mut fields: Fields, room
             "there is no command {other:?} about rules; there are listRules, getScript, applyScript, rollbackScript, \
              removeScript, dryRun, listResting, reload, stats, history, trace, getState and \
              resetState"
-        )),
+        )
+        .into()),
     }
 }
 
@@ -144,10 +151,10 @@ fn version(fields: &mut Fields) -> Result<Option<u32>, String> {
 }
 
 /// Waits until all changes so far are durable.
-async fn durable(shared: &Shared) -> Result<(), String> {
+async fn durable(shared: &Shared) -> Result<(), CommandError> {
     match shared.node.sync().await {
         true => Ok(()),
-        false => Err("it was done, and the disk did not take it: after a restart it may be as it was".to_owned()),
+        false => Err(CommandError::not_stored()),
     }
 }
 
@@ -155,27 +162,27 @@ async fn durable(shared: &Shared) -> Result<(), String> {
 async fn beside<R: Send + 'static>(
     shared: &Arc<Shared>,
     act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
-) -> Result<R, String> {
+) -> Result<R, CommandError> {
     let its = Arc::clone(shared);
     let done = primer::system::spawn_blocking(move || act(&its)).await;
-    done.map_err(|_| "it ended in a panic".to_owned())
+    done.map_err(|_| "it ended in a panic".into())
 }
 
 /// Activates a single candidate and waits until the change is durable.
-async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, String> {
+async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, CommandError> {
     let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
     if let Some((_, why)) = switched.failed.first() {
-        return Err(why.clone());
+        return Err(why.clone().into());
     }
     if let Some(why) = &switched.unkept {
-        return Err(format!("{UNKEPT}: {why}"));
+        return Err(CommandError::unavailable(format!("{UNKEPT}: {why}")));
     }
     durable(shared).await?;
     Ok(switched)
 }
 
 /// Activates a text as the next version of a script. With `is_check`, the text is only checked.
-pub(crate) async fn apply(shared: &Arc<Shared>, name: &str, text: &str, is_check: bool) -> Result<Value, String> {
+pub(crate) async fn apply(shared: &Arc<Shared>, name: &str, text: &str, is_check: bool) -> Result<Value, CommandError> {
     let name = folder::name(name)?;
     let one = Candidate { name: name.clone(), wish: Wish::Text(text.to_owned(), From::Applied) };
     if is_check {
@@ -195,11 +202,11 @@ fn applied(name: &str, version: Option<u32>, ruleset: &crate::Ruleset) -> Value 
     json!({"version": version, "rules": rules.collect::<Vec<&str>>(), "warnings": warnings.collect::<Vec<String>>()})
 }
 
-fn unknown(name: &str) -> String {
-    format!("there is no script {name:?}: `primer rules ls` shows those that there are")
+fn unknown(name: &str) -> CommandError {
+    CommandError::not_found(format!("there is no script {name:?}: `primer rules ls` shows those that there are"))
 }
 
-fn script(shared: &Shared, name: &str, version: Option<u32>) -> Result<Value, String> {
+fn script(shared: &Shared, name: &str, version: Option<u32>) -> Result<Value, CommandError> {
     let active = shared.active.lock();
     let (current, before) = active.library.standing(name).ok_or_else(|| unknown(name))?;
     let Some(number) = version.or(current).or(before) else { return Err(unknown(name)) };
@@ -209,7 +216,7 @@ fn script(shared: &Shared, name: &str, version: Option<u32>) -> Result<Value, St
 }
 
 /// Returns the given version, or by default the version before the active version.
-fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), String> {
+fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
     let active = shared.active.lock();
     let (_, before) = active.library.standing(name).ok_or_else(|| unknown(name))?;
     let number = version.or(before);
@@ -218,7 +225,7 @@ fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, Stri
     Ok((number, text.ok_or_else(|| format!("the script {name:?} has no version {number}, or not any more"))?))
 }
 
-async fn rollback(shared: &Arc<Shared>, name: String, version: Option<u32>) -> Result<Value, String> {
+async fn rollback(shared: &Arc<Shared>, name: String, version: Option<u32>) -> Result<Value, CommandError> {
     let wanted = name.clone();
     let found = beside(shared, move |shared| older(shared, &wanted, version)).await?;
     let (number, text) = found?;
@@ -226,7 +233,7 @@ async fn rollback(shared: &Arc<Shared>, name: String, version: Option<u32>) -> R
     Ok(json!({"version": number}))
 }
 
-async fn remove(shared: &Arc<Shared>, name: String) -> Result<Value, String> {
+async fn remove(shared: &Arc<Shared>, name: String) -> Result<Value, CommandError> {
     let wanted = name.clone();
     let standing = beside(shared, move |shared| shared.active.lock().library.standing(&wanted)).await?;
     if standing.and_then(|(active, _)| active).is_none() {
@@ -236,9 +243,9 @@ async fn remove(shared: &Arc<Shared>, name: String) -> Result<Value, String> {
     Ok(json!({}))
 }
 
-async fn reload_now(shared: &Arc<Shared>) -> Result<Value, String> {
+async fn reload_now(shared: &Arc<Shared>) -> Result<Value, CommandError> {
     if shared.folder.lock().is_none() {
-        return Err("the node has no directory of rules: start it with --rules DIR, or apply scripts".to_owned());
+        return Err("the node has no directory of rules: start it with --rules DIR, or apply scripts".into());
     }
     let reloaded = reload::beside(shared).await;
     reload::tell(&reloaded);
@@ -293,7 +300,7 @@ fn figures(shared: &Shared, member: &Member) -> Map<String, Value> {
     ])
 }
 
-fn stats(shared: &Shared, rule: Option<&str>) -> Result<Value, String> {
+fn stats(shared: &Shared, rule: Option<&str>) -> Result<Value, CommandError> {
     let members = match rule {
         Some(rule) => vec![shared.member(rule)?],
         None => shared.members(),
@@ -303,7 +310,7 @@ fn stats(shared: &Shared, rule: Option<&str>) -> Result<Value, String> {
 }
 
 /// Returns the last messages of a rule, as many as fit into `room` bytes.
-fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, String> {
+fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, CommandError> {
     let messages = member.history.lock().last(last);
     let mut shown = Vec::new();
     let mut bytes = SPARE;
@@ -319,7 +326,7 @@ fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, String
     Ok(json!({"messages": shown}))
 }
 
-async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<Value, String> {
+async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<Value, CommandError> {
     let rule = fields.text_if_any("rule")?;
     let filter = fields.text_if_any("topic")?;
     let calls_max = fields.count("calls", 10, CALLS_MAX)?;
@@ -336,7 +343,7 @@ async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<
     Ok(json!({"calls": calls}))
 }
 
-fn remembered(member: &Member, room: usize) -> Result<Value, String> {
+fn remembered(member: &Member, room: usize) -> Result<Value, CommandError> {
     let all = member.entries();
     let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
     let mut entries = Map::new();
@@ -354,7 +361,7 @@ fn remembered(member: &Member, room: usize) -> Result<Value, String> {
     Ok(json!({"entries": entries, "left_out": left_out, "bytes": size}))
 }
 
-async fn forget(shared: &Arc<Shared>, rule: &str) -> Result<Value, String> {
+async fn forget(shared: &Arc<Shared>, rule: &str) -> Result<Value, CommandError> {
     let member = shared.member(rule)?;
     let entries = beside(shared, move |_| member.forget()).await?;
     durable(shared).await?;

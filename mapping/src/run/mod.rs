@@ -33,7 +33,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::Node;
+use primer::{Node, face::CommandError};
 use tokio::runtime::Handle;
 
 pub use self::reload::Reloaded;
@@ -103,14 +103,14 @@ impl Shared {
         self.guards.current.read().members.clone()
     }
 
-    fn member(&self, id: &str) -> Result<Arc<Member>, String> {
+    fn member(&self, id: &str) -> Result<Arc<Member>, CommandError> {
         let members = self.members();
         let found = members.iter().find(|member| *member.id == *id).cloned();
         found.ok_or_else(|| {
             let known: Vec<&str> = members.iter().map(|member| &*member.id).take(20).collect();
             let known =
                 if known.is_empty() { "there are none".to_owned() } else { format!("there are {}", known.join(", ")) };
-            format!("there is no rule {id:?}: {known}")
+            CommandError::not_found(format!("there is no rule {id:?}: {known}"))
         })
     }
 }
@@ -162,7 +162,7 @@ impl Mapping {
     /// The script has an error, or conflicts with another script: the active rules are unchanged. Or the script is
     /// active, but could not be stored.
     pub async fn apply(&self, name: &str, text: &str) -> Result<(), String> {
-        commands::apply(&self.shared, name, text, false).await.map(drop)
+        commands::apply(&self.shared, name, text, false).await.map(drop).map_err(|error| error.message)
     }
 
     /// Reads the directory now. Scripts with errors are tried again.

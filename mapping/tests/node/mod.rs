@@ -66,7 +66,12 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
 /// Runs a command about rules, as received over MQTT.
 async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String> {
     let Value::Object(fields) = fields else { panic!("no fields: {fields}") };
-    node.backend().commands(primer_mapping::COMMANDS).unwrap().carry_out(command, Fields::new(fields), 1 << 20).await
+    node.backend()
+        .commands(primer_mapping::COMMANDS)
+        .unwrap()
+        .carry_out(command, Fields::new(fields), 1 << 20)
+        .await
+        .map_err(|error| error.message)
 }
 
 async fn stats(node: &Node, rule: &str) -> Value {

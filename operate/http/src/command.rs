@@ -15,6 +15,6 @@ pub(crate) async fn ask<T: DeserializeOwned>(
     let handler =
         node.backend().commands(name).ok_or_else(|| ApiError::missing(format!("this broker runs without {name}")))?;
     let fields = Fields::new(serde_json::from_value(fields).map_err(ApiError::internal)?);
-    let data = handler.carry_out(command, fields, BODY_BYTES_MAX).await.map_err(ApiError::of_command)?;
+    let data = handler.carry_out(command, fields, BODY_BYTES_MAX).await?;
     serde_json::from_value(data).map_err(ApiError::internal)
 }

@@ -5,6 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
+use primer::face::{CommandError, ErrorCode};
 use primer_broker::console::{PullError, SessionError};
 use serde::Serialize;
 use tokio::task::JoinError;
@@ -35,19 +36,19 @@ impl ApiError {
     }
 
     pub(crate) fn bad(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "BAD_REQUEST", message)
+        CommandError::from(message.into()).into()
     }
 
     pub(crate) fn exists(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "ALREADY_EXISTS", message)
+        CommandError::exists(message).into()
     }
 
     pub(crate) fn missing(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "NOT_FOUND", message)
+        CommandError::not_found(message).into()
     }
 
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "SERVICE_UNAVAILABLE", message)
+        CommandError::unavailable(message).into()
     }
 
     pub(crate) fn too_large() -> Self {
@@ -63,37 +64,20 @@ impl ApiError {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR", "the request has failed: see the log")
     }
 
-    /// Classifies the error of a queue or a log, as that of the command which would have had it.
-    pub(crate) fn of_node(error: impl std::error::Error) -> Self {
-        Self::of_command(error.to_string())
+    /// Converts the error of a queue or a log, as that of the command which would have had it.
+    pub(crate) fn of_node(error: impl Into<CommandError>) -> Self {
+        Self::from(error.into())
     }
+}
 
-    /// Classifies the error of a command, which is a sentence, by its first words.
-    pub(crate) fn of_command(sentence: String) -> Self {
-        let begins = |words: &[&str]| words.iter().any(|words| sentence.starts_with(words));
-        if begins(&[
-            "there is no queue",
-            "there is no rule",
-            "there is no script",
-            "there is no log",
-            "there is no group",
-            "there is no bridge",
-            "there is no device",
-            "there is no claim",
-            "there is no twin",
-        ]) {
-            Self::missing(sentence)
-        } else if begins(&[
-            "it was done, and the disk",
-            "the log is out of reach",
-            "the queue is out of reach",
-            "the broker is stopping",
-            "the change is in effect",
-        ]) {
-            Self::unavailable(sentence)
-        } else {
-            Self::bad(sentence)
-        }
+impl From<CommandError> for ApiError {
+    fn from(CommandError { code, message }: CommandError) -> Self {
+        let status = match code {
+            ErrorCode::BadRequest | ErrorCode::AlreadyExists => StatusCode::BAD_REQUEST,
+            ErrorCode::NotFound => StatusCode::NOT_FOUND,
+            ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, code.name(), message)
     }
 }
 
@@ -118,7 +102,7 @@ impl From<PullError> for ApiError {
 
 impl From<JoinError> for ApiError {
     fn from(error: JoinError) -> Self {
-        if error.is_cancelled() { Self::unavailable("the broker is stopping") } else { Self::internal(error) }
+        if error.is_cancelled() { CommandError::stopping().into() } else { Self::internal(error) }
     }
 }
 

@@ -64,6 +64,7 @@ impl Admin {
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
         let app = Arc::new(App::new(console, entrance, address, policy));
         let mut tasks = JoinSet::new();
+        api::serve_other_nodes(&app);
         app.console.node().backend().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
         // Opening the table shares it with a cluster that the node joins later.
         let _ = app.console.node().backend().find_shared_table(auth::keys::TABLE);

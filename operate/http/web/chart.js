@@ -1,51 +1,86 @@
-// Messages per second over time.
+// Charts over time: large ones with axes, and small lines without.
 
 import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
 import { about, clock } from './format.js';
+import { frame } from './live.js';
 import { html } from './ui.js';
+
+const HEIGHT = 200;
+const TREND_POINTS_MAX = 900;
+
+/** Looks of the first, the second and the third line. The second one also differs without colour. */
+const STYLES = [{ name: 'accent', isFilled: true }, { name: 'second', dash: [6, 4] }, { name: 'fault' }];
 
 const colour = (name) => () => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
-function options() {
+/** Counts and rates begin at zero. Measurements keep their digits, and fill the height. */
+function options(labels, isMeasurement) {
   const axis = { stroke: colour('muted'), ticks: { show: false }, grid: { stroke: colour('rule'), width: 1 } };
-  const value = (_, rate) => (rate == null ? '' : `${about(rate)}/s`);
-  const line = (label, name, dash) => ({ label, stroke: colour(name), dash, value, points: { show: false } });
-  const times = (_, all) => all.map((s) => new Date(s * 1e3).toLocaleTimeString('en-GB').replace(/:00$/, ''));
+  const shown = isMeasurement ? String : about;
+  const line = (label, at) => ({
+    label,
+    stroke: colour(STYLES[at].name),
+    fill: STYLES[at].isFilled ? colour('wash') : undefined,
+    dash: STYLES[at].dash,
+    width: 1.5,
+    value: (_, value) => (value == null ? '' : shown(value)),
+    points: isMeasurement ? {} : { show: false },
+  });
+  const times = (_, all) => all.map((s) => (s % 1 ? '' : new Date(s * 1e3).toLocaleTimeString('en-GB')));
+  const fromZero = { range: (_plot, _min, max) => uPlot.rangeNum(0, Math.max(max, 4), 0.1, true) };
   return {
     width: 0,
-    height: 200,
-    legend: { markers: { stroke: (_, at) => `var(--${['', 'ink', 'muted', 'fault'][at]})` } },
+    height: HEIGHT,
+    legend: { markers: { stroke: (_, at) => `var(--${STYLES[at - 1]?.name})` } },
     cursor: { y: false, drag: { x: false } },
-    scales: { y: { range: (_plot, _min, max) => uPlot.rangeNum(0, Math.max(max, 4), 0.1, true) } },
+    scales: { y: isMeasurement ? {} : fromZero },
     axes: [
       { ...axis, grid: { show: false }, size: 28, space: 100, values: times },
-      { ...axis, values: (_, all) => all.map(about) },
+      { ...axis, size: 56, values: (_, all) => all.map(shown) },
     ],
-    series: [
-      { label: 'time', value: (_, s) => (s ? clock(s * 1e3) : '') },
-      line('in', 'ink'),
-      line('out (dashed)', 'muted', [6, 4]),
-      line('dropped', 'fault'),
-    ],
+    series: [{ label: 'time', value: (_, s) => (s ? clock(s * 1e3) : '') }, ...labels.map(line)],
   };
 }
 
-/** @param {{points: import('./live.js').Schemas['Point'][]}} props */
-export function Chart({ points }) {
-  const [element, plot] = [useRef(document.body), useRef(/** @type {uPlot | null} */ (null))];
+/**
+ * Draws up to three lines, whose names stay the same. Times are milliseconds since 1970, ascending.
+ * @param {{times: number[], lines: Record<string, (number | null)[]>, isMeasurement?: boolean}} props
+ */
+export function Chart({ times, lines, isMeasurement }) {
+  const element = useRef(document.body);
+  const plot = useRef(/** @type {uPlot | null} */ (null));
+  const labels = Object.keys(lines);
   useEffect(() => {
-    const made = (plot.current = new uPlot(options(), [], element.current));
-    const observer = new ResizeObserver(([one]) => made.setSize({ width: one.contentRect.width, height: 200 }));
-    const [scheme, redraw] = [matchMedia('(prefers-color-scheme: dark)'), () => made.redraw()];
+    const made = (plot.current = new uPlot(options(labels, isMeasurement), [], element.current));
+    const observer = new ResizeObserver(([one]) => made.setSize({ width: one.contentRect.width, height: HEIGHT }));
+    const scheme = matchMedia('(prefers-color-scheme: dark)');
+    const redraw = () => made.redraw();
     observer.observe(element.current);
     scheme.addEventListener('change', redraw);
     return () => (observer.disconnect(), scheme.removeEventListener('change', redraw), made.destroy());
   }, []);
-  useEffect(() => {
-    const rates = (name) => points.map((one) => (one[name] * 1e3) / Math.max(one.interval_ms, 1e3));
-    const dropped = rates('dropped').map((rate, at, all) => (rate || all[at - 1] || all[at + 1] ? rate : null));
-    plot.current?.setData([points.map((one) => one.time_stamp / 1e3), rates('received'), rates('sent'), dropped]);
-  }, [points]);
-  return html`<div class="chart" ref=${element} role="img" aria-label="Messages in and out over time" />`;
+  useEffect(() => plot.current?.setData([times.map((ms) => ms / 1e3), ...Object.values(lines)]));
+  return html`<div class="chart card" ref=${element} role="img" aria-label="${labels.join(', ')} over time" />`;
+}
+
+/** Draws the course of some figures since the page was opened. */
+export function Trend({ values }) {
+  const points = useRef(/** @type {{time: number, values: object}[]} */ ([])).current;
+  const time = frame().unix_ms;
+  if (time > (points.at(-1)?.time ?? 0)) points.push({ time, values });
+  if (points.length > TREND_POINTS_MAX) points.shift();
+  const lines = Object.keys(values).map((name) => [name, points.map((one) => one.values[name])]);
+  return html`<${Chart} times=${points.map((one) => one.time)} lines=${Object.fromEntries(lines)} />`;
+}
+
+/** Draws numbers as a small line, from `floor` or the lowest one up. */
+export function sparkline(numbers, floor = Math.min(...numbers)) {
+  const height = Math.max(...numbers) - floor || 1;
+  const point = (number, at) => `${(100 * at) / (numbers.length - 1)},${22 - (20 * (number - floor)) / height}`;
+  const points = numbers.length > 1 && numbers.map(point).join(' ');
+  return html`
+    <svg class="sparkline" viewBox="0 0 100 24" preserveAspectRatio="none" aria-hidden="true">
+      ${points && html`<polygon points="0,24 ${points} 100,24" /><polyline points=${points} />`}
+    </svg>`;
 }

@@ -31,6 +31,8 @@ export const past = () => state.paused?.frames.slice(0, state.paused.at + 1) ?? 
 
 export const frame = () => past().slice(-1)[0];
 
+export const isCluster = () => frame().nodes.length + frame().missing.length > 1;
+
 export const may = (role) => [role, 'administrator'].includes(state.me?.role);
 
 export const isTracing = () => Date.now() < (state.trace?.until ?? 0);

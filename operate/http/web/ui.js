@@ -66,14 +66,11 @@ export function figures(all) {
 
 const ALARM_PAGES = { store: 'store', disk: 'store', node: 'cluster', rule_rests: 'rules', certificate: 'settings' };
 
-/** Returns the name of the bridge in the sentence of an alarm. The alarm of a ring has none. */
-export const bridgeOf = (text) => text.match(/the bridge ([\w.-]+)/)?.[1] ?? '';
-
 /** @param {import('./live.js').Schemas['Finding'][]} all */
 export function findings(all, hasLinks = true) {
   /** @param {(typeof all)[0]} finding */
-  const target = ({ name, text, client, queue }) => {
-    if (name.startsWith('bridge_')) return link('bridges', bridgeOf(text), 'bridge →');
+  const target = ({ name, bridge, client, queue }) => {
+    if (name.startsWith('bridge_')) return link('bridges', bridge, 'bridge →');
     if (name.startsWith('log_')) return link('logs', '', 'logs →');
     if (client || queue) return client ? link('clients', client, 'client →') : link('queues', queue, 'queue →');
     return ALARM_PAGES[name] && link(ALARM_PAGES[name], '', `${ALARM_PAGES[name]} →`);
@@ -81,7 +78,10 @@ export function findings(all, hasLinks = true) {
   const rows = all.map((one) => html`
     <li class=${one.severity}>
       <span role="img" aria-label=${one.severity}>${SIGNS[one.severity]}</span>
-      <div>${prose(one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}<small>${prose(one.advice)}</small></div>
+      <div>
+        ${prose(one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}
+        <small>${one.nodes.length > 0 && `at ${one.nodes.join(', ')} · `}${prose(one.advice)}</small>
+      </div>
       ${hasLinks && target(one)}
     </li>`);
   return html`<ul class="findings">${rows}</ul>`;
@@ -100,7 +100,7 @@ export function table(rows, columns, { empty = 'None.', error, key } = {}) {
   const unnamed = html`<span class="unseen">Action</span>`;
   const cells = (row) => columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`);
   return html`
-    <table>
+    <table class="card">
       <thead><tr>${columns.map(([title, , kind]) => html`<th class=${kind}>${title || unnamed}</th>`)}</tr></thead>
       <tbody>${rows.map((row) => html`<tr key=${key?.(row)}>${cells(row)}</tr>`)}</tbody>
     </table>`;
@@ -131,6 +131,9 @@ export const incidents = (all, rowsMax = Infinity) => table(all && merged(all).s
     ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
     <small>${[one.detail, one.from, one.kind === 'refusal' && one.user].filter(Boolean).join(' · ')}</small>`],
 ], { empty: 'Nothing has happened.' });
+
+/** Shows a share from 0 to 1. */
+export const meter = (share) => html`<span class="meter" style=${{ '--fill': `${100 * share}%` }} />`;
 
 export const tank = (fill = 0) => html`<span class="tank" style=${{ '--fill': `${fill && 10 + fill * 90}%` }} />`;
 

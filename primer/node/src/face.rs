@@ -25,7 +25,7 @@ pub use primer_core::queue::name;
 pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
-    commands::{Carrying, Commands, execute, refuse},
+    commands::{Carrying, CommandError, Commands, ErrorCode, execute, refuse},
     delayed::{DelayedStore, delayed_note},
     drops::Drops,
     fields::{Caller, Fields},

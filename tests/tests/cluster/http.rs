@@ -2,7 +2,7 @@
 
 use primer_harness::http::Http;
 
-use crate::cluster::fixture::{Cluster, DATA, resume};
+use crate::cluster::fixture::{Cluster, DATA, eventually, resume};
 
 #[test]
 fn changes_over_http_outlive_their_node() {
@@ -15,7 +15,7 @@ fn changes_over_http_outlive_their_node() {
     first.expect(r#"POST banned {"as":"clientid","who":"pest"}"#, 200, &[]);
     assert_eq!(pest.expect_closed(), Some(0x98));
     resume(&cluster.nodes[0], "c").disconnect();
-    second.expect("DELETE clients/c", 400, &["node0"]);
+    second.expect("DELETE clients/c", 204, &[]);
     first.expect("DELETE mqtt/retainer/message/r", 204, &[]);
     first.expect(r#"POST clients/c/subscribe {"topic":"t","qos":1}"#, 200, &[]);
     first.expect(r#"POST publish {"topic":"t","qos":1,"payload":"kept"}"#, 200, &[]);
@@ -40,5 +40,35 @@ fn a_pulled_message_is_answered_at_any_node() {
         answerer.expect(&ack, 204, &[]);
         answerer.expect(&ack, 404, &["no such message"]);
         first.await_words("queues/jobs", &[r#""messages":0"#]);
+    }
+}
+
+#[test]
+fn a_client_is_found_watched_and_disconnected_from_another_node() {
+    let cluster = Cluster::start(2);
+    let first = Http::as_role(&cluster.nodes[0], "operator");
+    let viewer = Http::as_role(&cluster.nodes[0], "viewer");
+    let mut panel = cluster.client(1, "panel");
+    panel.subscribe("plant/#", 0);
+    first.await_words("clients/panel", &["node1"]);
+    first.expect("GET clients/panel/subscriptions", 200, &["plant/#"]);
+    eventually("the topic is live", || {
+        panel.publish("door", "open", 1);
+        first.expect("GET live/topics", 200, &[]).json()["topics"][0]["last"]["text"] == "open"
+    });
+    viewer.expect("GET live/topics", 200, &["door", r#""text":null"#]);
+    first.expect("DELETE clients/panel", 204, &[]);
+    assert_eq!(panel.expect_closed(), Some(0x98));
+    first.expect("GET clients/nobody", 404, &["CLIENTID_NOT_FOUND"]);
+}
+
+/// Regression: the code was chosen by the first words of the error, and was `BAD_REQUEST`.
+#[test]
+fn a_name_that_is_taken_has_its_own_code() {
+    let cluster = Cluster::start(2);
+    let http = Http::as_role(&cluster.nodes[0], "administrator");
+    for kind in ["queues", "logs"] {
+        http.expect(&format!(r#"POST {kind} {{"name":"a"}}"#), 201, &[]);
+        http.expect(&format!(r#"POST {kind} {{"name":"a","definition":{{"bind":["t"]}}}}"#), 400, &["ALREADY_EXISTS"]);
     }
 }

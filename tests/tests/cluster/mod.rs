@@ -27,4 +27,5 @@ mod retained;
 mod rules;
 mod secrets;
 mod take_over;
+mod watching;
 mod wills;

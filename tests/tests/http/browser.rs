@@ -25,6 +25,11 @@ fn all_screens_fit_and_are_accessible() {
 }
 
 #[test]
+fn three_nodes_are_watched_from_one() {
+    play("cluster");
+}
+
+#[test]
 fn handling_of_the_pages() {
     play("handling");
 }

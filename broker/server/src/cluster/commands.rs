@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 
 use primer::{
     cluster::{Cluster, NodeId, Peer, Presence, Skew, blocked_pairs},
-    face::{Carrying, Commands, Fields},
+    face::{Carrying, CommandError, Commands, Fields},
     tls,
 };
 use serde_json::{Value, json};
@@ -45,8 +45,6 @@ const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waitin
     them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
     empty data directory. If no other node has these messages, add --with-messages";
 
-const NOT_STORED: &str = "done, but the disk did not store that: check the disk";
-
 impl Commands for ClusterCommands {
     fn unaudited(&self) -> &'static [&'static str] {
         &["status", "ready", "heals"]
@@ -54,7 +52,7 @@ impl Commands for ClusterCommands {
 
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
-            let hub = self.0.upgrade().ok_or("the broker is stopping")?;
+            let hub = self.0.upgrade().ok_or_else(CommandError::stopping)?;
             let why_alone = if restored::holds_cluster(&hub.plane.node) { RESTORED } else { ALONE };
             let cluster = || hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone);
             match command {
@@ -74,7 +72,7 @@ impl Commands for ClusterCommands {
                 "promote" => promote(&hub, fields).await,
                 "leave" => {
                     fields.finish()?;
-                    super::leave(&hub, cluster()?).await
+                    Ok(super::leave(&hub, cluster()?).await?)
                 }
                 "forget" | "readmit" => {
                     let name = fields.text("node")?;
@@ -83,7 +81,7 @@ impl Commands for ClusterCommands {
                     fields.finish()?;
                     let done =
                         if is_forget { forget(cluster()?, &name, is_forced) } else { readmit(cluster()?, &name) }?;
-                    if hub.plane.node.sync().await { Ok(done) } else { Err(NOT_STORED.to_owned()) }
+                    if hub.plane.node.sync().await { Ok(done) } else { Err(CommandError::not_stored()) }
                 }
                 "ready" => {
                     let name = fields.text_if_any("node")?;
@@ -100,21 +98,21 @@ impl Commands for ClusterCommands {
                     cluster()?;
                     about_sessions(&hub, command).await
                 }
-                other => Err(format!("there is no command `{other}`: use one of {COMMANDS}")),
+                other => Err(format!("there is no command `{other}`: use one of {COMMANDS}").into()),
             }
         })
     }
 }
 
-async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, String> {
+async fn about_sessions(hub: &Hub, command: &str) -> Result<Value, CommandError> {
     match command {
         "heals" => return Ok(json!({"heals": *hub.replication.heals.lock()})),
         "resume" => leaving::set_draining(hub, false),
         "drain" if !leaving::has_successor(hub) => {
-            return Err("no other node can take the sessions: `primer cluster status` shows the nodes".to_owned());
+            return Err("no other node can take the sessions: `primer cluster status` shows the nodes".into());
         }
         "drain" if !leaving::drain(hub, DRAIN_PATIENCE).await => {
-            return Err(leaving::NOT_DRAINED.to_owned());
+            return Err(CommandError::unavailable(leaving::NOT_DRAINED));
         }
         _ => {}
     }
@@ -134,7 +132,7 @@ fn has_messages(hub: &Hub) -> bool {
         || hub.registry.all().iter().any(|session| !session.lock().queue.is_empty())
 }
 
-async fn create(hub: &Arc<Hub>) -> Result<Value, String> {
+async fn create(hub: &Arc<Hub>) -> Result<Value, CommandError> {
     if hub.plane.node.cluster().is_none() {
         if super::invitation(hub).is_some() {
             return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
@@ -149,22 +147,22 @@ fn new_secret() -> Result<Secret, &'static str> {
 }
 
 /// Returns the line that starts another node.
-fn invite(hub: &Hub) -> Result<Value, String> {
+fn invite(hub: &Hub) -> Result<Value, CommandError> {
     let secret = tls::newest_secret(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
     let invitation = Invitation { secret, seeds: vec![super::own_address(hub)] };
     Ok(json!({"join": invitation.to_string(), "is_kept": super::is_kept(hub)}))
 }
 
-async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
+async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, CommandError> {
     let line = fields.text_if_any("join")?;
     let with_messages = fields.flag("with_messages")?;
     fields.finish()?;
     if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(hub) {
-        return Err(WOULD_REPEAT.to_owned());
+        return Err(WOULD_REPEAT.into());
     }
     let invitation = match line {
         Some(_) if hub.plane.node.cluster().is_none() && hub.options.cluster.secret.is_some() => {
-            return Err(CONFIGURED.to_owned());
+            return Err(CONFIGURED.into());
         }
         Some(line) => {
             let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
@@ -179,10 +177,10 @@ async fn join(hub: &Arc<Hub>, mut fields: Fields) -> Result<Value, String> {
         }
     };
     restored::release_all(&hub.plane.node).map_err(|error| error.to_string())?;
-    if hub.plane.node.sync().await { Ok(json!({"seeds": invitation.seeds})) } else { Err(NOT_STORED.to_owned()) }
+    if hub.plane.node.sync().await { Ok(json!({"seeds": invitation.seeds})) } else { Err(CommandError::not_stored()) }
 }
 
-async fn rotate(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
+async fn rotate(hub: &Hub, cluster: &Cluster) -> Result<Value, CommandError> {
     let node = &hub.plane.node;
     let given = super::invitation(hub).ok_or(ALONE)?.secret;
     tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
@@ -191,7 +189,7 @@ async fn rotate(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
         let _ = known.wait().await;
     }
     if !node.sync().await {
-        return Err(NOT_STORED.to_owned());
+        return Err(CommandError::not_stored());
     }
     let mut answer = invite(hub)?;
     answer["absent"] = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
@@ -256,16 +254,17 @@ fn identifier(text: &str) -> Option<NodeId> {
     u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
 }
 
-fn forget(cluster: &Cluster, name: &str, is_forced: bool) -> Result<Value, String> {
+fn forget(cluster: &Cluster, name: &str, is_forced: bool) -> Result<Value, CommandError> {
     let node = match find(cluster, name) {
         Ok(peer) if peer.id == cluster.node() => {
-            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster"));
+            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster").into());
         }
         Ok(peer) if peer.is_steady() && !is_forced => {
             return Err(format!(
                 "the node {name:?} is connected: stop it first, or run `primer cluster leave` there. If it is not \
                  yours, `--force` throws it out"
-            ));
+            )
+            .into());
         }
         Ok(peer) => peer.id,
         Err(why) => identifier(name).ok_or(why)?, // no node that has heard of it may be running any more
@@ -274,15 +273,19 @@ fn forget(cluster: &Cluster, name: &str, is_forced: bool) -> Result<Value, Strin
     Ok(json!({"name": name, "id": node.to_string()}))
 }
 
-fn readmit(cluster: &Cluster, id: &str) -> Result<Value, String> {
+fn readmit(cluster: &Cluster, id: &str) -> Result<Value, CommandError> {
     match identifier(id).is_some_and(|node| cluster.readmit(node)) {
         true => Ok(json!({"id": id})),
-        false => Err(format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused")),
+        false => {
+            Err(format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused")
+                .into())
+        }
     }
 }
 
-async fn promote(hub: &Hub, mut fields: Fields) -> Result<Value, String> {
+async fn promote(hub: &Hub, mut fields: Fields) -> Result<Value, CommandError> {
     fields.flag("accept_loss")?.then_some(()).ok_or("records of logs may be lost: say so with `accept_loss`")?;
     fields.finish()?;
-    hub.plane.node.promote().await.map(|()| json!({})).map_err(|error| error.to_string())
+    hub.plane.node.promote().await?;
+    Ok(json!({}))
 }

@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use primer::{Node, error::TableError, info::QueueInfo};
+use primer::{Node, cluster::Call, error::TableError, face::CommandError, info::QueueInfo};
 
 use crate::{
     Options, Snapshot,
@@ -23,12 +23,13 @@ use crate::{
     hub::Hub,
     inspect::{
         alarms,
-        model::{AuditEntry, AuditKind, Finding, ListenerRow, Overview},
-        overview::{self, Observer},
+        inspector::Inspector,
+        model::{AuditEntry, AuditKind, Finding, ListenerRow, LiveTopics, Overview, Selection},
+        overview,
     },
 };
 
-pub use crate::pulls::PullError;
+pub use crate::{inspect::inspector::Replies, pulls::PullError};
 
 pub use self::{
     entrance::WebEntrance,
@@ -49,7 +50,7 @@ pub struct Console {
     hub: Arc<Hub>,
     front: Arc<Front>,
     listeners: Arc<[Arc<Listener>]>,
-    observer: Observer,
+    inspector: Inspector,
 }
 
 /// Person or program behind a change.
@@ -78,8 +79,8 @@ impl Actor {
 }
 
 impl Console {
-    pub(crate) fn new(front: &Arc<Front>, listeners: &[Arc<Listener>], observer: Observer) -> Self {
-        Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), listeners: listeners.into(), observer }
+    pub(crate) fn new(front: &Arc<Front>, listeners: &[Arc<Listener>], inspector: Inspector) -> Self {
+        Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), listeners: listeners.into(), inspector }
     }
 
     /// Returns the node.
@@ -149,10 +150,30 @@ impl Console {
         alarms::all(&self.hub, &now.queues.iter().filter(|info| info.messages > 0).map(row).collect::<Vec<_>>()).await
     }
 
-    /// Returns the latest overview with all rows, and samples publishes for the next 10 seconds. The first call takes a
-    /// second.
-    pub async fn overview(&self) -> Arc<Overview> {
-        self.observer.overview(&self.hub).await
+    /// Returns the latest overview, and samples publishes for the next 10 seconds. The first call takes a second.
+    ///
+    /// # Errors
+    /// The selected node is unknown, or does not answer.
+    pub async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
+        self.inspector.overview(selection).await
+    }
+
+    /// Returns the `uptime_ms` that an [overview](Self::overview) would have now, without asking other nodes.
+    pub async fn overview_ms(&self) -> u64 {
+        self.inspector.observer.overview(&self.hub).await.uptime_ms
+    }
+
+    /// Returns the topics in use that contain `filter`, and samples publishes for the next 10 seconds.
+    ///
+    /// # Errors
+    /// The broker is stopping.
+    pub async fn live_topics(&self, filter: String, limit: usize) -> Result<LiveTopics, CommandError> {
+        self.inspector.topics(filter, limit).await
+    }
+
+    /// Calls all other brokers of the cluster, and waits for 3 seconds at most.
+    pub async fn call_others<C: Call>(&self, call: &C) -> Replies<C::Reply> {
+        self.inspector.call_others(call, |_| true).await
     }
 
     /// Sets or lifts a ban, and disconnects the banned clients. [`Node::sync`] waits for the disk. Blocks.

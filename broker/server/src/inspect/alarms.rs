@@ -24,10 +24,14 @@ use crate::{hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
 pub(super) const RECENT_MS: u64 = 60_000;
 /// Number of recent take-overs that point to two devices. A device that reconnects causes a single take-over.
 const TAKE_OVERS_MIN: u64 = 3;
+/// Number of recent endings that point to a device that cannot stay connected.
+const ENDINGS_MIN: u64 = 10;
+/// Number of recent refused logins that are more than a slip of the finger.
+const REFUSED_LOGINS_MIN: u64 = 3;
 /// Time to the high watermark below which a growing queue is an alarm, in milliseconds.
 const FULL_SOON_MS: u64 = 3_600_000;
 /// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
-const STALLED_MS: u64 = 60_000;
+pub(super) const STALLED_MS: u64 = 60_000;
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
@@ -49,7 +53,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
-    all.extend(queues.iter().filter_map(|row| Some(Finding { queue: Some(row.name.clone()), ..of_queue(row)? })));
+    all.extend(queues.iter().filter_map(of_queue));
     all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
     all.extend(of_component(hub, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
@@ -57,9 +61,8 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let mut recent = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + RECENT_MS);
     all.extend(of_losses(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
-    all.extend(
-        recent.chunk_by(|a, b| a.incident.client == b.incident.client).filter_map(|same| two_devices(same.iter())),
-    );
+    let by_client = recent.chunk_by(|a, b| a.incident.client == b.incident.client);
+    all.extend(by_client.filter_map(|same| two_devices(same.iter()).or_else(|| of_reconnects(same))));
     all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
@@ -179,7 +182,11 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
     (!entries.is_empty()).then(|| Finding::new(Warning, "bridge_ring", text, advice))
 }
 
-fn of_queue(queue: &QueueRow) -> Option<Finding> {
+pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
+    Some(Finding { queue: Some(queue.name.clone()), ..trouble_of(queue)? })
+}
+
+fn trouble_of(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     if name.starts_with(DEAD) {
         let text = format!("dead letters in {name}: {messages}");
@@ -193,7 +200,10 @@ fn of_queue(queue: &QueueRow) -> Option<Finding> {
         _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),
         0 => ("it has no consumer".to_owned(), "start a consumer"),
         _ => (
-            format!("its consumers hold {leased} messages, and finish {:.0} a second", queue.out_rate),
+            format!(
+                "its consumers hold {leased} messages, and finish {} a second",
+                (queue.out_rate * 10.0).round() / 10.0
+            ),
             "add consumers, or find the slow group with `primer queue groups`",
         ),
     };
@@ -210,6 +220,7 @@ fn of_queue(queue: &QueueRow) -> Option<Finding> {
         _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {
             (Warning, "queue_stalls", "stalls".to_owned())
         }
+        _ if queue.is_behind => (Warning, "queue_lags", format!("is {} behind", span(queue.oldest_ms?))),
         _ => return None,
     };
     Some(Finding::new(severity, kind, format!("the queue {name} {state}: {cause}"), advice))
@@ -223,6 +234,7 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
         *count += one.count;
         clients.insert(&one.client);
     }
+    reasons.retain(|(_, reason), (count, ..)| *reason != CONNECT_REFUSED || *count >= REFUSED_LOGINS_MIN);
     let alarm = |((kind, reason), (count, clients, detail)): ((Kind, &str), (u64, BTreeSet<&str>, &str))| {
         let (severity, what) = if kind == Kind::Drop { (Fault, "dropped for") } else { (Warning, "refused from") };
         let text = format!(
@@ -246,6 +258,16 @@ fn remedy(reason: &str) -> &'static str {
         CONNECT_REFUSED => "`primer why CLIENT` names the user and the address",
         _ => "see `primer why CLIENT`",
     }
+}
+
+/// Returns an alarm if the recent incidents of one client, newest first, have many endings.
+fn of_reconnects(recent: &[Entry]) -> Option<Finding> {
+    let ended: Vec<_> = recent.iter().map(|one| &one.incident).filter(|one| one.kind == Kind::Ending).collect();
+    let count = ended.iter().map(|one| one.count).sum::<u64>();
+    let last = ended.first().filter(|_| count >= ENDINGS_MIN)?;
+    let text = format!("{} has disconnected {count} times in the last minute: {}", last.client, last.detail);
+    let advice = "let it stay connected, or check its power, its network and its keep alive";
+    Some(Finding { client: Some(last.client.clone()), ..Finding::new(Warning, "reconnects", text, advice) })
 }
 
 /// Returns an alarm if the recent incidents of one client identifier point to two devices.

@@ -10,10 +10,13 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::{
     incidents::{CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
-    model::{Flow, Incident, Kind, Loss, Passed, cut},
+    model::{Flow, Incident, Kind, LiveTopics, Loss, Passed, TopicRow, cut},
     watch::Sample,
 };
-use crate::{hub::Hub, limits::LOOKS_MAX};
+use crate::{
+    hub::Hub,
+    limits::{LOOKS_MAX, SAMPLE_BYTES_MAX, SHOWN_BYTES_MAX},
+};
 
 /// Maximum number of names in a column of a flow.
 const NAMES_MAX: usize = 8;
@@ -31,7 +34,7 @@ struct Way {
 const LOSS_WINDOW_MS: u64 = 15_000;
 
 /// Maximum number of samples in a flow.
-const SAMPLES_MAX: usize = 3;
+pub(super) const SAMPLES_MAX: usize = 3;
 
 /// Samples and incidents of a topic, or of a flow.
 #[derive(Default)]
@@ -42,7 +45,7 @@ struct Lane<'l> {
     losses: Vec<&'l Incident>,
 }
 
-/// Returns all flows: faults first, then warnings, then by rate.
+/// Returns the flows from the publishers of this node.
 pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let now_ms = hub.plane.clock.now_ms();
     let (samples, window_ms) = hub.watch.samples(now_ms);
@@ -82,10 +85,34 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
         lane.losses.push(loss);
     }
     lanes.extend(Some(rest).filter(|rest| !rest.losses.is_empty()));
-    let mut flows: Vec<Flow> = lanes.into_iter().map(|lane| flow(lane, window_ms)).collect();
+    let mut flows: Vec<Flow> = lanes.into_iter().map(|lane| flow(lane, now_ms, window_ms)).collect();
+    sort(&mut flows);
+    flows
+}
+
+/// Puts faults first, then warnings, then the higher rates.
+pub(super) fn sort(flows: &mut [Flow]) {
     let worst = |flow: &Flow| flow.losses.iter().map(|loss| loss.severity).max().unwrap_or_default();
     flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
-    flows
+}
+
+/// Returns the sampled topics that contain `filter`, in any case.
+pub(super) fn topics(hub: &Hub, filter: &str) -> LiveTopics {
+    let now_ms = hub.plane.clock.now_ms();
+    let (samples, window_ms) = hub.watch.samples(now_ms);
+    let filter = filter.to_lowercase();
+    let mut rows: BTreeMap<&str, TopicRow> = BTreeMap::new();
+    for sample in samples.iter().rev().filter(|one| one.topic.to_lowercase().contains(&filter)) {
+        let new = || TopicRow { rate: 0.0, last: passed(sample, now_ms, SAMPLE_BYTES_MAX) };
+        rows.entry(&sample.topic).or_insert_with(new).rate += sample.weight as f64 * 1_000.0 / window_ms as f64;
+    }
+    let is_estimate = samples.iter().any(|one| one.weight > 1);
+    LiveTopics { topics: rows.into_values().collect(), is_estimate, ..LiveTopics::default() }
+}
+
+/// Returns the subscribers of this node that get any of the topics, with similar names joined.
+pub(super) fn subscribers(hub: &Hub, topics: &[String]) -> Vec<String> {
+    joined(&topics.iter().flat_map(|topic| way_of(hub, topic, QoS::AtMostOnce, false).subscribers).collect())
 }
 
 fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
@@ -99,13 +126,14 @@ fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
     all.into_values().collect()
 }
 
-fn passed(sample: &&Sample) -> Passed {
-    let Sample { at_ms, retain, bytes, .. } = **sample;
+fn passed(sample: &Sample, now_ms: u64, bytes_max: usize) -> Passed {
+    let Sample { at_ms, retain, bytes, .. } = *sample;
     let text = String::from_utf8_lossy(&sample.head)
         .replace(|letter: char| letter.is_control() && !letter.is_whitespace(), ".");
     let answer = sample.answer.as_ref().and_then(|answer| answer.get());
     Passed {
         at_ms,
+        age_ms: now_ms.saturating_sub(at_ms),
         ack_us: answer.map(|(took, _)| took.as_micros() as u64),
         refusal: answer.and_then(|(_, reason)| Some((*reason)?.name().to_owned())),
         client: sample.client.clone(),
@@ -113,7 +141,7 @@ fn passed(sample: &&Sample) -> Passed {
         qos: sample.qos as u8,
         retain,
         bytes,
-        text: Some(cut(&text).to_owned()),
+        text: Some(text[..text.floor_char_boundary(bytes_max)].to_owned()),
     }
 }
 
@@ -138,8 +166,10 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
     }
     hub.plane.routes.read().matching(topic, |found| {
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
-        way.subscribers
-            .extend(found.direct().take(LOOKS_MAX / 10).map(|(_, one)| cut(&one.session.client_id).to_owned()));
+        let is_alone = node.cluster().is_none();
+        let direct = found.direct().take(LOOKS_MAX / 10);
+        let own = direct.filter(|(_, one)| is_alone || one.session.lock().is_served_here());
+        way.subscribers.extend(own.map(|(_, one)| cut(&one.session.client_id).to_owned()));
         way.subscribers.extend((found.direct_len() > LOOKS_MAX / 10).then(|| "others".to_owned()));
         let members = found.groups().flat_map(|(_, group)| group.members().values());
         let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
@@ -149,7 +179,7 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
     way
 }
 
-fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, window_ms: u64) -> Flow {
+fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window_ms: u64) -> Flow {
     let mut levels: Vec<&str> = topics[0].split('/').collect();
     for topic in topics {
         levels
@@ -180,12 +210,12 @@ fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, window_ms: u64) -> 
         byte_rate: rate(|one| one.bytes),
         is_estimate: samples.iter().any(|one| one.weight > 1),
         losses: by_reason(&losses),
-        samples: samples[..shown].iter().map(passed).collect(),
+        samples: samples[..shown].iter().map(|one| passed(one, now_ms, SHOWN_BYTES_MAX)).collect(),
     }
 }
 
 /// Returns a name with `*` for each number. Hexadecimal words count as numbers.
-fn kind(name: &str) -> String {
+pub(super) fn kind(name: &str) -> String {
     let mut kind = String::new();
     for part in name.split_inclusive(|letter: char| !letter.is_alphanumeric()) {
         let is_number = part.contains(char::is_numeric)
@@ -203,8 +233,27 @@ fn kind(name: &str) -> String {
 
 /// Joins names of the same kind.
 pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
+    join_counted(names.iter().map(|name| (name.as_str(), 1)))
+}
+
+/// Joins the [joined] names of two nodes.
+pub(super) fn rejoined(first: &[String], second: &[String]) -> Vec<String> {
+    // Each client is at one node, but logs and share groups are at all.
+    let is_new = |name: &&String| !first.contains(name) || counted(name).1 > 1 && !name.starts_with('$');
+    join_counted(first.iter().chain(second.iter().filter(is_new)).map(|name| counted(name)))
+}
+
+/// Splits a name such as `plc-* (40)`.
+pub(super) fn counted(name: &str) -> (&str, usize) {
+    let parts = name.strip_suffix(')').and_then(|rest| rest.rsplit_once(" (")).filter(|(kind, _)| kind.contains('*'));
+    parts.and_then(|(kind, count)| Some((kind, count.parse::<u16>().ok()?.into()))).unwrap_or((name, 1))
+}
+
+fn join_counted<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
     let mut kinds: BTreeMap<String, (&str, usize)> = BTreeMap::new();
-    names.iter().for_each(|name| kinds.entry(kind(name)).or_insert((name, 0)).1 += 1);
+    for (name, count) in names {
+        kinds.entry(kind(name)).or_insert((name, 0)).1 += count;
+    }
     let more = (kinds.len() > NAMES_MAX).then(|| "...".to_owned());
     let shown = kinds
         .into_iter()
@@ -214,6 +263,13 @@ pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_clients_of_two_nodes_add_up_and_their_logs_do_not() {
+        let first = ["$log/l* (2)", "cam-1", "plc-* (2)"].map(str::to_owned);
+        let second = ["$log/l* (2)", "cam-2", "plc-* (2)"].map(str::to_owned);
+        assert_eq!(super::rejoined(&first, &second), ["$log/l* (2)", "cam-* (2)", "plc-* (4)"]);
+    }
+
     #[test]
     fn names_that_differ_in_numbers_are_joined() {
         let names = ["plc-7", "plc-12", "cam1", "cam2", "esp_3fa9", "esp_b07c", "cafe", "hall-2"].map(str::to_owned);

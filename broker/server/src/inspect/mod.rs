@@ -1,15 +1,19 @@
 //! Looking into a running broker (docs/decisions/0043). [`model`] has the answers of `$CONTROL/broker/v1`.
 //!
 //! Connections write to `incidents`, `traffic` and `watch`. The other modules run only when an operator asks.
+//! `inspector` answers for the cluster: it puts `questions` to each node, and `merge` joins the replies.
 
 pub(crate) mod alarms;
 pub(crate) mod audit;
 pub(crate) mod commands;
 mod flows;
 pub(crate) mod incidents;
+pub(crate) mod inspector;
+mod merge;
 pub mod model;
 pub(crate) mod overview;
 pub(crate) mod packets;
+mod questions;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 mod why;

@@ -1,4 +1,6 @@
 //! Answers of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are cut.
+//!
+//! Fields that older versions lack have defaults, so that the command line can read the answers of those.
 
 use std::{
     collections::BTreeMap,
@@ -7,17 +9,25 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// State of a broker.
+/// State of a cluster, or of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Overview {
-    /// Name of the node.
+    /// Name of the node that was asked.
     pub node: String,
-    /// Time since the start.
+    /// Nodes that the figures are about, by name.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub nodes: Vec<NodeShare>,
+    /// Nodes that have not answered in time.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub missing: Vec<String>,
+    /// Time since the start of the node that was asked.
     pub uptime_ms: u64,
     /// Present troubles, worst first.
     pub alarms: Vec<Finding>,
-    /// Sessions with a connection to the node.
+    /// Sessions with a connection.
     pub connected: u64,
     /// Other sessions.
     pub away: u64,
@@ -35,12 +45,67 @@ pub struct Overview {
     pub flows: Vec<Flow>,
     /// Longest queues.
     pub queues: Vec<QueueRow>,
-    /// Figures of the store; missing for a broker in memory.
+    /// Store of the node that was asked; missing for a broker in memory.
     pub store: Option<StoreRow>,
     /// Time of the figures, in milliseconds since 1970.
     pub unix_ms: u64,
     /// Number of flows, listed or not.
     pub flow_count: u64,
+}
+
+/// Part of an [`Overview`] that a viewer wants.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Selection {
+    /// Order of the clients.
+    pub sort: Sort,
+    /// Part of a name, in any case.
+    pub filter: String,
+    /// Maximum number of rows in each list.
+    pub limit: usize,
+    /// Name of one node; `None` for the cluster.
+    pub node: Option<String>,
+}
+
+/// Share of one node in an overview.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NodeShare {
+    /// Name.
+    pub name: String,
+    /// Connected clients.
+    pub connected: u64,
+    /// Messages from clients.
+    pub in_rate: f64,
+    /// Messages to clients.
+    pub out_rate: f64,
+    /// Figures of the store; missing for a broker in memory.
+    pub store: Option<StoreRow>,
+}
+
+/// Topics to which clients have published in the last 5 seconds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LiveTopics {
+    /// Time of the answer, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Topics, the one with the latest message first.
+    pub topics: Vec<TopicRow>,
+    /// True if topics may be missing, because a node takes only samples, or the list is cut.
+    pub is_estimate: bool,
+    /// Nodes that have not answered in time.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub missing: Vec<String>,
+}
+
+/// Topic in use.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TopicRow {
+    /// Messages.
+    pub rate: f64,
+    /// Latest sampled message, with up to 1 KiB of its payload.
+    pub last: Passed,
 }
 
 /// Session with its client.
@@ -49,9 +114,13 @@ pub struct Overview {
 pub struct ClientRow {
     /// Client identifier.
     pub id: String,
+    /// Node that has the session.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub node: String,
     /// User name of the last connection.
     pub user: Option<String>,
-    /// Address of the client; missing without a connection to the node.
+    /// Address of the client; missing without a connection.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub from: Option<SocketAddr>,
     /// Messages from the client.
@@ -84,7 +153,7 @@ pub struct Flow {
     pub rules: Vec<String>,
     /// Queues.
     pub queues: Vec<String>,
-    /// Subscribers and share groups at the node.
+    /// Subscribers and share groups.
     pub subscribers: Vec<String>,
     /// True if a destination writes the messages to the disk.
     pub is_stored: bool,
@@ -118,8 +187,12 @@ pub struct Loss {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Passed {
-    /// Time of the publish, in milliseconds since the start of the broker.
+    /// Time of the publish, in milliseconds since the start of its node.
     pub at_ms: u64,
+    /// Time since the publish.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub age_ms: u64,
     /// Publisher.
     pub client: String,
     /// Topic.
@@ -179,12 +252,20 @@ pub struct QueueRow {
     pub is_paused: bool,
     /// Share of the high watermark in use, from 0 to 1.
     pub fill: f64,
-    /// Consuming clients at the node. Similar identifiers are joined.
+    /// Consuming clients. Similar identifiers are joined.
     pub clients: Vec<String>,
     /// Consuming clients that have reached their limit of unacknowledged messages.
     pub at_limit: Vec<String>,
     /// Time until the queue is empty at the present rates.
     pub empty_in_ms: Option<u64>,
+    /// True if a group has consumers, and a backlog that is a minute old and does not shrink.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub is_behind: bool,
+    /// True if the figures are those of the queue's home. Other nodes do not see all of its traffic.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub is_from_home: bool,
 }
 
 /// Store.
@@ -259,6 +340,12 @@ pub struct Finding {
     pub client: Option<String>,
     /// Queue that an alarm is about.
     pub queue: Option<String>,
+    /// Bridge that an alarm is about.
+    pub bridge: Option<String>,
+    /// Nodes that raise the alarm; empty for a broker that is alone.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub nodes: Vec<String>,
 }
 
 /// Way of a message to a client.
@@ -267,6 +354,14 @@ pub struct Finding {
 pub struct Why {
     /// True if no step is a fault.
     pub arrives: bool,
+    /// Node that knows the client best, and has found the steps.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub node: String,
+    /// Nodes that have not answered in time.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub missing: Vec<String>,
     /// Steps up to the first fault.
     pub steps: Vec<Finding>,
     /// Dropped messages of the session, by reason.
@@ -376,7 +471,19 @@ pub struct Traced {
 
 impl Finding {
     pub(super) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into(), client: None, queue: None }
+        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into(), ..Self::default() }
+    }
+
+    /// Returns the parts of an alarm that stay while it lasts, and that are the same at each node that raises it.
+    #[must_use]
+    pub fn subject(&self) -> (&str, Option<&str>) {
+        let about = match &*self.name {
+            "two_devices" | "flapping" | "reconnects" => self.client.as_deref(),
+            "rule_rests" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
+            name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
+            _ => self.queue.as_deref().or(self.bridge.as_deref()),
+        };
+        (&self.name, about)
     }
 }
 

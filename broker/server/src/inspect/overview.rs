@@ -1,4 +1,4 @@
-//! Overview of a broker: rates from two walks over sessions and queues, computed once for all viewers.
+//! Overview of one node: rates from two walks over sessions and queues, computed once for all viewers.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -8,7 +8,7 @@ use std::{
 
 use primer::{
     face::{SubscriberKey, unix_ms_of},
-    info::QueueInfo,
+    info::{GroupInfo, QueueInfo},
     journal::Figures,
 };
 use primer_core::address::{Dialect, FilterAddress};
@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     alarms, flows,
-    model::{ClientRow, Overview, QueueRow, Sort, StoreRow, cut},
+    model::{ClientRow, NodeShare, Overview, QueueRow, Selection, Sort, StoreRow, cut},
     traffic::Traffic,
 };
 use crate::{
@@ -35,6 +35,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Pause as a multiple of the duration of a walk, which then takes half a percent of a core.
 const PAUSE_FACTOR: u32 = 200;
+/// Number of messages from which a queue has a backlog, and not just a few long jobs.
+const BACKLOG_MIN: usize = 10;
 
 /// Last walk, while there are viewers.
 #[derive(Debug, Default, Clone)]
@@ -117,12 +119,13 @@ impl Walk {
             for session in sessions {
                 let (row, traffic) = client_row(
                     session,
+                    &all.node,
                     at_ms,
                     &before.sessions.get(&session.key).cloned().unwrap_or_default(),
                     seconds,
                 );
                 walk.sessions.insert(session.key, traffic);
-                all.clients.push(row);
+                all.clients.extend(row);
                 note_consumer(&mut consumers, session);
             }
             idle += let_others_run().await;
@@ -148,9 +151,11 @@ impl Walk {
         walk.queues = if is_due { [Arc::clone(newer), Arc::new(now)] } else { before.queues.clone() };
         all.connected = all.clients.iter().filter(|row| row.from.is_some()).count() as u64;
         all.away = all.clients.len() as u64 - all.connected;
-        all.waiting = all.clients.iter().map(|row| row.waiting).chain(all.queues.iter().map(|row| row.messages)).sum();
+        let at_home: Vec<QueueRow> = all.queues.iter().filter(|row| row.is_from_home).cloned().collect();
+        all.waiting = all.clients.iter().map(|row| row.waiting).chain(at_home.iter().map(|row| row.messages)).sum();
+        all.nodes = vec![node_share(&all)];
         all.flows = flows::all(hub).await;
-        all.alarms = alarms::all(hub, &all.queues).await;
+        all.alarms = alarms::all(hub, &at_home).await;
         all.flow_count = all.flows.len() as u64;
         walk.took = begun.elapsed().saturating_sub(idle);
         // A single walk can be slow because the system has interrupted the thread.
@@ -185,11 +190,24 @@ async fn let_others_run() -> Duration {
     begun.elapsed()
 }
 
-fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, seconds: f64) -> (ClientRow, Traffic<u32>) {
+fn node_share(all: &Overview) -> NodeShare {
+    let Overview { connected, in_rate, out_rate, .. } = *all;
+    NodeShare { name: all.node.clone(), connected, in_rate, out_rate, store: all.store.clone() }
+}
+
+/// Returns no row for the session of another node, because that node reports it.
+fn client_row(
+    session: &SharedSession,
+    node: &str,
+    now_ms: u64,
+    before: &Traffic<u32>,
+    seconds: f64,
+) -> (Option<ClientRow>, Traffic<u32>) {
     let state = session.lock();
     let traffic = state.traffic.snapshot();
     let from = state.identity().map(|identity| identity.peer);
-    let row = ClientRow {
+    let row = || ClientRow {
+        node: node.to_owned(),
         id: cut(&session.client_id).to_owned(),
         user: state.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
         from,
@@ -202,7 +220,7 @@ fn client_row(session: &SharedSession, now_ms: u64, before: &Traffic<u32>, secon
         unacknowledged: state.machine.in_flight() as u64,
         heard_ms_ago: from.map(|_| now_ms.saturating_sub(session.heard_at_ms())),
     };
-    (row, traffic)
+    (state.is_served_here().then(row), traffic)
 }
 
 pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
@@ -217,10 +235,18 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
     };
     let is_over = 2 * now.messages > before.messages
         && now.counts.refused + now.counts.trimmed > before.counts.refused + before.counts.trimmed;
+    let oldest_ms = now.oldest.map(|at| hub.plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
+    // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
+    let owes_most = |group: &GroupInfo| {
+        group.figures.consumers > 0 && 2 * group.figures.pending.saturating_sub(group.figures.waiting) > now.messages
+    };
+    let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
     QueueRow {
+        is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
+        is_from_home: now.home.zip(hub.plane.node.cluster()).is_none_or(|(home, cluster)| home == cluster.node()),
         name: now.name.to_string(),
         messages: now.messages as u64,
-        oldest_ms: now.oldest.map(|at| hub.plane.clock.unix_ms().saturating_sub(unix_ms_of(at))),
+        oldest_ms,
         consumers: now.groups.iter().map(|group| group.figures.consumers as u64).sum(),
         leased: now.groups.iter().map(|group| group.figures.leased as u64).sum(),
         in_rate: now.counts.pushed.saturating_sub(before.counts.pushed) as f64 / seconds,
@@ -251,9 +277,9 @@ fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreR
 }
 
 impl Overview {
-    /// Returns the overview with the first rows whose names contain `filter`, in any case.
-    #[must_use]
-    pub fn page(&self, sort: Sort, filter: &str, limit: usize) -> Self {
+    /// Returns the overview with the first of the selected rows.
+    pub(super) fn page(&self, selection: &Selection) -> Self {
+        let Selection { sort, limit, .. } = *selection;
         let figure = |row: &ClientRow| match sort {
             Sort::In => row.in_rate,
             Sort::Out => row.out_rate,
@@ -262,7 +288,7 @@ impl Overview {
             Sort::Drops => row.drop_rate,
             Sort::Name => 0.0,
         };
-        let filter = filter.to_lowercase();
+        let filter = selection.filter.to_lowercase();
         let is_wanted = |name: &String| filter.is_empty() || name.to_lowercase().contains(&filter);
         let clients = self.clients.iter().filter(|row| is_wanted(&row.id));
         let flows = self.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(is_wanted));
@@ -272,6 +298,8 @@ impl Overview {
             flows: flows.take(limit).cloned().collect(),
             queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
             node: self.node.clone(),
+            nodes: self.nodes.clone(),
+            missing: self.missing.clone(),
             alarms: self.alarms.clone(),
             store: self.store.clone(),
             ..*self

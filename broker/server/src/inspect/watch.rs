@@ -23,7 +23,9 @@ use super::{
     packets,
     traffic::Answer,
 };
-use crate::limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS};
+use crate::limits::{
+    SAMPLE_BYTES_MAX, SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS,
+};
 
 const SAMPLING: u8 = 1;
 const TRACING: u8 = 2;
@@ -261,7 +263,7 @@ impl Sampler {
                 qos: incoming.qos,
                 retain: incoming.retain,
                 bytes: incoming.payload.len() as u64,
-                head: incoming.payload.get(..SHOWN_BYTES_MAX).unwrap_or(incoming.payload).into(),
+                head: incoming.payload.get(..SAMPLE_BYTES_MAX).unwrap_or(incoming.payload).into(),
                 answer,
                 weight,
             }));

@@ -60,6 +60,8 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
     let drops = hub.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
     Why {
         arrives,
+        node: hub.node_name().into_owned(),
+        missing: Vec::new(),
         steps: inquiry.steps,
         drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
         incidents: hub.incidents.last(SHOWN_MAX, is_related).iter().map(|one| explained(hub, one)).collect(),
@@ -179,12 +181,9 @@ impl Inquiry<'_> {
             all.iter().map(|one| cut(&one.client_id)).filter(|id| id.contains(self.client) || is_near(id, self.client));
         let advice = match list(near.map(str::to_owned)) {
             near if !near.is_empty() => format!("similar identifiers: {near}"),
-            _ if self.hub.plane.node.cluster().is_some() => {
-                "ask the other nodes too: `primer cluster status`".to_owned()
-            }
             _ => "`primer top` lists the clients".to_owned(),
         };
-        self.add(Fault, "session", "is unknown here: no session, and no recent connection", &advice)
+        self.add(Fault, "session", "is unknown: no session, and no recent connection", &advice)
     }
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
@@ -210,9 +209,12 @@ impl Inquiry<'_> {
                     "",
                 )
             }
-            (None, Some((home, cluster))) => {
-                self.add(Fault, "node", format!("has its session at {}", cluster.name_of(home)), "ask that node")
-            }
+            (None, Some((home, cluster))) => self.add(
+                Fault,
+                "node",
+                format!("has its session at {}", cluster.name_of(home)),
+                "that node has not answered: see `primer cluster status`",
+            ),
             (None, None) => {
                 let advice = format!("connect the client; messages that wait in its session: {waiting}");
                 self.add(

@@ -1,6 +1,6 @@
 //! Commands about claims.
 
-use primer::face::Fields;
+use primer::face::{CommandError, Fields};
 use primer_devices::{
     claim::Claim,
     registration::{Registration, SecretHash, is_id},
@@ -28,7 +28,7 @@ pub(super) fn list(service: &Service) -> Vec<ClaimRow> {
     claims.into_iter().map(|(key, claim)| row(service, key, claim)).collect()
 }
 
-pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, String> {
+pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, CommandError> {
     let [key, secret] = [("key", 6), ("secret", 16)].map(|(name, bytes)| match fields.text_if_any(name)? {
         Some(text) => Ok::<_, String>(text),
         None => Ok(hexadecimal(&random()?[..bytes])),
@@ -36,7 +36,7 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
     let key = key?;
     let secret = secret?;
     if secret.trim().eq_ignore_ascii_case(PUBLISHED_SECRET) {
-        return Err("this secret is the published example: leave `secret` out, and the broker makes one".to_owned());
+        return Err("this secret is the published example: leave `secret` out, and the broker makes one".into());
     }
     let names = fields.text("names")?;
     let claim = Claim {
@@ -48,20 +48,20 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
         is_manual: match fields.text_if_any("approve")?.as_deref() {
             None | Some("auto") => false,
             Some("manual") => true,
-            Some(other) => return Err(format!("`approve` is to be auto or manual, and is {other:.40?}")),
+            Some(other) => return Err(format!("`approve` is to be auto or manual, and is {other:.40?}").into()),
         },
         names,
     };
     fields.finish()?;
     Registration { groups: claim.groups.clone(), ..Registration::default() }.check()?;
     if !is_id(&key) || !is_id(&claim.names) || claim.names.contains(['/', '+', '#']) {
-        return Err("`key` and `names` have 1 to 256 bytes, and `names` has no / + #: * stands for any text".to_owned());
+        return Err("`key` and `names` have 1 to 256 bytes, and `names` has no / + #: * stands for any text".into());
     }
     if secret.chars().count() < CLAIM_SECRET_CHARS_MIN {
-        return Err(format!("`secret` is to have at least {CLAIM_SECRET_CHARS_MIN} characters"));
+        return Err(format!("`secret` is to have at least {CLAIM_SECRET_CHARS_MIN} characters").into());
     }
     if service.claims.table.len() >= CLAIMS_MAX {
-        return Err(format!("there are {CLAIMS_MAX} claims: delete some first"));
+        return Err(format!("there are {CLAIMS_MAX} claims: delete some first").into());
     }
     let mut is_new = false;
     service.claims.table.update(&key, |known| {
@@ -69,13 +69,17 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
         is_new.then(|| serde_json::to_vec(&claim).ok())
     });
     if !is_new {
-        return Err(format!("the claim {key:?} exists already"));
+        return Err(CommandError::exists(format!("the claim {key:?} exists already")));
     }
     Ok(ClaimRow { secret: Some(secret), ..row(service, key, claim) })
 }
 
-pub(super) fn delete(service: &Service, key: &str) -> Result<Value, String> {
-    service.claims.table.get(key, |_| Some(())).ok_or_else(|| format!("there is no claim {key:.300?}"))?;
+pub(super) fn delete(service: &Service, key: &str) -> Result<Value, CommandError> {
+    service
+        .claims
+        .table
+        .get(key, |_| Some(()))
+        .ok_or_else(|| CommandError::not_found(format!("there is no claim {key:.300?}")))?;
     service.claims.table.set(key, None);
     Ok(json!({"key": key}))
 }

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer::{Message, face::Fields};
+use primer::{
+    Message,
+    face::{CommandError, Fields},
+};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_devices::registration::{Registration, Stage, is_id};
@@ -62,18 +65,18 @@ impl Changes {
 }
 
 /// Adds all of the devices, or none.
-pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSecret>, String> {
+pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSecret>, CommandError> {
     let ids: Vec<String> = typed(&mut fields, "ids", "a list of texts")?.unwrap_or_default();
     let mut changes = Changes::take(fields)?;
     changes.secret.get_or_insert(true);
     if !(1..=PAGE_MAX).contains(&ids.len()) {
-        return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers"));
+        return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers").into());
     }
     let mut seen = BTreeSet::new();
-    let exists = |id: &str| format!("the device {id:?} exists already");
+    let exists = |id: &str| CommandError::exists(format!("the device {id:?} exists already"));
     for id in &ids {
         if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
-            return Err(format!("{id:.300?} cannot be a device: an identifier has 1 to 256 bytes of plain text"));
+            return Err(format!("{id:.300?} cannot be a device: an identifier has 1 to 256 bytes of plain text").into());
         }
         if !seen.insert(id) || service.registry.get(id).is_some() {
             return Err(exists(id));
@@ -91,7 +94,7 @@ pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSec
     ids.iter().map(add_one).collect()
 }
 
-pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecret, String> {
+pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecret, CommandError> {
     let id = fields.text("id")?;
     let changes = Changes::take(fields)?;
     let mut secret = None;
@@ -99,12 +102,12 @@ pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecr
     service.registry.update(&id, |known| {
         let (after, new) = changes.apply(&known.ok_or_else(|| unknown(&id))?)?;
         secret = new;
-        Ok::<_, String>(Some(after))
+        Ok::<_, CommandError>(Some(after))
     })?;
     Ok(DeviceSecret { id, secret })
 }
 
-pub(super) fn approve(service: &Service, id: &str) -> Result<Value, String> {
+pub(super) fn approve(service: &Service, id: &str) -> Result<Value, CommandError> {
     check_registered(service, id)?;
     service.registry.update(id, |known| match known.filter(|known| known.stage == Stage::Pending) {
         Some(known) => Ok(Some(Registration { stage: Stage::Unused, ..known })),
@@ -114,7 +117,7 @@ pub(super) fn approve(service: &Service, id: &str) -> Result<Value, String> {
 }
 
 /// Removes all that the broker knows about a device: registration, session, presence, twins and announcements.
-pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, String> {
+pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, CommandError> {
     if !is_id(id) {
         return Err(unknown(id));
     }
@@ -139,11 +142,11 @@ pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, String>
     Ok(json!({"id": id, "cleared": topics.len()}))
 }
 
-fn check_registered(service: &Service, id: &str) -> Result<(), String> {
+fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {
     match service.registry.get(id) {
-        Some(_) => check_disk(&service.host),
+        Some(_) => check_disk(&service.host).map_err(CommandError::unavailable),
         None if service.presences.get(id).is_some() => {
-            Err(format!("the device {id:?} is not registered: add it first"))
+            Err(format!("the device {id:?} is not registered: add it first").into())
         }
         None => Err(unknown(id)),
     }

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, ops::Bound};
 
 use primer::{
     cluster::{Cluster, Peer},
-    face::{Fields, KeyedTable},
+    face::{CommandError, Fields, KeyedTable},
 };
 use primer_broker::bans::{self, BanKind};
 use primer_devices::{
@@ -192,7 +192,7 @@ pub(super) fn counts(Service { registry, presences, twins, .. }: &Service) -> De
     }
 }
 
-pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, String> {
+pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, CommandError> {
     let known = (service.registry.get(id), service.presences.get(id));
     let mut products = products(service, id);
     let twins = service.twins.as_ref().map(|one| one.names(id)).unwrap_or_default();

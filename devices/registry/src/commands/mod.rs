@@ -6,7 +6,7 @@ mod list;
 
 use std::sync::Weak;
 
-use primer::face::{Carrying, Commands, Fields};
+use primer::face::{Carrying, CommandError, Commands, Fields};
 use primer_broker::{
     bans::{self, Ban, BanKind},
     inspect::model::{Finding, Severity},
@@ -35,14 +35,14 @@ impl Commands for DeviceCommands {
 
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
         Box::pin(async move {
-            let service = &self.0.upgrade().ok_or("the broker is stopping")?;
+            let service = &self.0.upgrade().ok_or_else(CommandError::stopping)?;
             match command {
-                "listDevices" => list::list(service, fields, room).await.map(value),
-                "statDevices" => fields.finish().map(|()| value(list::counts(service))),
+                "listDevices" => Ok(value(list::list(service, fields, room).await?)),
+                "statDevices" => Ok(fields.finish().map(|()| value(list::counts(service)))?),
                 "getDevice" => list::details(service, &only_text(fields, "id")?).map(value),
-                "listClaims" => fields.finish().map(|()| json!({"claims": claims::list(service)})),
-                "listBans" => fields.finish().map(|()| json!({"bans": bans::all(service.host.node())})),
-                "listAlarms" => fields.finish().map(|()| value(alarms(service))),
+                "listClaims" => Ok(fields.finish().map(|()| json!({"claims": claims::list(service)}))?),
+                "listBans" => Ok(fields.finish().map(|()| json!({"bans": bans::all(service.host.node())}))?),
+                "listAlarms" => Ok(fields.finish().map(|()| value(alarms(service)))?),
                 "getTwin" => twin(service, ShadowOperation::Get, fields).await,
                 "updateTwin" => twin(service, ShadowOperation::Update, fields).await,
                 "deleteTwin" => twin(service, ShadowOperation::Delete, fields).await,
@@ -56,24 +56,27 @@ impl Commands for DeviceCommands {
 
 /// Carries out a command that changes the registry, and waits for the disk. Commands that take rights away work without
 /// a disk as well.
-async fn change(service: &Service, command: &str, fields: Fields) -> Result<Value, String> {
+async fn change(service: &Service, command: &str, fields: Fields) -> Result<Value, CommandError> {
     let answer = match command {
         "addDevices" => json!({"devices": devices::add(service, fields)?}),
         "updateDevice" => value(devices::update(service, fields)?),
         "approveDevice" => devices::approve(service, &only_text(fields, "id")?)?,
         "removeDevice" => devices::remove(service, &only_text(fields, "id")?).await?,
-        "createClaim" => check_disk(&service.host).and_then(|()| claims::create(service, fields)).map(value)?,
+        "createClaim" => {
+            check_disk(&service.host).map_err(CommandError::unavailable)?;
+            value(claims::create(service, fields)?)
+        }
         "deleteClaim" => claims::delete(service, &only_text(fields, "key")?)?,
         "ban" | "unban" => set_ban(service, fields, command == "ban")?,
-        _ => return Err(format!("there is no command {command:?}: there are {NAMES}")),
+        _ => return Err(format!("there is no command {command:?}: there are {NAMES}").into()),
     };
     if service.saver.durable().await && service.host.node().sync().await {
         return Ok(answer);
     }
-    Err("the change is in effect, but the disk has not taken it, and a restart may undo it: check the disk".to_owned())
+    Err(CommandError::not_stored())
 }
 
-fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value, String> {
+fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value, CommandError> {
     let kind = typed(&mut fields, "as", "clientid, username, peerhost or peerhost_net")?.unwrap_or(BanKind::ClientId);
     let who = kind.canonical(&fields.text("who")?).map_err(|wanted| format!("`who` is to be {wanted}"))?;
     let node = service.host.node();
@@ -84,18 +87,21 @@ fn set_ban(service: &Service, mut fields: Fields, is_ban: bool) -> Result<Value,
         let until_unix_ms = Some(at_unix_ms + seconds(&mut fields, 86_400)? * 1_000);
         ban = Some(Ban { kind, who: who.clone(), by: "command".to_owned(), reason, at_unix_ms, until_unix_ms });
     } else if bans::get(node, kind, &who).is_none() {
-        return Err(format!("there is no ban of {who:?}"));
+        return Err(CommandError::not_found(format!("there is no ban of {who:?}")));
     }
     fields.finish()?;
     service.host.set_ban(kind, &who, ban.as_ref()).map_err(|error| error.to_string())?;
     Ok(ban.map_or_else(|| json!({"who": who}), value))
 }
 
-fn twins(service: &Service) -> Result<&Twins, String> {
-    service.twins.as_ref().ok_or_else(|| "there is no twin, because twins are off: set devices.twin = true".to_owned())
+fn twins(service: &Service) -> Result<&Twins, CommandError> {
+    service
+        .twins
+        .as_ref()
+        .ok_or_else(|| CommandError::not_found("there is no twin, because twins are off: set devices.twin = true"))
 }
 
-async fn twin(service: &Service, operation: ShadowOperation, mut fields: Fields) -> Result<Value, String> {
+async fn twin(service: &Service, operation: ShadowOperation, mut fields: Fields) -> Result<Value, CommandError> {
     let thing = fields.text("id")?;
     let name = fields.text_if_any("name")?;
     // A text is passed on as it is, so that a face can leave all errors to the shadow service.
@@ -105,11 +111,11 @@ async fn twin(service: &Service, operation: ShadowOperation, mut fields: Fields)
     };
     fields.finish()?;
     let id = ShadowId { thing: &thing, name: name.as_deref().filter(|name| !name.is_empty()) };
-    let outcome = twins(service)?.ask(id, operation, payload.as_bytes()).await.ok_or("the broker is stopping")?;
+    let outcome = twins(service)?.ask(id, operation, payload.as_bytes()).await.ok_or_else(CommandError::stopping)?;
     Ok(twin_answer(outcome.rejection.as_ref(), &outcome.reply.payload))
 }
 
-fn list_twins(service: &Service, mut fields: Fields) -> Result<Value, String> {
+fn list_twins(service: &Service, mut fields: Fields) -> Result<Value, CommandError> {
     let thing = fields.text("id")?;
     let after = fields.text_if_any("after")?;
     let size = fields.number_if_any("max", &(0..=u32::MAX.into()))?.map(|size| size as usize);
@@ -131,7 +137,7 @@ fn twin_answer(rejection: Option<&ShadowRejection>, body: &[u8]) -> Value {
     })
 }
 
-async fn rebirth(service: &Service, id: &str) -> Result<Value, String> {
+async fn rebirth(service: &Service, id: &str) -> Result<Value, CommandError> {
     let aware = service.sparkplug.as_ref().ok_or("Sparkplug is off: set devices.sparkplug = true")?;
     let command = aware.rebirth(id).ok_or("`id` is to be GROUP/NODE or spBv1.0/GROUP/NODE")?;
     let topic = command.topic_name().map(str::to_owned);
@@ -154,7 +160,7 @@ fn alarms(service: &Service) -> Vec<Finding> {
             ),
             advice: "give each device a client identifier of its own".to_owned(),
             client: Some(id.to_owned()),
-            queue: None,
+            ..Finding::default()
         }
     });
     let full = service.twins.as_ref().filter(|twins| twins.room() < twins.table.bytes() / 10).map(|_| Finding {
@@ -186,6 +192,6 @@ fn seconds(fields: &mut Fields, default: u64) -> Result<u64, String> {
     Ok(fields.number_if_any("seconds", &(1..=CENTURY_S))?.unwrap_or(default))
 }
 
-fn unknown(id: &str) -> String {
-    format!("there is no device {id:.300?}")
+fn unknown(id: &str) -> CommandError {
+    CommandError::not_found(format!("there is no device {id:.300?}"))
 }

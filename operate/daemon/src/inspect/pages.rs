@@ -36,8 +36,14 @@ impl Page {
 
 pub(super) fn summary(all: &Overview) -> String {
     let [connected, away, waiting, dropped] = [all.connected, all.away, all.waiting, all.dropped].map(count);
+    let scope = match (all.nodes.len(), all.missing.is_empty()) {
+        (..=1, true) => String::new(),
+        (nodes, true) => format!(" at {nodes} nodes"),
+        (_, false) => format!("; no answer from {}", plain(&all.missing.join(", "))),
+    };
     format!(
-        "{}, up {}, {connected} connected, {away} away\nin {}/s, out {}/s, {waiting} waiting, {dropped} dropped\n",
+        "{}, up {}, {connected} connected, {away} away{scope}\n\
+         in {}/s, out {}/s, {waiting} waiting, {dropped} dropped\n",
         plain(&all.node),
         span(all.uptime_ms),
         rate(all.in_rate),
@@ -47,7 +53,8 @@ pub(super) fn summary(all: &Overview) -> String {
 
 pub(super) fn alarm(alarm: &Finding) -> String {
     let arrow = if alarm.advice.is_empty() { "" } else { " -> " };
-    plain(&format!("! {}{arrow}{}", alarm.text, alarm.advice)) + "\n"
+    let at = if alarm.nodes.is_empty() { String::new() } else { format!(" (at {})", alarm.nodes.join(", ")) };
+    plain(&format!("! {}{at}{arrow}{}", alarm.text, alarm.advice)) + "\n"
 }
 
 fn rate(rate: f64) -> String {
@@ -69,9 +76,10 @@ fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [Strin
 
 fn clients(all: &Overview) -> String {
     let rows = all.clients.iter().map(|row| {
+        let from = row.from.map_or_else(|| "away".to_owned(), |from| from.ip().to_string());
         [
             crate::table::cut(&row.id, 32),
-            row.from.map_or_else(|| "away".to_owned(), |from| from.ip().to_string()),
+            if all.nodes.len() > 1 { format!("{from} at {}", row.node) } else { from },
             rate(row.in_rate),
             rate(row.out_rate),
             bytes(row.byte_rate as u64),
@@ -96,7 +104,7 @@ fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
             bytes(flow.byte_rate as u64),
             flow.publishers.join(", "),
             flow.topic.clone(),
-            if to.is_empty() { "nobody here".to_owned() } else { to.join(", ") },
+            if to.is_empty() { "nobody".to_owned() } else { to.join(", ") },
         ]
     });
     table("MSG/s BYTES/s <FROM <TOPIC <TO", rows)

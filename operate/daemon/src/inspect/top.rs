@@ -49,6 +49,9 @@ pub(crate) struct Top {
     /// Show only the clients, flows and queues with the text in their names.
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
+    /// Show one node in place of the whole cluster.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
     /// Maximum number of rows, 1 to 1000.
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     limit: u16,
@@ -133,7 +136,10 @@ impl Screen<'_> {
 
     fn refresh(&mut self) -> anyhow::Result<()> {
         // Also during a pause, so that the connections stay alive.
-        let fields = json!({"sort": self.sort, "filter": self.filter, "limit": self.top.limit});
+        let mut fields = json!({"sort": self.sort, "filter": self.filter, "limit": self.top.limit});
+        if let Some(node) = &self.top.node {
+            fields["node"] = json!(node);
+        }
         let overview: Overview = ask(&mut self.control, "getOverview", fields)?;
         if self.page == Page::Rules && self.rules.is_none() {
             self.rules = Some(Control::connect(&self.top.target, &crate::rules::CONTROL)?);

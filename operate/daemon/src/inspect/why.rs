@@ -60,6 +60,9 @@ pub(super) fn text(client: &str, topic: Option<&str>, why: &model::Why) -> Strin
         lines.push(format!("  {mark:4}  {}", step.text));
         lines.extend((!step.advice.is_empty()).then(|| format!("        -> {}", step.advice)));
     }
+    if !why.missing.is_empty() {
+        lines.push(format!("  note  no answer from {}", why.missing.join(", ")));
+    }
     if !why.drops.is_empty() || !why.incidents.is_empty() {
         lines.push(String::new());
     }

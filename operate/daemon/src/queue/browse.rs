@@ -85,6 +85,9 @@ pub(super) fn run(look: &Look) -> anyhow::Result<ExitCode> {
     let next = loop {
         fields["max"] = json!(PAGE.min(look.count - messages.len() as u64));
         let mut page = control.ask("browse", &fields)?;
+        if page["is_partial"] == true && messages.is_empty() {
+            eprintln!("primer: no holder of the queue answers, so these are only the messages of this node");
+        }
         unreadable += number(&page["unreadable"]);
         let Value::Array(more) = page["messages"].take() else { bail!("the broker's answer has no messages") };
         messages.extend(more);

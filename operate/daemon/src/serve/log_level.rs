@@ -101,7 +101,7 @@ impl Commands for LogLevel {
                     fields.finish()?;
                     self.set(level, now + Duration::from_secs(seconds as u64))?;
                 }
-                other => return Err(format!("there is no command `{other}`: use getLevel or setLevel")),
+                other => return Err(format!("there is no command `{other}`: use getLevel or setLevel").into()),
             }
             let levels = self.0.lock();
             let seconds = levels.passing.as_ref().map(|(_, end, _)| end.duration_since(now).as_secs());

@@ -17,6 +17,7 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    elsewhere::{ClientRequest, at_its_node},
     page::{Page, Paging, check_bulk, cut, read_time, time},
     routes::Routes,
 };
@@ -38,7 +39,7 @@ pub(super) fn add(all: &mut Routes<'_>) {
 /// Session with its client. With `fields`, only the named fields are present.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-struct Client {
+pub(super) struct Client {
     clientid: String,
     username: Option<String>,
     node: String,
@@ -183,27 +184,50 @@ async fn scroll_clients(app: AppState, paging: Query<Paging>, filter: Query<Filt
     list_clients(app, paging, filter).await
 }
 
-/// Returns a client.
-#[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
-async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
-    Ok(Json(Client::of(&app.console, app.console.session(&id).ok_or(SessionError::Unknown)?)))
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetClient;
+
+impl ClientRequest for GetClient {
+    const CHANNEL: &'static str = "$cluster/http/client";
+    type Reply = Client;
+
+    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+        Ok(Client::of(&app.console, app.console.session(&client).ok_or(SessionError::Unknown)?))
+    }
 }
 
-#[derive(Deserialize, IntoParams)]
+/// Returns a client of any node.
+#[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
+async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
+    at_its_node(&app, id.0, GetClient).await.map(Json)
+}
+
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Discard {
+pub(super) struct Discard {
     /// Also ends a persistent session, with all messages.
     discard: Option<bool>,
 }
 
-/// Disconnects a client. Unlike in EMQX, a persistent session stays by default.
+impl ClientRequest for Discard {
+    const CHANNEL: &'static str = "$cluster/http/disconnect";
+    type Reply = ();
+
+    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+        let discards = self.discard == Some(true);
+        app.console.disconnect(&client, discards).await?;
+        if discards {
+            app.synced().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
 #[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
-    app.console.disconnect(&id, discards).await?;
-    if discards {
-        app.synced().await?;
-    }
+    at_its_node(&app, id.0, query.0).await?;
     Ok((discards.then(|| Extension(Audit::Detail("with its session".to_owned()))), StatusCode::NO_CONTENT))
 }
 

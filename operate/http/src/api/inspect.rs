@@ -2,7 +2,9 @@
 
 use axum::{Extension, Json, extract::Query};
 use primer::journal::{Cause, Figures, Wear};
-use primer_broker::inspect::model::{AuditEntry, AuditKind, Flow, Incident, Kind, Overview, Sort, Why};
+use primer_broker::inspect::model::{
+    AuditEntry, AuditKind, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort, Why,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
@@ -22,7 +24,10 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes<'_>) {
-    all.add(Role::Viewer, [routes!(get_overview), routes!(why), routes!(list_incidents), routes!(get_store)]);
+    all.add(
+        Role::Viewer,
+        [routes!(get_overview), routes!(list_live_topics), routes!(why), routes!(list_incidents), routes!(get_store)],
+    );
     all.add(Role::Administrator, [routes!(list_audit)]);
 }
 
@@ -33,6 +38,8 @@ struct View {
     sort: Option<Sort>,
     /// Part of a name.
     filter: Option<String>,
+    /// Name of one node, in place of the whole cluster.
+    node: Option<String>,
 }
 
 /// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
@@ -43,16 +50,43 @@ async fn get_overview(
     paging: Query<Paging>,
     view: Query<View>,
 ) -> Answer<Overview> {
-    let all = app.console.overview().await;
-    let mut page = app
-        .walk(move |_| {
-            all.page(view.sort.unwrap_or_default(), view.filter.as_deref().unwrap_or_default(), paging.limit())
-        })
-        .await?;
+    let View { sort, filter, node } = view.0;
+    let selection =
+        Selection { sort: sort.unwrap_or_default(), filter: filter.unwrap_or_default(), limit: paging.limit(), node };
+    let mut page = app.console.overview(&selection).await?;
     if !caller.sees_payloads() {
         hide_payloads(&mut page.flows);
     }
     Ok(Json(page))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TopicSearch {
+    /// Part of a topic.
+    filter: Option<String>,
+}
+
+/// Lists the topics to which clients of any node have published in the last 5 seconds, each with its last message.
+///
+/// The nodes take samples for 10 seconds after each request, so the first answer is empty.
+#[utoipa::path(
+    get,
+    path = "/api/v5/live/topics",
+    params(Paging, TopicSearch),
+    responses((status = 200, body = LiveTopics))
+)]
+async fn list_live_topics(
+    app: AppState,
+    caller: Extension<Caller>,
+    paging: Query<Paging>,
+    search: Query<TopicSearch>,
+) -> Answer<LiveTopics> {
+    let mut all = app.console.live_topics(search.0.filter.unwrap_or_default(), paging.limit()).await?;
+    if !caller.sees_payloads() {
+        all.topics.iter_mut().for_each(|topic| topic.last.text = None);
+    }
+    Ok(Json(all))
 }
 
 pub(super) fn hide_payloads(flows: &mut [Flow]) {
@@ -93,7 +127,9 @@ struct Incidents {
     incidents: Vec<Incident>,
 }
 
-/// Lists the last 1,000 drops, refusals, endings and changes, newest first.
+/// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
+///
+/// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
 #[utoipa::path(
     get,
     path = "/api/v5/incidents",
@@ -101,8 +137,9 @@ struct Incidents {
     responses((status = 200, body = Page<Incident>))
 )]
 async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose>) -> Answer<Page<Incident>> {
+    let limit = paging.rows_needed().min(ROWS_MAX as u64);
     let all: Incidents = app
-        .ask("broker", "listIncidents", json!({"client": query.client, "kind": query.kind, "limit": ROWS_MAX}))
+        .ask("broker", "listIncidents", json!({"client": query.client, "kind": query.kind, "limit": limit}))
         .await?
         .0;
     Ok(Json(paging.of(all.incidents, |one| one)))

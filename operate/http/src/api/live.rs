@@ -12,13 +12,13 @@ use axum::{
     response::{IntoResponse, Response, Sse, sse::Event},
 };
 use futures_util::{StreamExt, stream};
-use primer_broker::inspect::model::{Flow, Overview, Sort, Traced};
+use primer_broker::inspect::model::{Flow, Overview, Selection, Traced};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::{
     sync::{Mutex, OwnedSemaphorePermit},
     task::spawn_blocking,
-    time::sleep,
+    time::{Instant, sleep},
 };
 use utoipa::IntoParams;
 use utoipa_axum::routes;
@@ -39,6 +39,9 @@ pub(super) fn add(all: &mut Routes<'_>) {
 /// Maximum number of flows in a frame.
 const LANES_MAX: usize = 12;
 
+/// Time for which a new frame serves all viewers.
+const FRESH: Duration = Duration::from_millis(200);
+
 /// Last frame, made once for all viewers.
 #[derive(Default)]
 pub(super) struct Frames(Mutex<Arc<Frame>>);
@@ -46,6 +49,7 @@ pub(super) struct Frames(Mutex<Arc<Frame>>);
 #[derive(Default)]
 struct Frame {
     uptime_ms: u64,
+    made: Option<Instant>,
     figures: String,
     flows: Vec<Flow>,
     /// Flows without and with payloads.
@@ -55,22 +59,26 @@ struct Frame {
 impl Frames {
     async fn latest(&self, app: &App) -> Arc<Frame> {
         let mut last = self.0.lock().await;
-        let all = app.console.overview().await;
-        if all.uptime_ms != last.uptime_ms {
-            *last = spawn_blocking(move || Arc::new(Frame::of(&all))).await.unwrap_or_default();
+        // A late node holds a frame up for seconds. The viewers that have waited for it must not ask again.
+        let is_fresh = last.made.is_some_and(|made| made.elapsed() < FRESH);
+        if !is_fresh
+            && app.console.overview_ms().await != last.uptime_ms
+            && let Ok(page) = app.console.overview(&Selection { limit: LANES_MAX, ..Selection::default() }).await
+        {
+            *last = spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
         }
         Arc::clone(&last)
     }
 }
 
 impl Frame {
-    fn of(all: &Overview) -> Self {
-        let mut page = all.page(Sort::In, "", LANES_MAX);
+    fn of(mut page: Overview) -> Self {
+        let uptime_ms = page.uptime_ms;
         let flows = std::mem::take(&mut page.flows);
         let figures = fitted(page, |page| {
             page.clients.pop().is_some() || page.queues.pop().is_some() || page.alarms.pop().is_some()
         });
-        Self { uptime_ms: all.uptime_ms, figures, flows, ..Self::default() }
+        Self { uptime_ms, made: Some(Instant::now()), figures, flows, ..Self::default() }
     }
 
     fn flows(&self, has_payloads: bool) -> &str {

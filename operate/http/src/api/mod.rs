@@ -7,6 +7,7 @@ mod bridges;
 mod clients;
 mod cluster;
 mod devices;
+mod elsewhere;
 mod figures;
 mod health;
 mod inspect;
@@ -71,4 +72,11 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         .layer(Extension(Arc::new(live::Frames::default())))
         .layer(middleware::from_fn_with_state(Arc::clone(app), guard::every))
         .with_state(Arc::clone(app))
+}
+
+/// Lets the other nodes of a cluster pass on their requests about the clients of this one.
+pub(crate) fn serve_other_nodes(app: &Arc<App>) {
+    elsewhere::serve::<clients::GetClient>(app);
+    elsewhere::serve::<clients::Discard>(app);
+    elsewhere::serve::<subscriptions::ListSubscriptions>(app);
 }

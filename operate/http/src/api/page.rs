@@ -45,6 +45,11 @@ impl Paging {
         self.limit.map_or(100, |limit| limit.get().min(ROWS_MAX as u64) as usize)
     }
 
+    /// Returns the number of rows that it takes to fill this page, and to know whether another one follows.
+    pub(super) fn rows_needed(self) -> u64 {
+        self.page.map_or(1, NonZeroU64::get).saturating_mul(self.limit() as u64).saturating_add(1)
+    }
+
     pub(super) fn begin<T>(self) -> Page<T> {
         Page {
             data: Vec::new(),

@@ -11,7 +11,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer_broker::console::{Console, SessionError, SubscriptionInfo};
+use primer_broker::console::{Console, SubscriptionInfo};
 use primer_core::topic;
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};
@@ -19,12 +19,13 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    elsewhere::{ClientRequest, at_its_node},
     page::{Page, Paging, cut},
     publish::read_qos,
     routes::Routes,
 };
 use crate::{
-    app::AppState,
+    app::{App, AppState},
     error::{Answer, ApiError},
     guard::Audit,
     limits::ROWS_MAX,
@@ -39,8 +40,8 @@ pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Operator, [routes!(subscribe), routes!(unsubscribe)]);
 }
 
-#[derive(Serialize, ToSchema)]
-struct Subscription {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Subscription {
     node: String,
     clientid: String,
     topic: String,
@@ -113,22 +114,33 @@ async fn list_subscriptions(app: AppState, paging: Query<Paging>, filter: Query<
     .await
 }
 
-/// Lists the first 1,000 subscriptions of a client.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListSubscriptions;
+
+impl ClientRequest for ListSubscriptions {
+    const CHANNEL: &'static str = "$cluster/http/subscriptions";
+    type Reply = Vec<Subscription>;
+
+    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+        app.walk(move |console| {
+            let mut all = Vec::new();
+            console.visit_subscriptions(Some(&client), |one| {
+                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(console, one)));
+            });
+            all
+        })
+        .await
+    }
+}
+
+/// Lists the first 1,000 subscriptions of a client of any node.
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/subscriptions",
     responses((status = 200, body = Vec<Subscription>))
 )]
 async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
-    app.console.session(&id).ok_or(SessionError::Unknown)?;
-    app.walk(move |console| {
-        let mut all = Vec::new();
-        console.visit_subscriptions(Some(&id), |one| {
-            all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(console, one)));
-        });
-        Json(all)
-    })
-    .await
+    at_its_node(&app, id.0, ListSubscriptions).await.map(Json)
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -193,7 +193,7 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     // Records come from the head of the log, which even a pull that does not want to wait has to ask.
     let deliveries = timeout(wait.max(PULL_WAIT), consumer.next_batch()).await.unwrap_or_default();
     if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
-        return Err(ApiError::of_node(error));
+        return Err(ApiError::of_node(error.clone()));
     }
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_log), lease)
 }

@@ -9,7 +9,7 @@
 
 use std::sync::Weak;
 
-use primer::face::{Carrying, Commands, Fields};
+use primer::face::{Carrying, CommandError, Commands, Fields};
 use serde_json::json;
 
 use super::keys;
@@ -25,15 +25,17 @@ impl Commands for HttpCommands {
 
     fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
         Box::pin(async move {
-            let app = self.0.upgrade().ok_or("the broker is stopping")?;
+            let app = self.0.upgrade().ok_or_else(CommandError::stopping)?;
             let node = app.console.node();
             let changed = match command {
                 "createLink" => {
                     let role = Role::parse(&fields.text("role")?)?;
-                    return fields.finish().map(|()| json!({"link": app.sign_in_link(role)}));
+                    fields.finish()?;
+                    return Ok(json!({"link": app.sign_in_link(role)}));
                 }
                 "listKeys" => {
-                    return fields.finish().map(|()| json!({"keys": keys::all(node, &app.policy.read().keys)}));
+                    fields.finish()?;
+                    return Ok(json!({"keys": keys::all(node, &app.policy.read().keys)}));
                 }
                 "createKey" => {
                     let name = fields.text("name")?;
@@ -49,11 +51,14 @@ impl Commands for HttpCommands {
                 other => {
                     return Err(format!(
                         "there is no command `{other}`: use createLink, createKey, deleteKey or listKeys"
-                    ));
+                    )
+                    .into());
                 }
             };
-            let mut data = changed.map_err(|error| error.message)?;
-            app.synced().await.map_err(|error| error.message)?;
+            let mut data = changed?;
+            if !node.sync().await {
+                return Err(CommandError::not_stored());
+            }
             data["is_kept"] = node.backend().journal().is_some().into();
             Ok(data)
         })

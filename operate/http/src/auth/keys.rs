@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use primer::Node;
+use primer::{Node, face::CommandError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::tokens::{digest, secret};
-use crate::{error::ApiError, options::Role};
+use crate::options::Role;
 
 pub(crate) const TABLE: &str = "api_keys";
 
@@ -90,28 +90,32 @@ pub(crate) fn all(node: &Node, file: &KeyFile) -> Vec<KeyRow> {
         .collect()
 }
 
-pub(crate) fn add(node: &Node, file: &KeyFile, name: String, role: Role) -> Result<KeyRow, ApiError> {
+pub(crate) fn add(node: &Node, file: &KeyFile, name: String, role: Role) -> Result<KeyRow, CommandError> {
     if !(1..=64).contains(&name.len())
         || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
-        return Err(ApiError::bad("the name of a key has 1 to 64 letters, digits, - and _"));
+        return Err(CommandError::from("the name of a key has 1 to 64 letters, digits, - and _"));
     }
     if find(node, file, &name).is_some() {
-        return Err(ApiError::exists(format!("the key {name} exists: remove it first")));
+        return Err(CommandError::exists(format!("the key {name} exists: remove it first")));
     }
     let secret = secret();
-    let value =
-        serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false }).map_err(ApiError::internal)?;
-    node.shared_table(TABLE).set(&name, Some(&value)).map_err(|error| ApiError::bad(error.to_string()))?;
+    let value = serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false })
+        .map_err(|error| error.to_string())?;
+    node.shared_table(TABLE).set(&name, Some(&value)).map_err(|error| error.to_string())?;
     Ok(KeyRow { name, role, is_from_file: false, secret: Some(secret) })
 }
 
-pub(crate) fn remove(node: &Node, file: &KeyFile, name: &str) -> Result<(), ApiError> {
+pub(crate) fn remove(node: &Node, file: &KeyFile, name: &str) -> Result<(), CommandError> {
     match find(node, file, name) {
-        None => Err(ApiError::missing(format!("there is no key {name:?}: `primer key ls` lists the keys"))),
+        None => Err(CommandError::not_found(format!("there is no key {name:?}: `primer key ls` lists the keys"))),
         Some(key) if key.is_from_file => {
-            Err(ApiError::bad("the key is in http.keys_file: remove its line, and reload the broker"))
+            Err(CommandError::from("the key is in http.keys_file: remove its line, and reload the broker"))
         }
-        Some(_) => node.shared_table(TABLE).set(name, None).map(drop).map_err(ApiError::internal),
+        Some(_) => node
+            .shared_table(TABLE)
+            .set(name, None)
+            .map(drop)
+            .map_err(|error| CommandError::unavailable(error.to_string())),
     }
 }

@@ -64,18 +64,6 @@ fn totals(now: &Snapshot) -> [u64; 4] {
     [now.uptime.as_millis() as u64, now.publishes_received, now.publishes_sent, now.dropped()]
 }
 
-/// Returns the parts of an alarm that stay while the alarm lasts.
-fn subject(alarm: &Finding) -> (&str, Option<&str>) {
-    let about = match &*alarm.name {
-        "two_devices" => alarm.client.as_deref(),
-        "rule_rests" | "certificate" | "bridge_refused" => Some(&*alarm.text),
-        name if name.starts_with("node") || name.starts_with("log_") => Some(&*alarm.text),
-        "bridge_down" | "bridge_full" => alarm.text.split(' ').skip_while(|word| *word != "bridge").nth(1),
-        _ => alarm.queue.as_deref(),
-    };
-    (&alarm.name, about)
-}
-
 impl Point {
     fn since(self, earlier: &Self) -> Self {
         Self {
@@ -122,7 +110,7 @@ impl History {
     pub(super) fn set_alarms(&mut self, unix_ms: u64, findings: Vec<Finding>) {
         let mut over = std::mem::take(&mut self.alarms);
         for finding in findings {
-            let known = over.iter().position(|one| subject(&one.finding) == subject(&finding));
+            let known = over.iter().position(|one| one.finding.subject() == finding.subject());
             self.alarms.push(Raised {
                 finding,
                 since_unix_ms: known.map_or(unix_ms, |at| over.remove(at).since_unix_ms),
@@ -170,9 +158,8 @@ mod tests {
             severity: primer_broker::inspect::model::Severity::Warning,
             name: "bridge_down".to_owned(),
             text: format!("the bridge {name} has had no connection for {seconds} s"),
-            advice: String::new(),
-            client: None,
-            queue: None,
+            bridge: Some(name.to_owned()),
+            ..Finding::default()
         };
         let mut history = History::default();
         history.set_alarms(1, vec![down("a", 10)]);

@@ -2,9 +2,10 @@
 
 import { useRef, useState } from 'preact/hooks';
 import { url, useGet } from '../api.js';
+import { sparkline } from '../chart.js';
 import { about, bytes, clock, count, cut, plural, span, sum } from '../format.js';
 import { frame, past, state, update } from '../live.js';
-import { Dialog, asCommand, bridgeOf, code, field, hint, href, html, link, table, tank, trouble } from '../ui.js';
+import { Dialog, asCommand, code, field, figures, hint, href, html, link, table, tank, trouble } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas} Schemas */
 /** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
@@ -62,7 +63,7 @@ const alarmsOf = (name) => frame().alarms.filter(({ queue }) => name && queue &&
 const ownerOf = (queue) => queue?.match(/^bridge\/([\w.-]+)(\/|$)/)?.[1];
 
 const bridgeAlarmsOf = (queue) => frame().alarms
-  .filter(({ name, text }) => ['bridge_down', 'bridge_full'].includes(name) && bridgeOf(text) === ownerOf(queue));
+  .filter(({ name, bridge }) => ['bridge_down', 'bridge_full'].includes(name) && bridge === ownerOf(queue));
 
 /** @param {Schemas['Flow']} flow */
 function laneOf(flow, rules) {
@@ -81,7 +82,8 @@ function recentFlows() {
       const levels = known.topic.split('/');
       const topic = flow.topic.split('/').map((level, at) => (level === levels[at] ? level : '+')).join('/');
       const quiet = one === frame() ? {} : { rate: 0, losses: [] };
-      all.set(keyOf(flow), { ...flow, ...quiet, topic });
+      const aged = (sample) => ({ ...sample, age_ms: sample.age_ms + frame().uptime_ms - one.uptime_ms });
+      all.set(keyOf(flow), { ...flow, ...quiet, topic, samples: flow.samples.map(aged) });
     }
   }
   // A flow whose subscribers have changed has a newer lane.
@@ -115,9 +117,9 @@ function useOrder(lanes) {
 /** Returns the samples of the last frames, newest first. */
 function samplesOf(frames) {
   const all = frames.flatMap((one) => one.flows.flatMap((flow) => flow.samples.map((sample) => {
-    return { ...sample, flow, unix_ms: one.unix_ms - one.uptime_ms + sample.at_ms, id: sample.at_ms + sample.topic };
+    return { ...sample, flow, unix_ms: one.unix_ms - sample.age_ms, id: sample.at_ms + sample.topic };
   })));
-  return [...new Map(all.map((one) => [one.id, one])).values()].sort((a, b) => b.at_ms - a.at_ms);
+  return [...new Map(all.map((one) => [one.id, one])).values()].sort((a, b) => b.unix_ms - a.unix_ms);
 }
 
 const stop = (label, notes, more = {}) => html`
@@ -133,7 +135,12 @@ function lossNote({ severity, rate, reason, client }) {
 /** @param {Schemas['Finding']} alarm */
 function queueNote({ severity, name, queue, text }) {
   const row = frame().queues.find((one) => one.name === queue);
-  const words = { queue_full: 'full', queue_fills: `full in ${span(row?.full_in_ms)}`, queue_stalls: 'stalled' };
+  const words = {
+    queue_full: 'full',
+    queue_fills: `full in ${span(row?.full_in_ms)}`,
+    queue_stalls: 'stalled',
+    queue_lags: `${span(row?.oldest_ms)} behind`,
+  };
   if (row && name === 'dead_letters') return trouble(severity, plural(row.messages, 'dead letter'));
   return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name]}` : text);
 }
@@ -146,7 +153,7 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
   const row = frame().queues.find(({ name }) => name === queue);
   const muted = (text) => html`<span class="muted">${text}</span>`;
   const consumers = () => {
-    if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody at this node');
+    if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody');
     const bridge = ownerOf(queue);
     if (bridge) return [link('bridges', bridge, `bridge ${bridge}`), row && muted(` ${about(row.out_rate)}/s`)];
     if (!row) return topic ? code(topic) : muted(queue ? 'its consumers' : 'as the rule decides');
@@ -167,7 +174,7 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
 function Lane({ lane: { flow, branches }, dots, pick }) {
   const width = [1, 2, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
   const losses = (isRefusal) => flow.losses.filter(({ severity }) => (severity === 'warning') === isRefusal);
-  const last = flow.samples[0] ? `${span(frame().uptime_ms - flow.samples[0].at_ms)} ago` : 'no recent publish';
+  const last = flow.samples[0] ? `${span(flow.samples[0].age_ms)} ago` : 'no recent publish';
   const pace = flow.rate ? [flow.is_estimate && '~', about(flow.rate), '/s'] : last;
   const rate = html`<span class="muted"> ${pace}</span>`;
   const dot = (one) => html`
@@ -186,7 +193,7 @@ function Lane({ lane: { flow, branches }, dots, pick }) {
   return html`<tbody style=${{ '--width': `${width}px` }}>${branches.map(row)}</tbody>`;
 }
 
-const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'nobody here';
+const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'nobody';
 
 function outcomeOf({ refusal, ack_us, qos }) {
   if (refusal) return trouble('warning', `refused: ${refusal}`);
@@ -198,6 +205,24 @@ function scrubber() {
   const onInput = (event) => update({ paused: { frames, at: Number(event.target.value) } });
   const label = `Go back, as far as ${clock(frames[0].unix_ms)}`;
   return state.paused && field(label, 'time', { type: 'range', max: frames.length - 1, value: at, onInput });
+}
+
+/** Shows whether all is well, and the main figures with their last two minutes. */
+function vitals() {
+  const { alarms, nodes } = frame();
+  const course = (name) => sparkline(past().slice(-120).map((one) => one[name]), 0);
+  const verdict = alarms.length ? `▲ ${plural(alarms.length, 'thing needs', 'things need')} you` : '✓ All is well';
+  return html`
+    <p class="muted">
+      <a class="badge ${alarms[0]?.severity ?? ''}" href=${href('overview')}>${verdict}</a>
+      ${nodes.length > 1 && ` across ${nodes.length} nodes`}
+    </p>
+    <div class="wide">${figures([
+      ['Clients', count(frame().connected), course('connected')],
+      ['In', `${about(frame().in_rate)}/s`, course('in_rate')],
+      ['Out', `${about(frame().out_rate)}/s`, course('out_rate')],
+      ['Waiting', count(frame().waiting), course('waiting')],
+    ])}</div>`;
 }
 
 export function Activity() {
@@ -216,9 +241,10 @@ export function Activity() {
       ${about(now.in_rate)} messages a second${
         troubled > 0 && `; ${plural(troubled, 'flow needs', 'flows need')} a look`}
     </h1>
+    ${vitals()}
     ${scrubber()}
     ${lanes.length === 0 ? hint('Each flow of messages gets a lane here. Try:', 'primer pub -t demo -m hello') : html`
-      <table class="lanes" role="table" aria-label="Flows">
+      <table class="lanes card" role="table" aria-label="Flows">
         <thead><tr role="row">${titles.map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
         ${lanes.map((lane) => html`
           <${Lane} key=${lane.key} lane=${lane} pick=${pick}
@@ -233,7 +259,7 @@ export function Activity() {
       ['Time', (one) => clock(one.unix_ms), 'tight'],
       ['From', (one) => link('clients', one.client), 'wide'],
       ['Topic', (one) => code(one.topic)],
-      ['Payload', (one) => (one.text == null ? bytes(one.bytes) : code(cut(one.text, 40))), 'wide'],
+      ['Payload', (one) => (one.text == null ? bytes(one.bytes) : code(cut(one.text, 24))), 'wide'],
       ['Goes to', (one) => wayOf(one.flow), 'wide'],
       ['Outcome', outcomeOf, 'wide'],
       ['', (one) => html`<button onClick=${() => pick(one)}>Show</button>`, 'right'],

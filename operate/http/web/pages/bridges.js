@@ -2,10 +2,11 @@
 
 import { useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
+import { Trend } from '../chart.js';
 import { about, bytes, count, plural, span, sum } from '../format.js';
 import { frame, may } from '../live.js';
 import {
-  action, asCommand, bridgeOf, code, field, figures, findings, form, hint, href, html, link, pending, table, tank,
+  action, asCommand, code, field, figures, findings, form, hint, href, html, link, pending, table, tank,
   trouble,
 } from '../ui.js';
 
@@ -169,7 +170,7 @@ function Bridge({ query: { name } }) {
   const { data: bridge, error } = useGet('/bridges/{name}', { name });
   if (!bridge) return html`<h1>${name}</h1>${pending(error)}`;
   const { address, client_id, version, retry_in_ms, ack_ms, in_flight, window } = bridge;
-  const own = alarms().filter(({ text }) => bridgeOf(text) === name);
+  const own = alarms().filter((alarm) => alarm.bridge === name);
   const isTold = own.some(({ text }) => bridge.error && text.includes(bridge.error));
   const retry = isDown(bridge) && retry_in_ms != null ? ` · next attempt in ${span(retry_in_ms)}` : '';
   const time = ack_ms == null ? '' : `acknowledged in ${about(ack_ms)}\u00a0ms`;
@@ -194,6 +195,8 @@ function Bridge({ query: { name } }) {
     <div class="columns">
       <section><h2>Topics</h2>${topics(bridge.definition)}</section>
       <section><h2>Counters</h2>${counters(bridge.counters)}</section>
+      <section><h2>Backlog</h2><${Trend} values=${{ waiting: bridge.backlog }} /></section>
+      <section><h2>Messages a second</h2><${Trend} values=${{ in: bridge.in_rate, out: bridge.out_rate }} /></section>
     </div>
     ${may('administrator') && html`
       <details class="command">

@@ -2,7 +2,7 @@
 
 import { request, url, useGet } from '../api.js';
 import { about, bytes, clock, count, plural, span } from '../format.js';
-import { endTrace, frame, isTracing, startTrace, state } from '../live.js';
+import { endTrace, frame, isCluster, isTracing, startTrace, state } from '../live.js';
 import {
   action, asCommand, code, field, figures, filter, findings, form, go, hint, html, incidents, link, pending, switches,
   table, trouble,
@@ -13,7 +13,8 @@ const SORTS = { '': 'In', out: 'Out', wait: 'Waiting', drops: 'Drops', name: 'Na
 export const Clients = ({ query }) => html`<${query.name ? Client : List} query=${query} />`;
 
 function List({ query }) {
-  const { data, error } = useGet('/overview', { sort: query.sort, filter: query.filter });
+  const { data, error } = useGet('/overview', { sort: query.sort, filter: query.filter, node: query.node });
+  const nodes = Object.fromEntries([['', 'All'], ...frame().nodes.map(({ name }) => [name, name])]);
   const drops = (one) => one.drop_rate > 0 && trouble('fault', `${about(one.drop_rate)}/s dropped`);
   const empty = query.filter
     ? html`<p>No such client now. ${link('clients', query.filter, `What became of ${query.filter}?`)}</p>`
@@ -23,10 +24,12 @@ function List({ query }) {
     ${findings(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
     <div class="row">${filter('Name contains')}</div>
     <div class="row" role="group" aria-label="Order"><small>Sort by</small>${switches('sort', SORTS)}</div>
+    ${isCluster() && html`
+      <div class="row" role="group" aria-label="Node"><small>At</small>${switches('node', nodes)}</div>`}
     ${table(data?.clients, [
       ['Client', (one) => [link('clients', one.id), !one.from && ' (away)', drops(one)]],
       ['User', (one) => one.user, 'wide'],
-      ['From', (one) => one.from, 'wide'],
+      ['From', (one) => [one.from, isCluster() && html`<span class="muted"> at ${one.node}</span>`], 'wide'],
       ['In/s', (one) => about(one.in_rate), 'right'],
       ['Out/s', (one) => about(one.out_rate), 'right'],
       ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right wide'],
@@ -53,7 +56,7 @@ function facts(client) {
 
 function Client({ query: { name: clientid, topic } }) {
   const { data: client, error } = useGet('/clients/{clientid}', { clientid });
-  const subscriptions = useGet('/subscriptions', { clientid }).data?.data;
+  const subscriptions = useGet('/clients/{clientid}/subscriptions', { clientid }).data ?? [];
   const why = useGet('/why', { client: clientid, topic });
   const trace = state.trace?.client === clientid ? state.trace : null;
   const end = (discard) => () => request('delete', '/clients/{clientid}', { clientid, discard });

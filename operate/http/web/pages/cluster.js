@@ -1,8 +1,10 @@
 // Members, links, and the reports about partitions.
 
 import { url, useGet } from '../api.js';
-import { bytes, clock, count, plural, span } from '../format.js';
-import { asCommand, figures, hint, html, pending, prose, table, trouble } from '../ui.js';
+import { sparkline } from '../chart.js';
+import { about, bytes, clock, count, plural, span } from '../format.js';
+import { frame, past } from '../live.js';
+import { asCommand, figures, hint, href, html, meter, pending, prose, table, trouble } from '../ui.js';
 
 const isAbsent = ({ state }) => state === 'silent' || state === 'lost';
 
@@ -16,6 +18,65 @@ const notes = (node) => [
   node.is_unsteady && 'comes and goes',
   node.is_slow && 'messages to or from it wait for seconds',
 ].filter(Boolean).map((text) => trouble('warning', text));
+
+const rowOf = (overview, node) => overview.nodes.find(({ name }) => name === node.name);
+
+/**
+ * Draws the nodes in a ring, each with its number of clients. The nodes of a zone are neighbours, on one band.
+ * @param {import('../live.js').Schemas['Member'][]} nodes
+ * @param {import('../live.js').Schemas['BlockedLink'][]} blocked
+ */
+function picture(nodes, blocked) {
+  const place = (node) => {
+    const angle = (2 * Math.PI * (nodes.indexOf(node) - 0.5)) / nodes.length;
+    return [112 * Math.sin(angle), -88 * Math.cos(angle)];
+  };
+  const band = (zone) => html`
+    <path class="zone" d="M${nodes.filter((one) => one.zone === zone).map(place).join('L')}h0" />`;
+  const line = (ends) => {
+    const isBlocked = blocked.some(({ from, to }) => ends.every(({ name }) => name === from || name === to));
+    return html`<path class=${isBlocked || ends.some(isAbsent) ? 'fault' : ''} d="M${ends.map(place).join('L')}" />`;
+  };
+  const circle = (node) => {
+    const outward = place(node)[1] < -1 ? -52 : 46;
+    return html`
+      <g class=${isAbsent(node) ? 'fault' : ''} transform="translate(${place(node)})">
+        <circle r="22" />
+        <text y="5">${rowOf(frame(), node)?.connected ?? (isAbsent(node) && '✕')}</text>
+        <text y=${outward}>${node.name}</text>
+        <text y=${outward + 14} class="muted">${node.zone}</text>
+      </g>`;
+  };
+  const zones = new Set(nodes.map(({ zone }) => zone).filter(Boolean));
+  const pairs = nodes.flatMap((one, at) => nodes.slice(at + 1).map((other) => [one, other]));
+  const box = nodes.length > 2 ? '-180 -156 360 320' : '-180 -48 360 120';
+  return html`
+    <svg class="ring card" viewBox=${box} role="img" aria-label="Nodes, zones and links">
+      ${[...zones].map(band)}${pairs.map(line)}${nodes.map(circle)}
+    </svg>`;
+}
+
+/** @param {import('../live.js').Schemas['Member']} node */
+function card(node) {
+  const row = rowOf(frame(), node);
+  const rates = past().slice(-120).map((one) => rowOf(one, node)?.in_rate ?? 0);
+  const state = node.state === 'here' ? 'this node' : node.state;
+  const disk = ({ file_bytes, limit_bytes }) => html`
+    <small>Disk: ${bytes(file_bytes)} of ${bytes(limit_bytes)}</small>${meter(file_bytes / limit_bytes)}`;
+  return html`
+    <section class="card">
+      <h2>${node.name} <span class="badge ${isAbsent(node) ? 'fault' : ''}">${state}</span></h2>
+      <small>${[node.zone, ...node.addresses, node.version].filter(Boolean).join(' · ')}</small>
+      ${notes(node)}
+      ${row && html`
+        <p>
+          <a href=${href('clients', { node: node.name })}>${plural(row.connected, 'client')}</a>
+          ${` · ${about(row.in_rate)}/s in · ${about(row.out_rate)}/s out`}
+        </p>
+        ${sparkline(rates, 0)}${row.store && disk(row.store)}`}
+      ${node.waiting_bytes != null && html`<small>${bytes(node.waiting_bytes)} wait for the link</small>`}
+    </section>`;
+}
 
 /** @param {import('../live.js').Schemas['Heal']} heal */
 const report = (heal) => html`
@@ -54,6 +115,7 @@ export function Cluster() {
     const text = 'With a second node, messages outlive the loss of this one. This command prints an invitation:';
     return html`<h1>This broker is alone</h1>${hint(text, 'primer cluster create')}`;
   }
+  const nodes = [...data.nodes].sort((a, b) => a.zone.localeCompare(b.zone) || a.name.localeCompare(b.name));
   const absent = data.nodes.filter(isAbsent).length;
   const calm = `All ${data.nodes.length} nodes ${ready?.is_ready ? 'have caught up' : 'answer'}`;
   return html`
@@ -61,14 +123,7 @@ export function Cluster() {
     ${ready?.is_ready && html`<p class="muted">This node may be restarted now.</p>`}
     ${ready?.objections.map((text) => html`<p class="warning">▲ Do not stop this node now: ${prose(text)}</p>`)}
     ${data.blocked.map(({ from, to }) => html`<p class="warning">▲ ${from} does not reach ${to} directly</p>`)}
-    ${table(data.nodes, [
-      ['Node', (one) => [one.name, notes(one)]],
-      ['Link', (one) => (one.state === 'here' ? 'this node' : one.state)],
-      ['Zone', (one) => one.zone, 'wide'],
-      ['Addresses', (one) => one.addresses.join(', '), 'wide'],
-      ['Version', (one) => one.version, 'wide'],
-      ['Waits for the link', (one) => one.waiting_bytes != null && bytes(one.waiting_bytes), 'right'],
-    ])}
+    <div class="site">${picture(nodes, data.blocked)}<div class="nodes">${nodes.map(card)}</div></div>
     <div class="columns">${[...heals].reverse().map(report)}</div>
     ${asCommand(['primer', 'cluster', 'status'], url('/cluster'))}`;
 }

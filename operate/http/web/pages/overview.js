@@ -3,7 +3,7 @@
 import { url, useGet } from '../api.js';
 import { Chart } from '../chart.js';
 import { about, bytes, count, plural, span, sum } from '../format.js';
-import { frame, past } from '../live.js';
+import { frame, isCluster, past } from '../live.js';
 import { asCommand, figures, findings, hint, html, incidents, link, switches, table } from '../ui.js';
 
 /** Averages over some frames, because most devices publish less often than once a second. */
@@ -16,6 +16,14 @@ function busiest(frames) {
     .slice(0, 7);
 }
 
+/** @param {import('../live.js').Schemas['Point'][]} points */
+function traffic(points) {
+  const rates = (name) => points.map((one) => (one[name] * 1e3) / Math.max(one.interval_ms, 1e3));
+  const dropped = rates('dropped').map((rate, at, all) => (rate || all[at - 1] || all[at + 1] ? rate : null));
+  const lines = { in: rates('received'), out: rates('sent'), dropped };
+  return html`<${Chart} times=${points.map((one) => one.time_stamp)} lines=${lines} />`;
+}
+
 export function Overview({ query }) {
   const now = frame();
   const points = useGet('/monitor', { latest: query.range ? 86_400 : 3_600 }).data ?? [];
@@ -23,6 +31,7 @@ export function Overview({ query }) {
   const day = useGet('/monitor', { latest: 86_400 }, isOld).data ?? [];
   const lately = useGet('/incidents', { limit: 50 }).data?.data;
   const dropped = isOld ? sum(day.map((one) => one.dropped)) : now.dropped;
+  const here = isCluster() ? ` at ${now.node}` : '';
   const budget = now.store?.daily_budget_bytes;
   return html`
     <h1>${now.alarms.length ? `${plural(now.alarms.length, 'thing needs', 'things need')} you` : 'All is well'}</h1>
@@ -32,15 +41,15 @@ export function Overview({ query }) {
       ['In', `${about(now.in_rate)}/s`],
       ['Out', `${about(now.out_rate)}/s`],
       ['Waiting', count(now.waiting), 'in sessions and queues'],
-      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}`],
+      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}${isOld ? here : ''}`],
       now.store
-        ? ['Written today', bytes(now.store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
+        ? [`Written today${here}`, bytes(now.store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
         : ['Written today', '–', 'in memory only'],
     ])}
-    <h2>Messages a second</h2>
+    <h2>Messages a second${here}</h2>
     ${points.length < 2 && !query.range ? html`<p class="muted">The first point comes after 10 seconds.</p>` : html`
       <div class="row">${switches('range', { '': '1 h', day: '24 h' })}</div>
-      <${Chart} points=${points} />`}
+      ${traffic(points)}`}
     <div class="columns">
       <section>
         <h2>Busiest clients</h2>

@@ -2,6 +2,7 @@
 
 import { useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
+import { Trend } from '../chart.js';
 import { about, bytes, clock, count, fromBase64, plural, preview, span } from '../format.js';
 import { frame, may } from '../live.js';
 import {
@@ -12,9 +13,10 @@ import {
 export const Queues = ({ query }) => html`<${query.name ? Queue : List} query=${query} />`;
 
 /** @param {import('../live.js').Schemas['QueueRow']} queue */
-function outlook({ full_in_ms, empty_in_ms, messages, leased }) {
+function outlook({ full_in_ms, empty_in_ms, messages, leased, is_behind }) {
   if (full_in_ms === 0) return 'full';
   if (full_in_ms && messages > leased) return `full in ${span(full_in_ms)}`;
+  if (is_behind) return 'falling behind';
   return empty_in_ms ? `empty in ${span(empty_in_ms)}` : 'steady';
 }
 
@@ -72,6 +74,7 @@ function Queue({ query }) {
   const isHome = !queue.home || queue.home === frame().node;
   const pace = ({ consumers, pending, leased, waiting, by_key }) => {
     if (!consumers) return 'no consumer';
+    if (row?.is_behind && 2 * pending > queue.messages && pending <= leased + waiting) return 'falls behind';
     if (!isHome || queue.is_paused) return isHome ? 'paused' : `see ${queue.home}`;
     if (pending <= leased + waiting) return 'keeps up';
     return by_key ? 'waits for keys or consumers' : 'consumers at their limit';
@@ -99,8 +102,12 @@ function Queue({ query }) {
       ['At consumers', (one) => (isHome ? count(one.leased) : '–'), 'right wide'],
       ['Delayed', (one) => count(one.waiting), 'right wide'],
     ], { empty: 'Nobody has consumed from this queue.' })}
-    ${row?.clients[0] && html`<p>Consumers at this node: ${row.clients.join(', ')}</p>`}
+    ${row?.clients[0] && html`<p>Consumers: ${row.clients.join(', ')}</p>`}
     ${row?.at_limit[0] && html`<p>At their limit of unacknowledged messages: ${row.at_limit.join(', ')}</p>`}
+    <div class="columns">
+      <section><h2>Backlog</h2><${Trend} values=${{ waiting: queue.messages, 'at consumers': row?.leased }} /></section>
+      <section><h2>Messages a second</h2><${Trend} values=${{ in: row?.in_rate, out: row?.out_rate }} /></section>
+    </div>
     <h2>Messages</h2>
     ${may('operator') ? html`<${Messages} query=${query} />` : html`<p class="muted">Operators see the messages.</p>`}
     <h2>Definition</h2>

@@ -48,14 +48,13 @@ function List() {
 
 /** Returns the complete messages that this page has seen, for a rule without a history. */
 function sampled() {
-  const all = state.frames.flatMap((one) => one.flows.flatMap(({ samples }) => samples));
+  const all = state.frames.flatMap(({ flows, unix_ms }) =>
+    flows.flatMap(({ samples }) => samples).map((one) => ({ ...one, time: unix_ms - one.age_ms })));
   const whole = all.filter(({ text, bytes }) => text && new TextEncoder().encode(text).length === bytes);
-  const [{ unix_ms, uptime_ms }] = state.frames;
   return [...new Map(whole.map((one) => [one.at_ms + one.topic, one])).values()]
-    .sort((a, b) => a.at_ms - b.at_ms)
+    .sort((a, b) => a.time - b.time)
     .slice(-500)
-    .map(({ topic, text, qos, client, at_ms }) =>
-      ({ topic, payload: text, qos, client, time: unix_ms - uptime_ms + at_ms }));
+    .map(({ topic, text, qos, client, time }) => ({ topic, payload: text, qos, client, time }));
 }
 
 /** Returns the faults of a text, shortly after the last key. */

@@ -1,65 +1,126 @@
-// Tree of the retained messages, one level at a time.
+// Live tree of the topics. The broker reports the last seconds, and the page remembers what it has seen.
 
-import { request, url, useGet } from '../api.js';
-import { bytes, fromBase64, preview, span } from '../format.js';
-import { frame, may } from '../live.js';
-import {
-  Payload, action, asCommand, code, filter, here, hint, href, html, link, pending, table, trouble,
-} from '../ui.js';
+import { useMemo, useRef, useState } from 'preact/hooks';
+import { url, useGet } from '../api.js';
+import { sparkline } from '../chart.js';
+import { about, bytes, cut, plural, span, sum } from '../format.js';
+import { frame } from '../live.js';
+import { asCommand, code, filter, here, hint, html, problem, table } from '../ui.js';
+import { Retained, views } from './retained.js';
+import { Topic, fieldsOf } from './topic.js';
 
-/** Topics of commands. A device carries out a retained command again at each connect. */
-const COMMAND = /(^|\/)(cmnd|cmd|command|set)(\/|$)/;
+const TOPICS_MAX = 2_000;
+const ROWS_MAX = 300;
+/** Number of messages and of rates that each topic keeps. */
+const HISTORY_MAX = 40;
+/** Number of topics from which a branch begins closed. */
+const CROWD = 30;
 
-const level = (prefix, text) => html`<a href=${href('topics', { prefix })}>${code(text)}</a>`;
+/** @typedef {import('./topic.js').Seen} Seen */
 
-/** @param {import('../live.js').Schemas['Retained']} one */
-function origin(one) {
-  const age = one.publish_at ? `${span(frame().unix_ms - Date.parse(one.publish_at))} ago` : 'age unknown';
+/**
+ * Adds an answer to the topics seen so far. Forgets those that have been silent for longest.
+ * @param {Map<string, Seen>} seen
+ * @param {import('../live.js').Schemas['LiveTopics']} answer
+ */
+function remember(seen, { topics: rows, unix_ms }) {
+  for (const { last } of rows) {
+    const known = seen.get(last.topic) ?? { last: null, rates: [], messages: [] };
+    const message = () => ({ time: unix_ms - last.age_ms, fields: fieldsOf(last.text) });
+    const messages = known.last?.at_ms === last.at_ms ? known.messages : [...known.messages, message()];
+    seen.delete(last.topic);
+    seen.set(last.topic, { last, rates: known.rates, messages: messages.slice(-HISTORY_MAX) });
+  }
+  const rates = new Map(rows.map(({ last, rate }) => [last.topic, rate]));
+  for (const [topic, one] of seen) {
+    one.rates = [...one.rates, rates.get(topic) ?? 0].slice(-HISTORY_MAX);
+    if (seen.size > TOPICS_MAX) seen.delete(topic);
+  }
+}
+
+const { compare } = new Intl.Collator('en', { numeric: true });
+
+/**
+ * Returns the rows for topics that begin with `prefix`. A level with only one topic below it gets no row of its own.
+ * @param {Seen[]} topics
+ * @returns {{path: string, label: string, depth: number, topics: Seen[], isOpen?: boolean}[]}
+ */
+function rowsOf(topics, opened, prefix = '', depth = 0) {
+  const levels = new Map();
+  for (const one of topics) {
+    const label = one.last.topic.slice(prefix.length).replace(/\/[^]*/, '/');
+    if (!levels.has(label)) levels.set(label, []);
+    levels.get(label).push(one);
+  }
+  return [...levels].sort(([a], [b]) => compare(a, b)).flatMap(([label, below]) => {
+    if (below.length === 1) {
+      const path = below[0].last.topic;
+      return [{ path, label: path.slice(prefix.length) || '(empty level)', depth, topics: below }];
+    }
+    const path = prefix + label;
+    const isOpen = opened[path] ?? below.length < CROWD;
+    return [{ path, label, depth, topics: below, isOpen }, ...(isOpen ? rowsOf(below, opened, path, depth + 1) : [])];
+  });
+}
+
+/** @param {Seen[]} topics */
+function value([{ last }, ...others]) {
+  if (others.length) return html`<small>${plural(others.length + 1, 'topic')}</small>`;
+  return last.text == null ? bytes(last.bytes) : code(cut(last.text, 32));
+}
+
+/**
+ * Draws the first number of the payloads, or else the rate.
+ * @param {Seen} topic
+ */
+function course({ messages, rates }) {
+  const numbers = messages.map(({ fields }) => [...fields.values()].find(Number.isFinite)).filter(Number.isFinite);
+  return numbers.length > 1 ? sparkline(numbers) : sparkline(rates, 0);
+}
+
+/** @param {Seen[]} topics */
+function pace(topics) {
+  if (topics.some(({ rates }) => rates.at(-1))) {
+    return `${about(sum(topics.map(({ rates }) => sum(rates) / rates.length)))}/s`;
+  }
+  return `${span(frame().unix_ms - Math.max(...topics.map(({ messages }) => messages.at(-1)?.time ?? 0)))} ago`;
+}
+
+function Tree({ query }) {
+  const { data, error } = useGet('/live/topics', { filter: query.filter, limit: 300 }, true, 1_000);
+  const seen = useRef(/** @type {Map<string, Seen>} */ (new Map())).current;
+  useMemo(() => data && remember(seen, data), [data]);
+  const [opened, setOpened] = useState({});
+  const part = query.filter?.toLowerCase() ?? '';
+  const topics = [...seen.values()].filter(({ last }) => last.topic.toLowerCase().includes(part));
+  const rows = rowsOf(topics, opened);
+  const branch = ({ path, label, isOpen }) => html`
+    <button aria-expanded=${isOpen} onClick=${() => setOpened({ ...opened, [path]: !isOpen })}>${label}</button>`;
+  const leaf = ({ path, label }) => html`
+    <a href=${here({ topic: path, field: '' })} aria-current=${path === query.topic}>${label}</a>`;
+  const name = (row) => html`
+    <div class="level" style=${{ '--depth': Math.min(row.depth, 8) }}>${('isOpen' in row ? branch : leaf)(row)}</div>`;
+  const empty = hint('Each topic appears with its next message. Try:', 'primer pub -t demo/temperature -m 21.5');
   return html`
-    <small>${age}${one.from_clientid && ` by ${one.from_clientid}`} · QoS ${one.qos} · ${bytes(one.bytes)}</small>
-    ${COMMAND.test(one.topic) && trouble('warning', 'looks like a command: the device gets it again at each connect')}`;
+    <h1>${plural(topics.length, 'topic')} in use</h1>
+    <div class="row">${filter('Topic contains')}${views()}</div>
+    ${problem(error)}
+    <div class="tree">
+      <section>
+        ${table(rows.slice(0, ROWS_MAX), [
+          ['Topic', name],
+          ['Last value', (row) => value(row.topics)],
+          ['Trend', (row) => row.topics.length === 1 && course(row.topics[0]), 'wide'],
+          ['Rate', (row) => pace(row.topics), 'right'],
+        ], { empty, key: (row) => `${row.depth} ${row.path}` })}
+        <small>
+          ${rows.length > ROWS_MAX && `These are the first ${ROWS_MAX} rows. Close a branch, or use the filter. `}
+          ${data?.is_estimate && 'At this rate the broker takes samples, so rare topics may be missing.'}
+        </small>
+      </section>
+      ${seen.has(query.topic) && html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} />`}
+    </div>
+    ${asCommand(['primer', 'sub', '-v', '-t', query.topic ?? '#'], url('/live/topics'))}`;
 }
 
-const value = (one) => one.payload && code(` = ${preview(fromBase64(one.payload))}`);
-
-function remove({ topic }) {
-  const work = () => request('delete', '/mqtt/retainer/message/{topic}', { topic });
-  return !topic.startsWith('$SYS/') && action('operator', 'Delete', work, `Delete the retained message of ${topic}?`);
-}
-
-function Message({ topic }) {
-  const { data, error } = useGet('/mqtt/retainer/message/{topic}', { topic });
-  return html`
-    <h1>${topic}</h1>
-    ${data
-      ? html`${origin(data)}<${Payload} data=${fromBase64(data.payload)} /><p>${remove(data)}</p>`
-      : pending(error)}`;
-}
-
-function Tree({ prefix = '', from, part }) {
-  const tree = useGet('/mqtt/retainer/tree', { prefix, from }, !part).data;
-  const found = useGet('/mqtt/retainer/messages', { like_topic: part }, Boolean(part)).data;
-  const levels = prefix.split('/').slice(0, -1);
-  const path = levels.map((name, at) => [' › ', level(`${levels.slice(0, at + 1).join('/')}/`, `${name}/`)]);
-  const hasLevels = tree?.prefixes.some((one) => one !== '$SYS/');
-  const first = hint('No client has retained a message. Try:', 'primer pub -r -t demo/lamp -m on');
-  const none = part || prefix ? 'None.' : first;
-  return html`
-    <h1>Retained messages</h1>
-    <div class="row">${filter('Topic contains')}</div>
-    ${prefix && !part && html`<p>${level('', 'all')}${path}</p>`}
-    ${tree && table(tree.prefixes, [['Level', (one) => level(one, one.slice(prefix.length))]], { empty: null })}
-    ${table(part ? found?.data : tree?.messages, [
-      ['Message', (one) => [link('topics', one.topic, code(one.topic)), value(one), origin(one)]],
-      ['', remove, 'right'],
-    ], { empty: hasLevels ? null : none, key: (one) => one.topic })}
-    ${tree?.next && html`<p><a href=${here({ from: tree.next })}>Next page →</a></p>`}
-    ${found?.meta.hasnext && html`<p class="muted">These are the first 100.</p>`}
-    ${asCommand(['primer', 'sub', '-v', '--retained-only', '-t', `${prefix}#`],
-      part ? url('/mqtt/retainer/messages', { like_topic: part }) : url('/mqtt/retainer/tree', { prefix }))}`;
-}
-
-export function Topics({ query }) {
-  if (query.name && may('operator')) return html`<${Message} topic=${query.name} />`;
-  return html`<${Tree} prefix=${query.prefix} from=${query.from} part=${query.filter ?? query.name} />`;
-}
+export const Topics = ({ query }) => html`<${query.view || query.name ? Retained : Tree} query=${query} />`;

@@ -19,7 +19,7 @@ use super::{Cluster, ReplyTo, confirmation::Confirmation};
 #[derive(Debug)]
 #[must_use = "the sender waits for the answer"]
 pub struct Responder<A> {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     to: Option<ReplyTo>,
     answer: PhantomData<fn(A)>,
 }

@@ -4,6 +4,7 @@
 //! and `driver` opens connections and keeps the time. Both, and the publishers, share one [`Endpoint`]. The connections
 //! come from a [`Transport`].
 
+mod calls;
 mod channels;
 mod confirmation;
 mod driver;
@@ -61,6 +62,7 @@ pub use primer_mesh::{
 #[cfg(feature = "cluster")]
 pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
+    calls::{Call, Calls},
     channels::{Channels, Responder},
     confirmation::Confirmation,
     shares::LinkShare,

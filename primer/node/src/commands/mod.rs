@@ -1,5 +1,6 @@
 //! Commands that a component of a node accepts through the node's faces; over MQTT their topic is `$CONTROL/NAME/v1`.
 
+mod error;
 pub(crate) mod request;
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
@@ -7,7 +8,10 @@ use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 use parking_lot::RwLock;
 use serde_json::Value;
 
-pub use self::request::{execute, refuse};
+pub use self::{
+    error::{CommandError, ErrorCode},
+    request::{execute, refuse},
+};
 use crate::fields::Fields;
 
 /// Maximum number of queues or messages in one answer.
@@ -17,11 +21,11 @@ pub(crate) const PAGE_MAX: usize = 1_000;
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// Future that carries out a command.
-pub type Carrying<'c> = Pin<Box<dyn Future<Output = Result<Value, String>> + Send + 'c>>;
+pub type Carrying<'c> = Pin<Box<dyn Future<Output = Result<Value, CommandError>> + Send + 'c>>;
 
 /// Handler of commands. The changes of a command are durable when its future completes.
 pub trait Commands: Send + Sync + std::fmt::Debug {
-    /// Carries out a command. The result takes about `room` bytes at most; an error is a sentence for people to read.
+    /// Carries out a command. The result takes about `room` bytes at most.
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c>;
 
     /// Returns the commands that are left out of the audit trail, because they only read, or only carry messages.

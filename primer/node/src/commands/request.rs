@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::Commands;
+use super::{CommandError, Commands};
 use crate::fields::{Caller, Fields};
 
 /// Maximum number of commands in a request.
@@ -63,7 +63,7 @@ fn request(one: Value) -> Request {
 ///
 /// ```text
 /// {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
-/// [{"command":"getQueue","correlationData":7,"data":{...}}, {"command":"...","error":"why"}, ...]
+/// [{"command":"getQueue","correlationData":7,"data":{...}}, {"command":"...","error":"why","code":"NOT_FOUND"}, ...]
 /// ```
 pub async fn execute(
     commands: &dyn Commands,
@@ -78,14 +78,11 @@ pub async fn execute(
     let mut answers = Vec::with_capacity(requests.len());
     for Request { name, correlation, fields } in requests {
         let done = match fields {
-            Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".to_owned()),
+            Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".into()),
             Ok(fields) => commands.carry_out(&name, Fields::new(fields).of_caller(caller.clone()), room).await,
-            Err(why) => Err(why),
+            Err(why) => Err(why.into()),
         };
-        let answer = match done {
-            Ok(data) => entry(&name, correlation, "data", data),
-            Err(why) => entry(&name, correlation, "error", json!(why)),
-        };
+        let answer = entry(&name, correlation, done);
         let len = serde_json::to_vec(&answer).map_or(0, |bytes| bytes.len());
         room = room.saturating_sub(len);
         answers.push(answer);
@@ -96,13 +93,20 @@ pub async fn execute(
 /// Returns the answer to a request that is refused as a whole.
 #[must_use]
 pub fn refuse(why: &str) -> Value {
-    entry("unknown", None, "error", json!(why))
+    entry("unknown", None, Err(why.into()))
 }
 
-fn entry(name: &str, correlation: Option<Value>, what: &str, value: Value) -> Value {
-    let mut entry = Map::from_iter([("command".to_owned(), json!(name)), (what.to_owned(), value)]);
-    if let Some(correlation) = correlation {
-        entry.insert("correlationData".to_owned(), correlation);
+fn entry(name: &str, correlation: Option<Value>, outcome: Result<Value, CommandError>) -> Value {
+    let mut entry = json!({"command": name});
+    match outcome {
+        Ok(data) => entry["data"] = data,
+        Err(error) => {
+            entry["error"] = error.message.into();
+            entry["code"] = error.code.name().into();
+        }
     }
-    Value::Object(entry)
+    if let Some(correlation) = correlation {
+        entry["correlationData"] = correlation;
+    }
+    entry
 }

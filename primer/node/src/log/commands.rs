@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::{
     address::Start,
+    commit::Refused,
     properties::{Properties, Property},
 };
 use primer_mesh::log::provisional::SeenRecords;
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     clock::unix_ms_of,
-    commands::{Carrying, Commands, PAGE_MAX},
+    commands::{Carrying, CommandError, Commands, PAGE_MAX},
     definition::Definition,
     fields::{Caller, Fields, with_changes},
     message::Message,
@@ -45,7 +46,24 @@ const COMMANDS: [&str; 12] = [
     "forceClose",
 ];
 
-type Outcome<T = Value> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+type Outcome<T = Value> = Result<T, CommandError>;
+
+impl From<LogError> for CommandError {
+    fn from(error: LogError) -> Self {
+        let message = error.to_string();
+        match error {
+            LogError::Unknown(_) | LogError::UnknownGroup(_) | LogError::Refused(Refused::NoSuchLog) => {
+                Self::not_found(message)
+            }
+            LogError::Exists(_) => Self::exists(message),
+            LogError::Refused(Refused::RecordTooLarge | Refused::InvalidProducer | Refused::InvalidTopic) => {
+                message.into()
+            }
+            LogError::Blocked | LogError::Refused(_) => Self::unavailable(message),
+            _ => message.into(),
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct LogCommands(pub(crate) Node);
@@ -60,7 +78,7 @@ impl Commands for LogCommands {
     }
 
     fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
-        Box::pin(async move { carry_out(&self.0, command, fields, room).await.map_err(|error| error.to_string()) })
+        Box::pin(carry_out(&self.0, command, fields, room))
     }
 }
 
@@ -170,7 +188,7 @@ async fn append(log: &Log, mut fields: Fields) -> Outcome {
     }
     let mut offsets = Vec::new();
     for appending in messages.iter().map(|message| log.begin(message)).collect::<Result<Vec<_>, _>>()? {
-        let (offset, is_new) = appending.offset().await?;
+        let (offset, is_new) = appending.offset().await.map_err(LogError::from)?;
         offsets.push(is_new.then_some(offset));
     }
     Ok(json!({"name": log.name(), "offsets": offsets}))

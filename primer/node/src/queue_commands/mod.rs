@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use self::parse::Command;
 use crate::{
     Browse, Node, Queue,
-    commands::{Carrying, Commands, PAGE_MAX},
+    commands::{Carrying, CommandError, Commands, PAGE_MAX},
     error::QueueError,
     fields::Fields,
     info::{Counts, Moved, Page},
@@ -40,11 +40,23 @@ impl Commands for QueueCommands {
     }
 }
 
+impl From<QueueError> for CommandError {
+    fn from(error: QueueError) -> Self {
+        let message = error.to_string();
+        match error {
+            QueueError::Unknown(_) => Self::not_found(message),
+            QueueError::Exists(_) => Self::exists(message),
+            QueueError::OutOfReach(_) => Self::unavailable(message),
+            _ => message.into(),
+        }
+    }
+}
+
 /// Executes a command. The answer takes about `room` bytes at most, unless a single message or queue is larger.
 ///
 /// # Errors
-/// Returns a sentence for people. Nothing has changed, unless the disk has failed.
-async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, String> {
+/// Nothing has changed, unless the disk has failed.
+async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, CommandError> {
     let changed = match command {
         Command::ListQueues { after, limit } => return Ok(list(node, after.as_deref(), limit, room)),
         Command::GetQueue { name } => return Ok(view::queue(node, &up_to_date(node, &name).await?.info(), true)),
@@ -56,18 +68,18 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
         Command::UpdateQueue { name, definition } => {
             let queue = existing(node, &name)?;
             let definition = parse::changed(&queue.definition(), definition)?;
-            queue.redefine(definition).map_err(|error| error.to_string())?;
+            queue.redefine(definition)?;
 
             view::queue(node, &queue.info(), true)
         }
         Command::DeleteQueue { name } => {
             up_to_date(node, &name).await?;
-            let messages = node.delete_queue(&name).map_err(|error| error.to_string())?;
+            let messages = node.delete_queue(&name)?;
 
             json!({"name": name, "messages": messages})
         }
         Command::PurgeQueue { name } => {
-            let messages = existing(node, &name)?.purge().await.map_err(|error| error.to_string())?;
+            let messages = existing(node, &name)?.purge().await?;
             json!({"name": name, "messages": messages})
         }
         Command::PauseQueue { name } => {
@@ -85,9 +97,9 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
         Command::RemoveGroup { name, group } => {
             let queue = existing(node, &name)?;
             if !queue.info().groups.iter().any(|known| known.name == group) {
-                return Err(format!("the queue {name:?} has no group {group:?}"));
+                return Err(CommandError::not_found(format!("the queue {name:?} has no group {group:?}")));
             }
-            queue.group(&group).map_err(|error| error.to_string())?.remove();
+            queue.group(&group)?.remove();
             json!({"name": name, "group": group})
         }
     };
@@ -98,16 +110,16 @@ async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, 
     }
     match node.sync().await {
         true => Ok(changed),
-        false => Err("it was done, and the disk did not take it: after a restart it may be as it was".to_owned()),
+        false => Err(CommandError::not_stored()),
     }
 }
 
-fn existing(node: &Node, name: &str) -> Result<Queue, String> {
-    node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).to_string())
+fn existing(node: &Node, name: &str) -> Result<Queue, CommandError> {
+    node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
 }
 
 /// Returns a queue that knows of all acknowledged messages, also at a node that does not hold them.
-async fn up_to_date(node: &Node, name: &str) -> Result<Queue, String> {
+async fn up_to_date(node: &Node, name: &str) -> Result<Queue, CommandError> {
     let queue = node.inner.registry.get(name).map(|queue| Queue::new(node.clone(), queue));
     if let Some(known) = queue.filter(|queue| !queue.info().is_holder).and_then(|queue| queue.known_everywhere()) {
         // The answer of the home brings its figures. Without one, the last figures have to do.
@@ -135,47 +147,54 @@ fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
 }
 
 /// Creates a queue. Fields that `definition` does not set come from the closest pattern.
-fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Value, String> {
+fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Value, CommandError> {
     let definition = parse::changed(&node.backend().defined_as(name), definition)?;
-    let queue = node.create_queue(name, definition).map_err(|error| error.to_string())?;
+    let queue = node.create_queue(name, definition)?;
 
     Ok(view::queue(node, &queue.info(), true))
 }
 
-async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) -> Result<Moved, String> {
+async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) -> Result<Moved, CommandError> {
     let source = existing(node, from)?;
     let Some(to) = to else {
         if from.starts_with(name::DEAD_OF_LOG) {
             return Err("`to` is missing: records cannot return to their log, where all groups would get them again. \
                         Move them to a queue, or consume them where they are"
-                .to_owned());
+                .into());
         }
         if !from.starts_with(name::DEAD) {
             return Err(format!(
                 "`to` is missing: only the messages of `{}NAME` know where they came from, and {from:?} is no queue of \
                  dead letters",
                 name::DEAD
-            ));
+            )
+            .into());
         }
-        return source.move_to(None, max).await.map_err(|error| error.to_string());
+        return Ok(source.move_to(None, max).await?);
     };
     if to == from {
-        return Err(format!("`to` and `from` are the same queue: {from:?}"));
+        return Err(format!("`to` and `from` are the same queue: {from:?}").into());
     }
     if !node.backend().knows_queue(to) {
-        return Err(QueueError::Unknown(to.to_owned()).to_string());
+        return Err(QueueError::Unknown(to.to_owned()).into());
     }
-    let target = node.queue(to).map_err(|error| error.to_string())?;
-    source.move_to(Some(&target), max).await.map_err(|error| error.to_string())
+    let target = node.queue(to)?;
+    Ok(source.move_to(Some(&target), max).await?)
 }
 
-async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, room: usize) -> Result<Value, String> {
+async fn look(
+    node: &Node,
+    queue: &Queue,
+    browse: Browse,
+    payload_max: usize,
+    room: usize,
+) -> Result<Value, CommandError> {
     let clock = &node.inner.clock;
     let now_ms = node.inner.clock.now_ms();
     let due_unix_ms = |due_ms: u64| clock.unix_ms().saturating_add(due_ms.saturating_sub(now_ms));
     let Page { messages, mut next, unreadable, is_partial } = queue.browse(&browse).await;
     if is_partial && messages.is_empty() {
-        return Err(QueueError::OutOfReach(queue.name().to_owned()).to_string());
+        return Err(QueueError::OutOfReach(queue.name().to_owned()).into());
     }
     let mut shown = Vec::new();
     let mut bytes = 0;
@@ -188,12 +207,12 @@ async fn look(node: &Node, queue: &Queue, browse: Browse, payload_max: usize, ro
         }
         shown.push(one);
     }
-    Ok(json!({
-        "name": queue.name(),
-        "messages": shown,
-        "next": next.map(view::next),
-        "unreadable": unreadable,
-    }))
+    let next = next.map(view::next);
+    let mut page = json!({"name": queue.name(), "messages": shown, "next": next, "unreadable": unreadable});
+    if is_partial {
+        page["is_partial"] = true.into();
+    }
+    Ok(page)
 }
 
 /// Returns the totals of all queues. Reads the queues page by page, so that other tasks get their turn.

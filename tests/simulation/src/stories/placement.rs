@@ -382,7 +382,7 @@ fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
     holders.into_iter().for_each(|holder| world.cut_power(holder));
     world.run(SETTLED);
     let browsed = world.command(others[0], "queue", &json!({"command": "browse", "name": JOBS}));
-    assert!(browsed["error"].as_str().is_some_and(|error| error.contains("out of reach")), "{browsed}");
+    assert!(browsed["code"] == "SERVICE_UNAVAILABLE", "{browsed}");
     push(world, others[0], 20..22);
     for at in others {
         let purged = at_node(world, at, async |queue| queue.purge().await);
@@ -401,4 +401,22 @@ fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
     let drained = world.command(holders[1], "cluster", &json!({"command": "drain"}));
     assert!(drained["error"].is_null(), "{drained}");
     assert_eq!(messages_at(world, &others).iter().sum::<usize>(), 200);
+}
+
+/// Regression: a worker with a large window held its whole backlog, and so seemed to keep up.
+#[test]
+fn a_worker_that_falls_behind_is_an_alarm_at_every_node() {
+    let world = &mut five_nodes(Definition::default());
+    let (holders, others) = holders_and_others(world);
+    let mut worker = world.with(holders[0], |node| node.queue(JOBS).unwrap().consume(1_000).unwrap());
+    let mut overview = json!({});
+    for round in 0..30 {
+        push(world, others[0], 10 * round..10 * round + 10);
+        world.run(3 * SECOND);
+        world.with(holders[0], |_| worker.try_next().map(|job| job.ack()));
+        overview = world.command(others[1], "broker", &json!({"command": "getOverview"}))["data"].take();
+    }
+    assert_eq!(overview["queues"][0]["is_behind"], true, "{overview}");
+    assert_eq!(overview["alarms"][0]["queue"], JOBS, "{overview}");
+    assert!(overview["queues"][0]["in_rate"].as_f64() > Some(1.0), "{overview}");
 }

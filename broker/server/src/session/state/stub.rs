@@ -33,6 +33,11 @@ impl SessionState {
             && self.machine.received().next().is_none()
     }
 
+    /// Returns false for the copy or the stub of a session that another node serves.
+    pub(crate) fn is_served_here(&self) -> bool {
+        self.is_connected() || self.replica.as_ref().is_none_or(|replica| replica.ownership.is_home())
+    }
+
     /// Returns true if the session outlives the process, in the store or in its rows.
     pub(crate) fn is_durable(&self, hub: &Hub) -> bool {
         self.durable.is_some() || self.replica.is_some() && hub.plane.journal().is_some()

@@ -1,0 +1,199 @@
+//! Answers about the whole cluster (docs/decisions/0079). A broker that is alone is a cluster of one.
+
+use std::{
+    cmp::Reverse,
+    sync::{Arc, Weak},
+};
+
+use futures_util::future::{join, join_all};
+use primer::{
+    cluster::{Call, Calls, Peer},
+    face::CommandError,
+};
+
+use super::{
+    flows::rejoined,
+    merge,
+    model::{Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut},
+    overview::Observer,
+    questions::{
+        self, AskWhy, Disconnect, GetOverview, ListIncidents, ListSubscribers, ListTopics, Question, Trace, WhyReply,
+    },
+};
+use crate::{
+    hub::Hub,
+    limits::{QUESTION_PATIENCE, TRACES_MAX},
+};
+
+/// Means to ask all brokers of a cluster. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Inspector {
+    hub: Weak<Hub>,
+    pub(crate) observer: Observer,
+    calls: Calls,
+}
+
+/// Replies of nodes to one call.
+#[derive(Debug)]
+pub struct Replies<R> {
+    /// Replies, each with the name of its node.
+    pub by_node: Vec<(String, R)>,
+    /// Nodes that are silent, slow, or of a version without the call.
+    pub missing: Vec<String>,
+}
+
+impl Inspector {
+    /// Creates the inspector of a broker, which then also answers those of other nodes.
+    pub(crate) fn start(hub: &Arc<Hub>) -> Self {
+        let observer = Observer::default();
+        questions::serve_all(hub, &observer);
+        Self { hub: Arc::downgrade(hub), observer, calls: Calls::new(hub.plane.node.backend().channels()) }
+    }
+
+    pub(crate) async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
+        let is_wanted = |node: &str| selection.node.as_ref().is_none_or(|only| only == node);
+        let Replies { mut by_node, missing } = self.ask(GetOverview(selection.clone()), is_wanted).await?;
+        if self.hub()?.plane.node.cluster().is_none() && !by_node.is_empty() {
+            return Ok(by_node.remove(0).1);
+        }
+        self.add_subscribers(&mut by_node, &missing).await?;
+        let Some(all) = merge::overviews(by_node.into_iter().map(|(_, part)| part).collect()) else {
+            let node = cut(selection.node.as_deref().unwrap_or_default());
+            return Err(match missing.is_empty() {
+                true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
+                false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
+            });
+        };
+        // Each node has applied the filter, and joined names need not contain it any more.
+        Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
+    }
+
+    pub(crate) async fn topics(&self, filter: String, limit: usize) -> Result<LiveTopics, CommandError> {
+        let Replies { by_node, missing } = self.ask(ListTopics { filter, limit }, |_| true).await?;
+        let unix_ms = self.hub()?.plane.clock.unix_ms();
+        Ok(LiveTopics { unix_ms, missing, ..merge::topics(by_node.into_iter().map(|(_, part)| part), limit) })
+    }
+
+    /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
+    pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
+        let Replies { mut by_node, missing } = self.ask(question.clone(), |_| true).await?;
+        by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
+            let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
+            Reverse((*has_session, last.map(|last| last.unix_ms)))
+        });
+        let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
+        let mut all = parts.next().ok_or_else(CommandError::stopping)?;
+        all.incidents.extend(parts.flat_map(|part| part.incidents));
+        all.incidents.sort_by_key(|one| Reverse(one.unix_ms));
+        Ok(Why { missing, ..all })
+    }
+
+    /// Returns the last incidents, newest first, and the nodes that are missing.
+    pub(super) async fn incidents(
+        &self,
+        question: ListIncidents,
+    ) -> Result<(Vec<Incident>, Vec<String>), CommandError> {
+        let limit = question.limit;
+        let Replies { by_node, missing } = self.ask(question, |_| true).await?;
+        let mut all: Vec<Incident> = by_node.into_iter().flat_map(|(_, part)| part).collect();
+        all.sort_by_key(|one| Reverse(one.unix_ms));
+        all.truncate(limit);
+        Ok((all, missing))
+    }
+
+    pub(super) async fn trace(&self, question: Trace) -> Result<Traced, CommandError> {
+        let mut parts = self.ask(question, |_| true).await?.by_node.into_iter().map(|(_, part)| part);
+        let mut all =
+            parts.next().ok_or_else(|| format!("{TRACES_MAX} traces are running: end one, and wait 10 seconds"))?;
+        for part in parts {
+            all.lines.extend(part.lines);
+            all.left_out = all.left_out.saturating_add(part.left_out);
+        }
+        all.lines.sort_by_key(|(unix_ms, _)| *unix_ms);
+        Ok(all)
+    }
+
+    pub(super) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
+        let replies = self.ask(Disconnect { client: client.to_owned() }, |_| true).await?;
+        if replies.by_node.iter().any(|(_, was_connected)| *was_connected) {
+            return Ok(());
+        }
+        let client = cut(client);
+        Err(match replies.missing.first() {
+            Some(node) => CommandError::unavailable(format!("{client:?} may be at {node}, which does not answer")),
+            None => CommandError::not_found(format!("the client {client:?} is not connected")),
+        })
+    }
+
+    /// Calls the other brokers that are wanted, all at once.
+    pub(crate) async fn call_others<C: Call>(&self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
+        let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
+        let cluster = self.hub.upgrade().and_then(|hub| hub.plane.node.cluster().cloned());
+        let Some(cluster) = cluster.as_ref().filter(|cluster| !cluster.has_ended()) else { return replies };
+        let mut peers = cluster.brokers();
+        peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&peer.member.name));
+        let call_one = |peer: Peer| async move {
+            // On a link that is too thin, the replies would hold up the messages of devices.
+            if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
+                return (peer.member.name, None);
+            }
+            (peer.member.name, self.calls.call(cluster, peer.id, call.clone(), QUESTION_PATIENCE).await)
+        };
+        for (node, reply) in join_all(peers.into_iter().map(call_one)).await {
+            match reply {
+                Some(reply) => replies.by_node.push((node, reply)),
+                None => replies.missing.push(node),
+            }
+        }
+        replies.missing.sort();
+        replies
+    }
+
+    pub(super) fn hub(&self) -> Result<Arc<Hub>, CommandError> {
+        self.hub.upgrade().ok_or_else(CommandError::stopping)
+    }
+
+    /// Asks the brokers that are wanted. The reply of the local node comes first.
+    async fn ask<Q: Question>(
+        &self,
+        question: Q,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Replies<Q::Reply>, CommandError> {
+        let hub = self.hub()?;
+        let own = hub.node_name().into_owned();
+        let answering = is_wanted(&own).then(|| question.clone().answer(hub, self.observer.clone()));
+        let (reply, mut replies) = join(async { answering?.await }, self.call_others(&question, is_wanted)).await;
+        if let Some(reply) = reply {
+            replies.by_node.insert(0, (own, reply));
+        }
+        Ok(replies)
+    }
+
+    /// Adds to the flows of each node the subscribers that the other nodes have.
+    async fn add_subscribers(&self, parts: &mut [(String, Overview)], missing: &[String]) -> Result<(), CommandError> {
+        let topics: Vec<_> = parts.iter().flat_map(|(_, part)| &part.flows).map(topics_of).collect();
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let replies = self.ask(ListSubscribers(topics), |node| missing.iter().all(|one| one != node)).await?;
+        for (node, lists) in replies.by_node {
+            let mut lists = lists.iter();
+            for (origin, part) in &mut *parts {
+                for (flow, subscribers) in part.flows.iter_mut().zip(&mut lists) {
+                    if *origin != node {
+                        flow.subscribers = rejoined(&flow.subscribers, subscribers);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns topics that stand for a flow. One that has only losses has no samples.
+fn topics_of(flow: &Flow) -> Vec<String> {
+    if flow.samples.is_empty() {
+        return vec![flow.topic.replace(['+', '#'], "_")];
+    }
+    flow.samples.iter().map(|sample| sample.topic.clone()).collect()
+}

@@ -1,0 +1,198 @@
+//! Questions that each node answers for itself, whether the viewer is at this node or at another one.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use primer::{
+    cluster::{Call, Calls},
+    system::spawn_blocking,
+};
+use primer_mqtt::ReasonCode;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    flows, merge,
+    model::{Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut},
+    overview::Observer,
+    why,
+};
+use crate::hub::Hub;
+
+/// Maximum number of similar topics in an answer.
+const SIMILAR_MAX: usize = 8;
+
+/// Call that a broker can also put to itself.
+pub(super) trait Question: Call {
+    /// Returns the reply of the local node; `None` if it cannot reply now.
+    fn answer(self, hub: Arc<Hub>, observer: Observer) -> impl Future<Output = Option<Self::Reply>> + Send;
+}
+
+/// Lets a broker answer the questions of other nodes.
+pub(super) fn serve_all(hub: &Arc<Hub>, observer: &Observer) {
+    serve::<GetOverview>(hub, observer.clone());
+    serve::<ListSubscribers>(hub, observer.clone());
+    serve::<ListTopics>(hub, observer.clone());
+    serve::<AskWhy>(hub, observer.clone());
+    serve::<ListIncidents>(hub, observer.clone());
+    serve::<Trace>(hub, observer.clone());
+    serve::<Disconnect>(hub, observer.clone());
+}
+
+fn serve<Q: Question>(hub: &Arc<Hub>, observer: Observer) {
+    let weak = Arc::downgrade(hub);
+    Calls::serve(hub.plane.node.backend().channels(), move |question: Q| {
+        let answering = weak.upgrade().map(|hub| question.answer(hub, observer.clone()));
+        async move { answering?.await }
+    });
+}
+
+/// Asks for the figures and the first rows.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetOverview(pub(super) Selection);
+
+impl Call for GetOverview {
+    const CHANNEL: &'static str = "$cluster/inspect/overview";
+    type Reply = Overview;
+}
+
+impl Question for GetOverview {
+    async fn answer(self, hub: Arc<Hub>, observer: Observer) -> Option<Self::Reply> {
+        let all = observer.overview(&hub).await;
+        spawn_blocking(move || all.page(&self.0)).await.ok()
+    }
+}
+
+/// Asks for the subscribers of flows, each of which is given by some of its topics.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListSubscribers(pub(super) Vec<Vec<String>>);
+
+impl Call for ListSubscribers {
+    const CHANNEL: &'static str = "$cluster/inspect/subscribers";
+    type Reply = Vec<Vec<String>>;
+}
+
+impl Question for ListSubscribers {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        spawn_blocking(move || self.0.iter().map(|topics| flows::subscribers(&hub, topics)).collect()).await.ok()
+    }
+}
+
+/// Asks for the topics in use.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListTopics {
+    pub(super) filter: String,
+    pub(super) limit: usize,
+}
+
+impl Call for ListTopics {
+    const CHANNEL: &'static str = "$cluster/inspect/topics";
+    type Reply = LiveTopics;
+}
+
+impl Question for ListTopics {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        spawn_blocking(move || merge::topics([flows::topics(&hub, &self.filter)], self.limit)).await.ok()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct WhyReply {
+    pub(super) has_session: bool,
+    pub(super) why: Why,
+}
+
+/// Asks for the way of a message to a client.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AskWhy {
+    pub(super) client: String,
+    pub(super) topic: Option<String>,
+}
+
+impl Call for AskWhy {
+    const CHANNEL: &'static str = "$cluster/inspect/why";
+    type Reply = WhyReply;
+}
+
+impl Question for AskWhy {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        let has_session = hub.registry.get(&self.client).is_some_and(|session| session.lock().is_served_here());
+        let why = spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref())).await.ok()?;
+        Some(WhyReply { has_session, why })
+    }
+}
+
+/// Asks for the last incidents, newest first.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListIncidents {
+    pub(super) kind: Option<Kind>,
+    pub(super) client: Option<String>,
+    pub(super) limit: usize,
+}
+
+impl Call for ListIncidents {
+    const CHANNEL: &'static str = "$cluster/inspect/incidents";
+    type Reply = Vec<Incident>;
+}
+
+impl Question for ListIncidents {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        let Self { kind, client, limit } = self;
+        let last = hub.incidents.last(limit, |one| {
+            kind.is_none_or(|kind| kind == one.incident.kind)
+                && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
+        });
+        Some(last.into_iter().take(limit).map(|one| one.incident).collect())
+    }
+}
+
+/// Begins or prolongs a trace, and takes its lines. A node with too many traces does not reply.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Trace {
+    pub(super) trace: u64,
+    pub(super) client: String,
+    pub(super) topic: Option<String>,
+}
+
+impl Call for Trace {
+    const CHANNEL: &'static str = "$cluster/inspect/trace";
+    type Reply = Traced;
+}
+
+impl Question for Trace {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        let Self { trace, client, topic } = self;
+        let now_ms = hub.plane.clock.now_ms();
+        let unix_ms = hub.plane.clock.unix_ms();
+        let taken = hub.watch.take_lines(now_ms, trace, &client, topic.as_deref())?;
+        let mut similar = Vec::new();
+        if let Some(topic) = topic.filter(|_| !taken.has_met) {
+            let used: BTreeSet<String> = hub.watch.samples(now_ms).0.iter().map(|one| one.topic.clone()).collect();
+            similar
+                .extend(used.into_iter().filter(|used| *used != topic && why::is_near(used, &topic)).take(SIMILAR_MAX));
+        }
+        let lines =
+            taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
+        Some(Traced { trace, lines, left_out: taken.left_out, similar })
+    }
+}
+
+/// Closes the connection of a client. The reply is true at the node that has had one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Disconnect {
+    pub(super) client: String,
+}
+
+impl Call for Disconnect {
+    const CHANNEL: &'static str = "$cluster/inspect/disconnect";
+    type Reply = bool;
+}
+
+impl Question for Disconnect {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        let session = hub.registry.get(&self.client);
+        let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
+        let Some(mut state) = state else { return Some(false) };
+        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
+        state.wake();
+        Some(true)
+    }
+}

@@ -1,0 +1,112 @@
+// One topic of the live tree: its last message, and a chart of any number in it.
+
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { request, useGet } from '../api.js';
+import { Chart } from '../chart.js';
+import { bytes, count, fromBase64 } from '../format.js';
+import { code, go, html, link, problem, switches, table } from '../ui.js';
+
+/** @typedef {{time: number, fields: Map<string, unknown>}} Message */
+/** @typedef {{last: import('../live.js').Schemas['Passed'], rates: number[], messages: Message[]}} Seen */
+
+const PAGES_MAX = 20;
+const LIVE_POINTS_MAX = 3_600;
+
+/**
+ * Returns the values in a JSON payload by their paths. A bare value is called `value`, and other payloads have none.
+ * @returns {Map<string, unknown>}
+ */
+export function fieldsOf(text) {
+  const flatten = (value, path) => (value instanceof Object
+    ? Object.entries(value).flatMap(([key, inner]) => flatten(inner, [...path, key]))
+    : [[path.join('.') || 'value', value]]);
+  try {
+    return new Map(flatten(JSON.parse(text ?? ''), []));
+  } catch {
+    return new Map();
+  }
+}
+
+/** Returns true if a topic filter matches a topic (MQTT 5.0, section 4.7). */
+function matches(filter, topic) {
+  const wanted = filter.split('/');
+  const levels = topic.split('/');
+  const hasLength = wanted.at(-1) === '#' ? levels.length >= wanted.length - 1 : levels.length === wanted.length;
+  return hasLength && wanted.every((level, at) => ['#', '+', levels[at]].includes(level));
+}
+
+/** Reads the messages of a topic from a log, beginning at an age such as `1h`. */
+async function readLog(name, topic, age) {
+  const messages = [];
+  let from = age;
+  for (let pages = 0; pages < PAGES_MAX && from; pages += 1) {
+    const page = await request('get', '/logs/{name}/records', { name, topic, from, limit: 1000, payload_max: 1024 });
+    for (const record of page.records) {
+      const text = new TextDecoder().decode(fromBase64(record.payload));
+      messages.push({ time: record.time_unix_ms, fields: fieldsOf(text) });
+    }
+    from = page.next < page.end && String(page.next);
+  }
+  return { messages, isCut: Boolean(from), error: '' };
+}
+
+function useLog(name, topic, age) {
+  const nothing = { messages: /** @type {Message[]} */ ([]), isCut: false, error: '' };
+  const [past, setPast] = useState(nothing);
+  useEffect(() => {
+    if (!name) return;
+    let isWanted = true;
+    readLog(name, topic, age)
+      .catch((error) => ({ ...nothing, error: error.message }))
+      .then((read) => isWanted && setPast(read));
+    return () => (isWanted = false);
+  }, [name, age]);
+  return past;
+}
+
+/** @param {{seen: Seen, field: string, age?: string}} props */
+function Plot({ seen, field, age = '15m' }) {
+  const { topic } = seen.last;
+  const logs = useGet('/logs', { limit: 1000 }, true, Infinity).data?.data;
+  const keepsTopic = (one) => one.definition.bind?.some((filter) => matches(filter, topic));
+  const log = logs?.find(keepsTopic)?.name;
+  const past = useLog(log, topic, age);
+  const live = useRef(seen.messages);
+  live.current = [...new Set([...live.current, ...seen.messages])].slice(-LIVE_POINTS_MAX);
+  const newer = past.isCut ? [] : live.current.filter(({ time }) => time > (past.messages.at(-1)?.time ?? 0));
+  const points = [...past.messages, ...newer].filter(({ fields }) => Number.isFinite(fields.get(field)));
+  points.sort((a, b) => a.time - b.time);
+  const lines = { [field]: points.map(({ fields }) => fields.get(field)) };
+  const source = log && html`
+    ${switches('age', { '': '15 min', '1h': '1 h', '1d': '24 h' })}
+    <small>${past.isCut && 'Only the first '}${count(past.messages.length)} from the log ${link('logs', log)}</small>`;
+  return html`
+    <${Chart} key=${field} times=${points.map(({ time }) => time)} lines=${lines} isMeasurement />
+    ${problem(past.error)}
+    <div class="row">
+      ${source || html`<small>With a ${link('logs', '', 'log')} of this topic, the chart goes back in time.</small>`}
+    </div>`;
+}
+
+/** @param {{seen: Seen, query: Record<string, string>}} props */
+export function Topic({ seen, query }) {
+  const element = useRef(document.body);
+  useLayoutEffect(() => void element.current.scrollIntoView({ block: 'nearest' }), []);
+  const { last } = seen;
+  const fields = [...fieldsOf(last.text)];
+  const field = query.field ?? fields.find(([, value]) => Number.isFinite(value))?.[0];
+  const shown = ([path, value]) => (Number.isFinite(value)
+    ? html`<button aria-pressed=${path === field} onClick=${() => go({ field: path })}>${value}</button>`
+    : code(JSON.stringify(value)));
+  const payload = html`<pre>${last.text ?? 'Operators see payloads.'}</pre>`;
+  return html`
+    <section class="topic" ref=${element}>
+      <h2>${last.topic}</h2>
+      <small>
+        by ${link('clients', last.client)} · QoS ${last.qos} · ${bytes(last.bytes)}${last.retain && ' · retained'}
+      </small>
+      ${field && last.text != null && html`<${Plot} seen=${seen} field=${field} age=${query.age} />`}
+      ${table(fields, [['Field', ([path]) => code(path)], ['Value', shown, 'right']], { empty: payload })}
+      ${fields.length > 0 && html`<details><summary>Payload</summary>${payload}</details>`}
+    </section>`;
+}

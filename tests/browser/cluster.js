@@ -1,0 +1,75 @@
+// Three nodes, watched from the one that has no clients.
+
+const assert = require('node:assert/strict');
+const plant = require('./plant.js');
+const { DESK, PHONE, Tab, play, sleep } = require('./stage.js');
+
+let first, second, tab, devices;
+
+const wave = (n, mean, swing) => Number((mean + swing * Math.sin(n / 14) + (swing / 5) * Math.sin(n / 3)).toFixed(1));
+
+/** Saves the page for the documents, and checks it at both sizes. */
+async function portray(name, height) {
+  if (process.env.PICTURES) await sleep(20_000); // the small charts fill meanwhile
+  await tab.picture(name, height);
+  await tab.audit(name);
+  await tab.page.setViewportSize(PHONE);
+  await tab.audit(`${name} on a phone`);
+  await tab.page.screenshot({ path: `target/screenshots/${name}-phone.png`, caret: 'initial' });
+  await tab.page.setViewportSize(DESK);
+}
+
+play({
+  async 'a lane leads from one node to another'() {
+    first = await plant.gateway('gate-1', ' --zone hall');
+    second = await plant.secondSite(first, 'gate-2', ' --zone hall');
+    const office = await plant.secondSite(first, 'office', ' --zone town');
+    devices = await plant.work(first);
+    await second.says('log create climate --bind hall/+/climate', /open/);
+    for (const [at, side] of ['north', 'south'].entries()) {
+      const climate = (n) => JSON.stringify({ celsius: wave(n + 40 * at, 21, 2), air: { humidity: wave(n, 48, 6) } });
+      await second.publisher(`sensor-${at + 1}`, `hall/${side}/climate`, 2, climate, { qos: 1 });
+    }
+    await second.subscriber('lobby', 'door/#');
+    tab = await Tab.open(office.link, DESK);
+    await tab.shows(/across 3 nodes Clients 18 /);
+    await tab.shows(/door\/hall lobby, panel/, '.lanes');
+    await tab.shows(/overheat alarms [1-9].*worker-\* \(2\) [1-9]/, '.lanes');
+    plant.stall(devices.nvr);
+    await tab.shows(/nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
+    await portray('activity', 800);
+  },
+  async 'a client of another node is explained, traced and disconnected'() {
+    await tab.go('clients?name=nvr');
+    await tab.shows(/at gate-1.*Subscriptions Filter QoS cam\/#/);
+    await tab.press('Disconnect');
+    await tab.shows(/is not connected/);
+    await tab.go('clients?name=sensor-1');
+    await tab.press('Trace 10 min');
+    await tab.shows(/from PUBLISH #\d+ hall\/north/);
+    await tab.press('End the trace');
+    await tab.go('clients?node=gate-2');
+    await tab.shows(/^(?!.*plc-1).*lobby/, 'table');
+  },
+  async 'a number in the tree is plotted back in time'() {
+    await tab.go('topics');
+    await tab.shows(/hall\/ 2 topics.*plant\/ 4 topics.*4\/temp {"celsius":\d+}/);
+    await tab.press('cam/');
+    await tab.shows(/^(?!.*frame)/, '.tree');
+    await tab.press('north/climate', 'link');
+    await tab.shows(/[1-9]\d* from the log climate/);
+    await tab.page.getByRole('row', { name: 'air.humidity' }).getByRole('button').click();
+    await tab.shows(/air.humidity/, '.chart');
+    assert.match(tab.page.url(), /field=air.humidity/);
+    await portray('topics', 668);
+  },
+  async 'a missing node is named'() {
+    await tab.go('cluster');
+    await tab.shows(/gate-2 connected hall.* 3 clients/, '.nodes');
+    await portray('cluster', 644);
+    await second.kill();
+    await tab.shows(/No answer from gate-2.*1 node does not answer/);
+    await tab.go('alarms');
+    await tab.shows(/gate-2 does not answer at gate-1, office/, '.findings');
+  },
+});

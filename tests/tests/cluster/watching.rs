@@ -1,0 +1,82 @@
+//! Answers about the whole cluster, always asked at a node that has none of the clients.
+
+use primer_harness::ran::against;
+use serde_json::{Value, json};
+
+use crate::cluster::fixture::{Cluster, await_messages, eventually, json, publish_numbers, subscribe_and_leave};
+
+/// Waits for an overview of the first node that satisfies a condition.
+#[track_caller]
+fn overview(cluster: &Cluster, what: &str, mut is_so: impl FnMut(&Value) -> bool) -> Value {
+    let mut all = Value::Null;
+    eventually(what, || {
+        all = json(&cluster.nodes[0], &["top"]);
+        is_so(&all)
+    });
+    all
+}
+
+/// Returns the rows of a list whose field has a value.
+fn rows<'v>(list: &'v Value, field: &str, value: &str) -> Vec<&'v Value> {
+    list.as_array().expect("a list").iter().filter(|row| row[field] == value).collect()
+}
+
+#[test]
+fn each_client_and_each_message_counts_once() {
+    let cluster = Cluster::start(3);
+    let _panel = cluster.client(1, "panel");
+    subscribe_and_leave(&cluster.nodes[2], "van", "orders");
+    publish_numbers(&cluster.nodes[1], "orders", 0..7);
+    publish_numbers(&cluster.nodes[2], "$queue/jobs", 0..20);
+    await_messages(&cluster.nodes[0], "jobs", 20);
+    let all = overview(&cluster, "27 messages wait", |all| all["waiting"] == 27 && all["missing"] == json!([]));
+    let nodes_of = |client| Vec::from_iter(rows(&all["clients"], "id", client).iter().map(|row| &row["node"]));
+    assert_eq!(json!([nodes_of("panel"), nodes_of("van")]), json!([["node1"], ["node2"]]));
+    assert_eq!(rows(&all["queues"], "name", "jobs")[0]["messages"], 20);
+
+    let narrowed = json(&cluster.nodes[0], &["top", "--node", "node2"]);
+    assert_eq!(["panel", "van"].map(|client| rows(&narrowed["clients"], "id", client).len()), [0, 1]);
+    against(&cluster.nodes[0], "top --node node9").failed(1, &["there is no node"]);
+}
+
+#[test]
+fn a_flow_joins_the_publishers_and_subscribers_of_all_nodes() {
+    let cluster = Cluster::start(3);
+    let mut historian = cluster.client(2, "historian");
+    historian.subscribe("plant/#", 0);
+    let mut controllers = [1, 2].map(|at| cluster.client(at, &format!("plc-{at}")));
+    let all = overview(&cluster, "there is one lane", |all| {
+        for (controller, topic) in controllers.iter_mut().zip(["plant/1", "plant/2"]) {
+            controller.publish(topic, "21", 1);
+        }
+        all["flows"][0]["topic"] == "plant/+"
+    });
+    assert_eq!(all["flows"][0]["publishers"], json!(["plc-* (2)"]));
+    assert_eq!(all["flows"][0]["subscribers"], json!(["historian"]));
+}
+
+/// Regression: `why` called a client unknown that was connected to the next node.
+#[test]
+fn why_finds_a_client_at_any_node_and_names_a_silent_one() {
+    let mut cluster = Cluster::start(3);
+    let mut panel = cluster.client(1, "panel");
+    panel.subscribe("Plant/+", 1);
+    against(&cluster.nodes[0], "why panel plant/1").printed(1, &["is connected", "near misses"]);
+    cluster.nodes[1].kill9();
+    against(&cluster.nodes[0], "why panel").printed(1, &["no answer from node1"]);
+    let all = overview(&cluster, "two nodes raise one alarm", |all| {
+        rows(&all["alarms"], "name", "node").iter().any(|alarm| alarm["nodes"] == json!(["node0", "node2"]))
+    });
+    assert_eq!(all["missing"], json!(["node1"]));
+}
+
+/// Regression: such a device raised no alarm.
+#[test]
+fn a_device_that_keeps_reconnecting_is_an_alarm() {
+    let cluster = Cluster::start(2);
+    for _ in 0..12 {
+        cluster.client(1, "pump").disconnect();
+    }
+    let all = overview(&cluster, "the alarm is there", |all| !rows(&all["alarms"], "client", "pump").is_empty());
+    assert_eq!(rows(&all["alarms"], "client", "pump")[0]["nodes"], json!(["node1"]));
+}
