@@ -304,6 +304,13 @@ impl Membership {
         self.lacks_news || self.is_healing(now_ms) || may_be_taken_back
     }
 
+    /// Returns true after a start, for as long as another node may need to wake up and take its sessions back. Nothing
+    /// tells this process that the other node was away.
+    #[must_use]
+    pub const fn awaits_waking_nodes(&self, now_ms: u64) -> bool {
+        now_ms < self.awake_since_ms + WAKING_MS_MAX + SLOW_MS
+    }
+
     /// Returns true if a cluster time lies in the partition that is healing now.
     #[must_use]
     pub fn is_of_partition(&self, now_ms: u64, cluster_ms: u64) -> bool {

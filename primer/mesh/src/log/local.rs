@@ -12,6 +12,7 @@ use super::{
     replica::Replica,
     wire::{Batch, Bytes, Layout, Life, Mark, Message as _},
 };
+use crate::limits::LOST_MS;
 
 /// Committed state of one log at one node. The host has the files, and tells what is in them.
 #[derive(Debug, Default)]
@@ -226,7 +227,10 @@ impl LocalLog {
         let is_short = self.layout.chain.len() < self.layout.copies as usize;
         let can_join = reach.view.get(reach.own).is_some();
         let is_rejoining = was_left_out && is_short && can_join && now_ms < self.returned_ms + REJOIN_PATIENCE_MS;
-        !self.is_blocked(now_ms) && !is_rejoining
+        // Other nodes may be about to tell that the disk is an old image, whose outbox is in their log already.
+        let has_others = !reach.is_whole || !reach.nodes.is_empty();
+        let may_be_old_image = has_others && is_short && self.layout.chain == [reach.own] && now_ms < LOST_MS;
+        !self.is_blocked(now_ms) && !is_rejoining && !may_be_old_image
     }
 
     /// Returns true if a query need not wait any longer: for the record `read`, or else for the batch `index`.

@@ -456,6 +456,21 @@ fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
     }
 }
 
+/// Regression: the client's node took the session back, but not its subscriptions, which stayed deleted.
+#[test]
+fn a_connected_client_keeps_its_subscriptions_if_another_node_has_ended_its_session() {
+    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    // The member of a share group gets no grace after its expiry.
+    let mut client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1), ("$share/g/jobs", 1)]);
+    world.machines[1].process.as_mut().unwrap().fall_asleep();
+    world.run(15 * SECOND);
+    assert_eq!(publish(world, 0, "orders", "early"), Some(NO_SUBSCRIBERS));
+    world.machines[1].process.as_mut().unwrap().wake_up();
+    world.run(10 * SECOND);
+    publish(world, 0, "orders", "late");
+    assert_eq!(payloads(world, &mut client), ["late"]);
+}
+
 #[test]
 fn the_expired_session_of_a_dead_node_ends_all_the_same() {
     let an_hour_passes = |world: &mut World| {

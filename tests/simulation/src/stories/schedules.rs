@@ -322,3 +322,15 @@ fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
 fn the_last_record_of_an_old_image_is_not_appended_again() {
     replay_seed(313_640);
 }
+
+/// A node had adopted a short session, and restarted just as the client's node woke up. It ended the session at once.
+#[test]
+fn a_restarted_node_lets_a_waking_one_take_its_session_back() {
+    replay_seed(323_837);
+}
+
+/// The only replica started on an old image, and emptied its outbox a second time before it heard of that.
+#[test]
+fn the_outbox_of_an_old_image_is_not_appended_again() {
+    replay_seed(324_551);
+}

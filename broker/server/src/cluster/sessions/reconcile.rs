@@ -140,6 +140,12 @@ fn while_connected(
         }
         Verdict::Wait => hub.replication.defer(client_id),
         Verdict::TakeBack => {
+            if row.is_none() {
+                // The other node has ended the session, and has deleted its subscriptions too.
+                for whole in state.subscriptions.all() {
+                    hub.replication.defer(&subscription_key(client_id, &whole));
+                }
+            }
             // A session without a will that ends with its connection needs no row.
             let Some(row) = rows.row_of(state) else { return };
             rows.revise(client_id, Some(&row), stamp);

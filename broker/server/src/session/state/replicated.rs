@@ -4,7 +4,7 @@ use primer::{
     cluster::{
         NodeId,
         replica::{
-            Dot, DotSet, Purpose, Replica, Report,
+            Dot, DotSet, Purpose, Replica, Report, claim,
             intake::{DiskHealth, Dropped},
             new_actor,
             ownership::{Moving, Ownership},
@@ -304,7 +304,10 @@ impl SessionState {
     /// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
     /// That client would miss the messages that this side has acknowledged.
     pub(crate) fn outlives_expiry(&self, hub: &Hub, now_ms: u64) -> bool {
-        let is_in_doubt = self.replica.is_some() && hub.replication.membership().may_miss_clients(now_ms);
+        let Some(replica) = &self.replica else { return false };
+        let membership = hub.replication.membership();
+        let is_adopted = self.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
+        let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
         // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
         let is_in_the_way = || {
             let bounds = hub.options.queue;
