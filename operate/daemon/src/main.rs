@@ -15,6 +15,7 @@ mod dump;
 mod files_of_config;
 mod http;
 mod import;
+mod init;
 mod inspect;
 mod log;
 mod log_level;
@@ -45,6 +46,8 @@ struct Arguments {
 enum Command {
     /// Run the broker. The default is port 1883 on the loopback addresses, without authentication.
     Serve(Box<serve::Serve>),
+    /// Make a broker for the local network: a configuration, two users, and a certificate with its own authority.
+    Init(init::Init),
     /// Check a configuration, explain its keys, or show the effective values.
     #[command(subcommand)]
     Config(Box<config::Config>),
@@ -121,6 +124,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&program().get_matches()).unwrap_or_else(|error| error.exit());
     let result = match arguments.command {
         Command::Serve(arguments) => serve::run(*arguments),
+        Command::Init(arguments) => init::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Config(what) => config::run(*what),
         Command::Import(arguments) => import::run(&arguments),
         Command::Probe { file, unchanged } => probe::answer(&file, unchanged).map(|()| ExitCode::SUCCESS),

@@ -5,6 +5,7 @@
 
 mod fixture;
 mod hostile;
+mod init;
 mod late;
 mod log;
 mod proxy;

@@ -156,7 +156,7 @@ fn password(passwd: &Passwd) -> anyhow::Result<Vec<u8>> {
     Ok(password)
 }
 
-fn hash(kind: Kind, password: &[u8]) -> anyhow::Result<Hash> {
+pub(crate) fn hash(kind: Kind, password: &[u8]) -> anyhow::Result<Hash> {
     Ok(Hash::new(kind, password, &salt(kind)?)?)
 }
 

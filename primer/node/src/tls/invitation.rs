@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     str::FromStr,
 };
 
@@ -54,7 +54,7 @@ pub fn is_host(text: &str) -> bool {
 /// Returns the address at which other machines most likely reach this one.
 #[must_use]
 pub fn own_address(listening: SocketAddr) -> String {
-    let ip = if listening.ip().is_unspecified() { outgoing_ip() } else { Some(listening.ip()) };
+    let ip = if listening.ip().is_unspecified() { own_ips().first().copied() } else { Some(listening.ip()) };
     let port = listening.port();
     match ip {
         Some(ip) if port == CLUSTER_PORT => ip.to_string(),
@@ -63,10 +63,32 @@ pub fn own_address(listening: SocketAddr) -> String {
     }
 }
 
-/// Returns the address of this machine on the way to other networks. Sends nothing.
-fn outgoing_ip() -> Option<IpAddr> {
+/// Returns the IPv4 addresses of this machine in its networks. The one for the default route comes first, if there is
+/// such a route. Sends nothing.
+#[must_use]
+pub fn own_ips() -> Vec<IpAddr> {
+    /// Address for documentation (RFC 5737), which only a default route leads to.
+    const FAR_AWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let targets = std::iter::once(FAR_AWAY).chain(routes.lines().filter_map(first_host_of_route));
+    let mut all = Vec::new();
+    for ip in targets.filter_map(ip_towards) {
+        if !all.contains(&ip) {
+            all.push(ip);
+        }
+    }
+    all
+}
+
+/// Returns an address behind a line of `/proc/net/route`, whose second column is a network in the processor's order.
+fn first_host_of_route(line: &str) -> Option<Ipv4Addr> {
+    let network = u32::from_str_radix(line.split_ascii_whitespace().nth(1)?, 16).ok()?;
+    (network != 0).then(|| Ipv4Addr::from_bits(u32::from_be(network) | 1))
+}
+
+fn ip_towards(target: Ipv4Addr) -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
-    socket.connect(("192.0.2.1", 9)).ok()?; // an address for documentation (RFC 5737)
+    socket.connect((target, 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
 }
 

@@ -10,7 +10,7 @@ mod keys;
 mod transport;
 
 pub use self::{
-    invitation::{Invitation, NoInvitation, is_host, own_address},
+    invitation::{Invitation, NoInvitation, is_host, own_address, own_ips},
     keyring::{Audit, newest_secret, rotate_secret},
     keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
     transport::{CLUSTER_PORT, KEY_ENTRY, TlsTransport},

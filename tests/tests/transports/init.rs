@@ -1,0 +1,49 @@
+//! `primer init`, on a switch without a default route.
+
+use std::process::Command;
+
+use primer_harness::{peers, program};
+
+use crate::transports::fixture::{Place, run};
+
+/// Script for a separate network namespace. It runs the lines that `primer init` has printed.
+const SCRIPT: &str = r#"
+PATH="$(dirname "$1"):$PATH"
+ip link set lo up
+ip address add 198.51.100.7/32 dev lo
+ip route add 198.51.100.0/24 dev lo src 198.51.100.7
+primer init >said
+eval "exec $(grep 'primer serve' said)" 2>log &
+trap "kill $!" EXIT
+for _ in $(seq 600); do grep -q /login log && break; sleep 0.05; done
+eval "$(grep mosquitto_pub said)"
+mosquitto_pub -h 198.51.100.7 -t hello -m stranger && exit 1
+eval "$(grep export said)"
+curl --silent --show-error --fail --noproxy '*' --cacert ca.crt "$(grep -o 'https://[^ ]*' said)/api/v5/login" \
+    -H 'content-type: application/json' -d "{\"username\":\"admin\",\"password\":\"$PRIMER_PASSWORD\"}"
+primer cluster create
+"#;
+
+#[test]
+fn the_printed_lines_work_without_a_default_route() {
+    let has_namespaces =
+        Command::new("unshare").args(["-rn", "ip", "link"]).output().is_ok_and(|ran| ran.status.success());
+    if !has_namespaces || peers::mosquitto("mosquitto_pub").and(peers::curl()).is_none() {
+        return eprintln!("skipped: no network namespaces, no mosquitto_pub or no curl");
+    }
+    let place = Place::new();
+    let mut command = Command::new("unshare");
+    command.args(["-rn", "sh", "-ec", SCRIPT, "sh"]).arg(program::command().get_program());
+    let ran = command.current_dir(place.path()).output().unwrap();
+    let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();
+    assert!(ran.status.success(), "{ran:?}\n{log}");
+    assert!(String::from_utf8_lossy(&ran.stdout).contains("@198.51.100.7"), "{ran:?}");
+}
+
+#[test]
+fn no_file_is_replaced() {
+    let place = Place::new();
+    std::fs::write(place.path().join("server.key"), "mine").unwrap();
+    run(&["init", &place.arg(".")]).failed(1, &["server.key exists"]);
+    assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 1);
+}
