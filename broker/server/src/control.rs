@@ -108,8 +108,7 @@ impl std::fmt::Debug for Rights {
 
 /// Records the commands of a request that change anything. Returns false if none has succeeded.
 fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], answers: &[Value]) -> bool {
-    let is_audited =
-        |answer: &Value| answer["command"].as_str().is_some_and(|name| !commands.unaudited().contains(&name));
+    let is_audited = |answer: &Value| answer["command"].as_str().is_some_and(|name| commands.is_audited(name));
     if !answers.iter().any(is_audited) {
         return false;
     }

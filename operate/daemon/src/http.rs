@@ -5,23 +5,27 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-use clap::{Args, Subcommand};
-use serde_json::json;
-
-use crate::{
-    control::{self, Channel, Target, text},
-    table::{Align::Left, Table},
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
+use primer_admin::{
+    Role,
+    commands::{CreateKey, CreateLink, DeleteKey, Link, ListKeys},
 };
 
-const CHANNEL: Channel = Channel { name: "http", about: "HTTP" };
+use crate::{
+    control::{self, Target},
+    table::{Align::Left, Table},
+};
 
 /// Options of `primer dashboard`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Dashboard {
     /// Role of the person who opens the link.
-    #[arg(long, default_value = "administrator", value_parser = ["viewer", "operator", "administrator"])]
-    role: String,
+    #[arg(long, default_value = "administrator", value_parser = role_among(&["viewer", "operator", "administrator"]))]
+    role: Role,
     /// Only print the link, also on a desktop.
     #[arg(long)]
     no_open: bool,
@@ -38,8 +42,8 @@ pub(crate) enum Key {
         /// Name of the key.
         name: String,
         /// Rights of the key.
-        #[arg(long, default_value = "viewer", value_parser = ["viewer", "operator", "administrator", "publisher"])]
-        role: String,
+        #[arg(long, default_value = "viewer", value_parser = role_among(&["viewer", "operator", "administrator", "publisher"]))]
+        role: Role,
         #[command(flatten)]
         target: Target,
     },
@@ -56,9 +60,12 @@ pub(crate) enum Key {
     },
 }
 
+fn role_among(names: &[&'static str]) -> impl TypedValueParser<Value = Role> {
+    PossibleValuesParser::new(names.iter().copied()).try_map(|name| Role::parse(&name))
+}
+
 pub(crate) fn dashboard(options: &Dashboard) -> anyhow::Result<ExitCode> {
-    control::tell(&options.target, &CHANNEL, "createLink", &json!({"role": options.role}), |data| {
-        let link = text(&data["link"]);
+    control::show(&options.target, &CreateLink { role: options.role }, |Link { link }| {
         if !options.no_open && std::io::stdout().is_terminal() && link.starts_with("http") {
             open(link);
         }
@@ -84,28 +91,21 @@ fn open(link: &str) {
 pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
     match what {
         Key::Add { name, role, target } => {
-            control::tell(target, &CHANNEL, "createKey", &json!({"name": name, "role": role}), |data| {
-                if data["is_kept"] == false {
+            control::show(target, &CreateKey { name: name.clone(), role: *role }, |created| {
+                if !created.is_kept {
                     eprintln!("primer: without --data, the key ends with the broker; keys in http.keys_file last");
                 }
-                format!("{name}:{}\n", text(&data["secret"]))
+                format!("{name}:{}\n", created.secret)
             })
         }
-        Key::Rm { name, target } => control::tell(target, &CHANNEL, "deleteKey", &json!({"name": name}), |_| {
-            format!("the key {name} is deleted\n")
-        }),
-        Key::Ls(target) => control::tell(target, &CHANNEL, "listKeys", &json!({}), |data| {
+        Key::Rm { name, target } => {
+            control::show(target, &DeleteKey { name: name.clone() }, |_| format!("the key {name} is deleted\n"))
+        }
+        Key::Ls(target) => control::show(target, &ListKeys {}, |list| {
             let mut table = Table::new(&[("KEY", Left), ("ROLE", Left), ("FROM", Left)]);
-            for key in data["keys"].as_array().into_iter().flatten() {
-                table.row(
-                    [
-                        text(&key["name"]),
-                        text(&key["role"]),
-                        if key["is_from_file"] == true { "file" } else { "command" },
-                    ]
-                    .map(str::to_owned)
-                    .into(),
-                );
+            for key in &list.keys {
+                let origin = if key.is_from_file { "file" } else { "command" };
+                table.row(vec![key.name.clone(), key.role.name(), origin.to_owned()]);
             }
             table.print(None)
         }),

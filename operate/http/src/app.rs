@@ -10,6 +10,7 @@ use std::{
 
 use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::RwLock;
+use primer::face::{self, Command};
 use primer_broker::console::{Console, WebEntrance};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -82,6 +83,16 @@ impl App {
             SocketAddr::new(ip, self.address.port()),
             self.links.issue(Holder::Link(role))
         )
+    }
+
+    /// Carries out a command.
+    pub(crate) async fn call<C: Command>(&self, request: C) -> Answer<C::Answer> {
+        Ok(Json(face::call(self.console.node(), request, BODY_BYTES_MAX).await?))
+    }
+
+    /// Carries out a command, and leaves out its answer.
+    pub(crate) async fn run(&self, request: impl Command) -> Done {
+        self.call(request).await.map(|_| StatusCode::NO_CONTENT)
     }
 
     /// Carries out a command of `$CONTROL/NAME/v1`.

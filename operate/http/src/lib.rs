@@ -29,7 +29,10 @@ use tokio::task::JoinSet;
 
 use crate::app::App;
 pub use crate::{
-    auth::keys::{KeyFile, KeyFileError},
+    auth::{
+        commands,
+        keys::{KeyFile, KeyFileError, KeyRow},
+    },
     csv_export::CsvExport,
     options::{Options, Policy, Role, Setting},
 };
@@ -65,7 +68,7 @@ impl Admin {
         let app = Arc::new(App::new(console, entrance, address, policy));
         let mut tasks = JoinSet::new();
         api::serve_other_nodes(&app);
-        app.console.node().backend().set_commands("http", Arc::new(auth::commands::HttpCommands(Arc::downgrade(&app))));
+        app.console.node().backend().set_commands(commands::HANDLER, Arc::new(commands::router(Arc::downgrade(&app))));
         // Opening the table shares it with a cluster that the node joins later.
         let _ = app.console.node().backend().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));

@@ -62,11 +62,17 @@ impl Role {
         self == other || self == Self::Administrator || self == Self::Operator && other != Self::Administrator
     }
 
-    pub(crate) fn name(self) -> String {
+    /// Returns the name in files and commands.
+    #[must_use]
+    pub fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 
-    pub(crate) fn parse(name: &str) -> Result<Self, String> {
+    /// Returns the role with a name.
+    ///
+    /// # Errors
+    /// Fails with a sentence that lists the roles.
+    pub fn parse(name: &str) -> Result<Self, String> {
         serde_json::from_value(name.into())
             .map_err(|_| "the role is to be viewer, operator, administrator or publisher".to_owned())
     }

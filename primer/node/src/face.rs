@@ -25,7 +25,9 @@ pub use primer_core::queue::name;
 pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
-    commands::{Carrying, CommandError, Commands, ErrorCode, execute, refuse},
+    commands::{
+        Call, Carrying, Command, CommandError, Commands, Effect, ErrorCode, Router, call, execute, refuse, stored,
+    },
     delayed::{DelayedStore, delayed_note},
     drops::Drops,
     fields::{Caller, Fields},

@@ -15,7 +15,7 @@ pub trait Caller: Send + Sync + std::fmt::Debug {
 /// Fields of one command. [`finish`](Self::finish) refuses fields that no call has read.
 #[derive(Debug)]
 pub struct Fields {
-    left: Map<String, Value>,
+    pub(crate) left: Map<String, Value>,
     known: Vec<&'static str>,
     /// `None` for a caller that may read all topics.
     pub(crate) caller: Option<Arc<dyn Caller>>,

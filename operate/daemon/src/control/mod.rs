@@ -14,11 +14,12 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
+use primer::face::Command;
 use primer_mqtt::{
     ReasonCode,
     codec::properties::{PropertiesBuf, Property},
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use self::client::Client;
@@ -99,6 +100,17 @@ impl Control {
         Ok(Self { client: Client::connect(target, None)?, channel: *channel, asked: 0 })
     }
 
+    /// Connects to the broker, for commands of any handler.
+    pub(crate) fn open(target: &Target) -> anyhow::Result<Self> {
+        Self::connect(target, &Channel { name: "", about: "" })
+    }
+
+    /// Sends one command to the broker, and returns the answer.
+    pub(crate) fn call<C: Command>(&mut self, request: &C) -> anyhow::Result<C::Answer> {
+        self.channel = Channel { name: C::HANDLER, about: subject(C::HANDLER) };
+        read(&self.ask(C::NAME, &serde_json::to_value(request)?)?)
+    }
+
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
     pub(crate) fn ask(&mut self, command: &str, fields: &Value) -> anyhow::Result<Value> {
         self.asked += 1;
@@ -136,6 +148,21 @@ impl Control {
     }
 }
 
+/// Returns the objects of a handler's commands, for error messages.
+fn subject(handler: &'static str) -> &'static str {
+    match handler {
+        "queue" => "queues",
+        "log" => "logs",
+        "bridge" => "bridges",
+        "device" => "devices",
+        "cluster" => "clusters",
+        "broker" => "clients",
+        "logging" => "the log level",
+        "http" => "HTTP",
+        other => other,
+    }
+}
+
 /// Adds the usual cause, and its remedy, to the error of a refused command.
 fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
     let said = error.to_string();
@@ -153,6 +180,23 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
         ));
     }
     error
+}
+
+/// Sends one command to the broker, and returns the answer.
+pub(crate) fn call<C: Command>(target: &Target, request: &C) -> anyhow::Result<C::Answer> {
+    let mut control = Control::open(target)?;
+    let answer = control.call(request)?;
+    control.end()?;
+    Ok(answer)
+}
+
+/// Sends one command to the broker, and prints the answer like [`print`].
+pub(crate) fn show<C: Command>(
+    target: &Target,
+    request: &C,
+    people: impl FnOnce(&C::Answer) -> String,
+) -> anyhow::Result<()> {
+    print(target, &call(target, request)?, people)
 }
 
 /// Sends one command to the broker and prints the answer.
@@ -188,8 +232,8 @@ pub(crate) fn unless_unread(result: anyhow::Result<ExitCode>) -> anyhow::Result<
 }
 
 /// Prints the data as JSON with `--json`, and otherwise as the text that `people` returns.
-pub(crate) fn print(target: &Target, data: &Value, people: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
-    let text = if target.json { format!("{data}\n") } else { people(data) };
+pub(crate) fn print<T: Serialize>(target: &Target, data: &T, people: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
+    let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { people(data) };
     write(text.as_bytes())
 }
 

@@ -9,7 +9,10 @@ use utoipa_axum::routes;
 use super::routes::Routes;
 use crate::{
     app::AppState,
-    auth::keys::{self, KeyRow},
+    auth::{
+        commands::{CreateKey, CreatedKey, DeleteKey, ListKeys},
+        keys::KeyRow,
+    },
     error::{Answer, ApiError, Done},
     guard::Audit,
     options::{Role, Setting},
@@ -71,28 +74,19 @@ async fn list_users(app: AppState) -> Json<Vec<User>> {
 
 /// Lists the API keys.
 #[utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))]
-async fn list_keys(app: AppState) -> Json<Vec<KeyRow>> {
-    Json(keys::all(app.console.node(), &app.policy.read().keys))
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewKey {
-    name: String,
-    role: Role,
+async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
+    let Json(list) = app.call(ListKeys {}).await?;
+    Ok(Json(list.keys))
 }
 
 /// Creates an API key for all nodes.
-#[utoipa::path(post, path = "/api/v5/keys", request_body = NewKey, responses((status = 200, body = KeyRow)))]
-async fn create_key(app: AppState, Json(new): Json<NewKey>) -> Result<impl IntoResponse, ApiError> {
-    let key = keys::add(app.console.node(), &app.policy.read().keys, new.name.clone(), new.role)?;
-    app.synced().await?;
-    Ok((Extension(Audit::Detail(new.name)), Json(key)))
+#[utoipa::path(post, path = "/api/v5/keys", request_body = CreateKey, responses((status = 200, body = CreatedKey)))]
+async fn create_key(app: AppState, Json(request): Json<CreateKey>) -> Result<impl IntoResponse, ApiError> {
+    Ok((Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Deletes an API key.
 #[utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204)))]
-async fn delete_key(app: AppState, name: Path<String>) -> Done {
-    keys::remove(app.console.node(), &app.policy.read().keys, &name)?;
-    app.synced().await
+async fn delete_key(app: AppState, Path(name): Path<String>) -> Done {
+    app.run(DeleteKey { name }).await
 }

@@ -1,66 +1,113 @@
-//! Commands of `$CONTROL/http/v1`.
-//!
-//! ```text
-//! createLink  role         returns a sign-in link
-//! createKey   name, role   returns a new API key with its secret
-//! deleteKey   name
-//! listKeys
-//! ```
+//! Commands of `$CONTROL/http/v1`: sign-in links and API keys.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use primer::face::{Carrying, CommandError, Commands, Fields};
-use serde_json::json;
+use primer::face::{self, CommandError, Router};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::keys;
+use super::keys::{self, KeyRow};
 use crate::{app::App, options::Role};
 
-#[derive(Debug)]
-pub(crate) struct HttpCommands(pub(crate) Weak<App>);
+pub(crate) const HANDLER: &str = "http";
 
-impl Commands for HttpCommands {
-    fn unaudited(&self) -> &'static [&'static str] {
-        &["listKeys"]
-    }
+primer::commands! {
+    handler HANDLER;
+    Changes "createLink": CreateLink => Link;
+    Changes "createKey": CreateKey => CreatedKey;
+    Changes "deleteKey": DeleteKey => DeletedKey;
+    Reads "listKeys": ListKeys => Keys;
+}
 
-    fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
-        Box::pin(async move {
-            let app = self.0.upgrade().ok_or_else(CommandError::stopping)?;
-            let node = app.console.node();
-            let changed = match command {
-                "createLink" => {
-                    let role = Role::parse(&fields.text("role")?)?;
-                    fields.finish()?;
-                    return Ok(json!({"link": app.sign_in_link(role)}));
-                }
-                "listKeys" => {
-                    fields.finish()?;
-                    return Ok(json!({"keys": keys::all(node, &app.policy.read().keys)}));
-                }
-                "createKey" => {
-                    let name = fields.text("name")?;
-                    let role = Role::parse(&fields.text("role")?)?;
-                    fields.finish()?;
-                    keys::add(node, &app.policy.read().keys, name, role).map(|key| json!(key))
-                }
-                "deleteKey" => {
-                    let name = fields.text("name")?;
-                    fields.finish()?;
-                    keys::remove(node, &app.policy.read().keys, &name).map(|()| json!({"name": name}))
-                }
-                other => {
-                    return Err(format!(
-                        "there is no command `{other}`: use createLink, createKey, deleteKey or listKeys"
-                    )
-                    .into());
-                }
-            };
-            let mut data = changed?;
-            if !node.sync().await {
-                return Err(CommandError::not_stored());
-            }
-            data["is_kept"] = node.backend().journal().is_some().into();
-            Ok(data)
-        })
-    }
+/// Creates a link that signs in once.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreateLink {
+    /// Role of the person who opens the link.
+    pub role: Role,
+}
+
+/// Link that signs in once.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Link {
+    /// URL.
+    pub link: String,
+}
+
+/// Creates an API key for all nodes.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateKey {
+    /// Name of 1 to 64 letters, digits, `-` and `_`.
+    pub name: String,
+    /// Rights of the key.
+    pub role: Role,
+}
+
+/// New API key.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct CreatedKey {
+    /// Name and role.
+    #[serde(flatten)]
+    pub key: KeyRow,
+    /// Password for Basic authentication. No later answer shows it.
+    pub secret: String,
+    /// True if the key is on the disk.
+    pub is_kept: bool,
+}
+
+/// Deletes an API key at all nodes.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteKey {
+    /// Name of the key.
+    pub name: String,
+}
+
+/// Deleted API key.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeletedKey {
+    /// Name of the key.
+    pub name: String,
+    /// True if the deletion is on the disk.
+    pub is_kept: bool,
+}
+
+/// Lists the API keys.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListKeys {}
+
+/// All API keys.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Keys {
+    /// Generated keys, and then the keys of the file.
+    pub keys: Vec<KeyRow>,
+}
+
+pub(crate) fn router(app: Weak<App>) -> Router<Arc<App>> {
+    Router::new(move || app.upgrade()).on(create_link).on(create_key).on(delete_key).on(list_keys)
+}
+
+async fn create_link(app: Arc<App>, request: CreateLink) -> Result<Link, CommandError> {
+    Ok(Link { link: app.sign_in_link(request.role) })
+}
+
+async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Result<CreatedKey, CommandError> {
+    let node = app.console.node();
+    let secret = keys::add(node, &app.policy.read().keys, &name, role)?;
+    face::stored(node).await?;
+    let key = KeyRow { name, role, is_from_file: false };
+    Ok(CreatedKey { key, secret, is_kept: node.backend().journal().is_some() })
+}
+
+async fn delete_key(app: Arc<App>, DeleteKey { name }: DeleteKey) -> Result<DeletedKey, CommandError> {
+    let node = app.console.node();
+    keys::remove(node, &app.policy.read().keys, &name)?;
+    face::stored(node).await?;
+    Ok(DeletedKey { name, is_kept: node.backend().journal().is_some() })
+}
+
+async fn list_keys(app: Arc<App>, _: ListKeys) -> Result<Keys, CommandError> {
+    Ok(Keys { keys: keys::all(app.console.node(), &app.policy.read().keys) })
 }

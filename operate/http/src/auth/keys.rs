@@ -21,15 +21,14 @@ pub(crate) struct Key {
 }
 
 /// API key.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct KeyRow {
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct KeyRow {
     /// User name for Basic authentication.
-    name: String,
-    role: Role,
-    is_from_file: bool,
-    /// Password for Basic authentication. Only a new key shows the secret.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    secret: Option<String>,
+    pub name: String,
+    /// Rights of the key.
+    pub role: Role,
+    /// True if the key is in `http.keys_file`.
+    pub is_from_file: bool,
 }
 
 /// Keys of a file.
@@ -86,24 +85,25 @@ pub(crate) fn all(node: &Node, file: &KeyFile) -> Vec<KeyRow> {
         .filter_map(|(name, value)| Some((name, serde_json::from_slice::<Key>(&value).ok()?)));
     stored
         .chain(file.0.clone())
-        .map(|(name, Key { role, is_from_file, .. })| KeyRow { name, role, is_from_file, secret: None })
+        .map(|(name, Key { role, is_from_file, .. })| KeyRow { name, role, is_from_file })
         .collect()
 }
 
-pub(crate) fn add(node: &Node, file: &KeyFile, name: String, role: Role) -> Result<KeyRow, CommandError> {
+/// Adds a key, and returns its secret.
+pub(crate) fn add(node: &Node, file: &KeyFile, name: &str, role: Role) -> Result<String, CommandError> {
     if !(1..=64).contains(&name.len())
         || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
         return Err(CommandError::from("the name of a key has 1 to 64 letters, digits, - and _"));
     }
-    if find(node, file, &name).is_some() {
+    if find(node, file, name).is_some() {
         return Err(CommandError::exists(format!("the key {name} exists: remove it first")));
     }
     let secret = secret();
     let value = serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false })
         .map_err(|error| error.to_string())?;
-    node.shared_table(TABLE).set(&name, Some(&value)).map_err(|error| error.to_string())?;
-    Ok(KeyRow { name, role, is_from_file: false, secret: Some(secret) })
+    node.shared_table(TABLE).set(name, Some(&value)).map_err(|error| error.to_string())?;
+    Ok(secret)
 }
 
 pub(crate) fn remove(node: &Node, file: &KeyFile, name: &str) -> Result<(), CommandError> {

@@ -1,18 +1,22 @@
 //! Commands that a component of a node accepts through the node's faces; over MQTT their topic is `$CONTROL/NAME/v1`.
 
+mod command;
 mod error;
 pub(crate) mod request;
+mod router;
 
 use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 
 use parking_lot::RwLock;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub use self::{
+    command::{Command, Effect},
     error::{CommandError, ErrorCode},
     request::{execute, refuse},
+    router::{Call, Router},
 };
-use crate::fields::Fields;
+use crate::{Node, fields::Fields};
 
 /// Maximum number of queues or messages in one answer.
 pub(crate) const PAGE_MAX: usize = 1_000;
@@ -33,10 +37,35 @@ pub trait Commands: Send + Sync + std::fmt::Debug {
         &[]
     }
 
+    /// Returns true if the audit trail records the command.
+    fn is_audited(&self, command: &str) -> bool {
+        !self.unaudited().contains(&command)
+    }
+
     /// Returns the maximum number of bytes of a request with these commands.
     fn request_bytes_max(&self) -> usize {
         REQUEST_BYTES_MAX
     }
+}
+
+/// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.
+///
+/// # Errors
+/// Returns the error of the command, or [`ErrorCode::NotFound`] if the node has no handler for it.
+pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
+    let missing = || CommandError::not_found(format!("this broker runs without {}", C::HANDLER));
+    let handler = node.backend().commands(C::HANDLER).ok_or_else(missing)?;
+    let fields = if let Value::Object(fields) = router::write(&request)? { fields } else { Map::new() };
+    let answer = handler.carry_out(C::NAME, Fields::new(fields), room).await?;
+    serde_json::from_value(answer).map_err(|error| CommandError::unavailable(format!("cannot read JSON: {error}")))
+}
+
+/// Waits until the changes of a command are durable.
+///
+/// # Errors
+/// Fails if the disk has not taken the changes.
+pub async fn stored(node: &Node) -> Result<(), CommandError> {
+    if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
 }
 
 /// Command handlers by name.

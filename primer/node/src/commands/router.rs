@@ -1,0 +1,123 @@
+//! The router of a handler: reads the request of a command into its type, calls its function, and writes the answer.
+
+use std::{fmt, sync::Arc};
+
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+
+use super::{
+    Carrying, CommandError, Commands, REQUEST_BYTES_MAX,
+    command::{Command, Effect},
+};
+use crate::fields::{Caller, Fields};
+
+/// Circumstances of one call of a command.
+#[derive(Debug, Clone)]
+pub struct Call {
+    /// Rights of the client; `None` for a caller that may read all topics.
+    pub caller: Option<Arc<dyn Caller>>,
+    /// Number of bytes that the answer should take at most.
+    pub room: usize,
+}
+
+/// Handler of commands, with one function for each command. `S` is the state that the functions get.
+pub struct Router<S> {
+    state: Box<dyn Fn() -> Option<S> + Send + Sync>,
+    routes: Vec<Route<S>>,
+    request_bytes_max: usize,
+}
+
+struct Route<S> {
+    name: &'static str,
+    effect: Effect,
+    function: Box<Function<S>>,
+}
+
+type Function<S> = dyn Fn(S, Map<String, Value>, Call) -> Result<Carrying<'static>, CommandError> + Send + Sync;
+
+impl<S> Router<S> {
+    /// Creates a router without commands. `state` returns `None` once the owner of the commands has stopped.
+    pub fn new(state: impl Fn() -> Option<S> + Send + Sync + 'static) -> Self {
+        Self { state: Box::new(state), routes: Vec::new(), request_bytes_max: REQUEST_BYTES_MAX }
+    }
+
+    /// Sets the maximum number of bytes of a request.
+    #[must_use]
+    pub const fn with_request_bytes_max(mut self, bytes: usize) -> Self {
+        self.request_bytes_max = bytes;
+        self
+    }
+
+    /// Adds a command. Its changes must be durable when the future of `function` completes.
+    #[must_use]
+    pub fn on<C: Command, F>(self, function: impl Fn(S, C) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
+    {
+        self.on_call(move |state, request, _| function(state, request))
+    }
+
+    /// Adds a command like [`on`](Self::on), for a function that needs the [`Call`].
+    #[must_use]
+    pub fn on_call<C: Command, F>(mut self, function: impl Fn(S, C, Call) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
+    {
+        let function: Box<Function<S>> = Box::new(move |state, fields, call| {
+            let answer = function(state, read(fields)?, call);
+            Ok(Box::pin(async move { write(&answer.await?) }))
+        });
+        self.routes.push(Route { name: C::NAME, effect: C::EFFECT, function });
+        self
+    }
+
+    fn route(&self, name: &str) -> Result<&Route<S>, CommandError> {
+        self.routes.iter().find(|route| route.name == name).ok_or_else(|| {
+            let known: Vec<&str> = self.routes.iter().map(|route| route.name).collect();
+            format!("there is no command `{name}`: it is one of {}", known.join(", ")).into()
+        })
+    }
+}
+
+impl<S> Commands for Router<S> {
+    fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
+        Box::pin(async move {
+            let route = self.route(command)?;
+            let state = (self.state)().ok_or_else(CommandError::stopping)?;
+            let call = Call { caller: fields.caller, room };
+            let carrying = (route.function)(state, fields.left, call)?;
+            carrying.await
+        })
+    }
+
+    fn is_audited(&self, command: &str) -> bool {
+        !self.route(command).is_ok_and(|route| route.effect == Effect::Reads)
+    }
+
+    fn request_bytes_max(&self) -> usize {
+        self.request_bytes_max
+    }
+}
+
+impl<S> fmt::Debug for Router<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.routes.iter().map(|route| route.name)).finish()
+    }
+}
+
+/// Reads the fields of a command. `null` counts as a missing field. The error names the field that is wrong.
+fn read<T: DeserializeOwned>(mut fields: Map<String, Value>) -> Result<T, CommandError> {
+    fields.retain(|_, value| !value.is_null());
+    serde_path_to_error::deserialize(Value::Object(fields)).map_err(|error| explain(&error))
+}
+
+fn explain(error: &serde_path_to_error::Error<serde_json::Error>) -> CommandError {
+    let why = error.inner().to_string();
+    let field = format!("`{}`", error.path());
+    let names_field = error.path().iter().next().is_none() || why.contains(&field);
+    if names_field { why.into() } else { format!("{field}: {why}").into() }
+}
+
+pub(super) fn write(value: &impl Serialize) -> Result<Value, CommandError> {
+    serde_json::to_value(value).map_err(|error| CommandError::unavailable(format!("cannot write JSON: {error}")))
+}
