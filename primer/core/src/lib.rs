@@ -8,6 +8,7 @@
 
 pub mod address;
 pub mod backlog;
+pub mod backoff;
 pub mod commit;
 pub mod deadlines;
 pub mod delayed;
@@ -18,6 +19,7 @@ pub mod pending;
 pub mod properties;
 pub mod quantity;
 pub mod queue;
+pub mod rate_limiter;
 pub mod readable;
 pub mod recent;
 pub mod retained_topics;
