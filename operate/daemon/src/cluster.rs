@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use primer_broker::cluster::Secret;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
@@ -250,7 +251,10 @@ fn status(data: &Value) -> String {
     let mut shown = table.print(None);
     if data["voters"].get(0).is_some() {
         let rest = if data["are_voters_known"] == true { "" } else { "; not all nodes know that yet" };
-        shown.push_str(&format!("\nvoters about logs: {}{rest}\n", crate::log::nodes(&data["voters"])));
+        shown.push_str(&format!(
+            "\nvoters about logs: {}{rest}\n",
+            crate::log::nodes(&Vec::deserialize(&data["voters"]).unwrap_or_default())
+        ));
         let voters = data["voters"].as_array().map(Vec::as_slice).unwrap_or_default();
         if voters.iter().filter(|voter| voter["is_up"] == true).count() * 2 <= voters.len() {
             shown.push_str(

@@ -1,14 +1,17 @@
 //! Command-line options for the consumers of a queue or a log, as parts of a definition.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
-use serde_json::{Map, Value, json};
+use primer::face::DefinitionChanges;
+use serde::Serialize;
 
 /// Options for the MQTT consumers of all groups, or of one.
 #[derive(Debug, Args)]
 pub(crate) struct Consumers {
     /// Number of unacknowledged messages at each consumer, or `auto` (default) for about a second of its work.
     #[arg(long, value_name = "N", value_parser = prefetch)]
-    prefetch: Option<Value>,
+    prefetch: Option<Prefetch>,
     /// Consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received" (default
     /// false).
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
@@ -18,22 +21,29 @@ pub(crate) struct Consumers {
     group: Option<String>,
 }
 
+/// Number of messages; `None` for `auto`.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct Prefetch(Option<u32>);
+
 impl Consumers {
-    /// Returns the fields of a definition that the options set.
-    pub(crate) fn fields(&self) -> anyhow::Result<Map<String, Value>> {
-        let mut given = Map::new();
-        given.extend(self.prefetch.clone().map(|prefetch| ("prefetch".to_owned(), prefetch)));
-        given.extend(self.explicit_ack.map(|is_on| ("explicit_ack".to_owned(), is_on.into())));
-        let Some(group) = &self.group else { return Ok(given) };
-        anyhow::ensure!(!given.is_empty(), "--group needs --prefetch or --explicit-ack");
-        Ok(Map::from_iter([("groups".to_owned(), json!({ group: given }))]))
+    /// Sets the fields of a definition that the options give.
+    pub(crate) fn add_to(&self, changes: &mut DefinitionChanges) -> anyhow::Result<()> {
+        let mut of_group = DefinitionChanges::default();
+        let given = if self.group.is_some() { &mut of_group } else { &mut *changes };
+        given.set("prefetch", self.prefetch);
+        given.set("explicit_ack", self.explicit_ack);
+        if let Some(group) = &self.group {
+            anyhow::ensure!(!of_group.is_empty(), "--group needs --prefetch or --explicit-ack");
+            changes.set("groups", Some(BTreeMap::from([(group, of_group)])));
+        }
+        Ok(())
     }
 }
 
-fn prefetch(text: &str) -> Result<Value, String> {
+fn prefetch(text: &str) -> Result<Prefetch, String> {
     match text.parse::<u32>() {
-        Ok(number @ 1..) => Ok(number.into()),
-        _ if text == "auto" => Ok(Value::Null),
+        Ok(number @ 1..) => Ok(Prefetch(Some(number))),
+        _ if text == "auto" => Ok(Prefetch(None)),
         _ => Err("give a number from 1, or `auto`".to_owned()),
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::{Value, json};
+use primer::KeyOf;
+use serde::Serialize;
 
 pub(crate) use primer_core::{
     quantity::{count_text as count, time},
@@ -40,19 +41,21 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Time span; `None` for `never`.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Span(pub(crate) Option<Duration>);
+/// Time span in milliseconds; `None` for `never`.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(crate) struct Span(Option<u64>);
 
 pub(crate) fn time_or_never(text: &str) -> Result<Span, String> {
-    if text == "never" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(time))) }
+    if text == "never" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(millis(time)))) }
 }
 
-pub(crate) fn key(text: &str) -> Result<Value, String> {
+pub(crate) fn key(text: &str) -> Result<KeyOf, String> {
     match text {
-        "nothing" | "topic" | "publisher" => Ok(json!(text)),
+        "nothing" => Ok(KeyOf::Nothing),
+        "topic" => Ok(KeyOf::Topic),
+        "publisher" => Ok(KeyOf::Publisher),
         _ => match text.strip_prefix("property:").filter(|name| !name.is_empty()) {
-            Some(name) => Ok(json!({"property": name})),
+            Some(name) => Ok(KeyOf::Property(name.to_owned())),
             None => Err("write nothing, topic, publisher or property:NAME".to_owned()),
         },
     }

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use crate::{
     cluster::Channels,
     cluster::saved_rows::SavedRows,
-    journal,
-    log::{self, LogCommands},
+    journal, log,
     queue::{self, QueueError},
     queue_commands::{
-        self, QueueCommands,
+        self,
         common_queues::{self, CommonQueues},
     },
     room,
@@ -26,7 +25,8 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Call, Carrying, Command, CommandError, Commands, Effect, ErrorCode, Router, call, execute, refuse, stored,
+        Call, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, ErrorCode, Router, call, execute,
+        refuse, stored,
     },
     delayed::{DelayedStore, delayed_note},
     drops::Drops,
@@ -59,13 +59,11 @@ impl<'n> Backend<'n> {
     /// Returns the handler of the commands with this name.
     #[must_use]
     pub fn commands(self, name: &str) -> Option<Arc<dyn Commands>> {
-        if name == queue_commands::NAME {
-            return Some(Arc::new(QueueCommands(self.node.clone())));
+        match name {
+            queue_commands::HANDLER => Some(Arc::new(queue_commands::router(self.node.clone()))),
+            log::commands::HANDLER => Some(Arc::new(log::commands::router(self.node.clone()))),
+            _ => self.node.inner.commands.get(name),
         }
-        if name == LogCommands::NAME {
-            return Some(Arc::new(LogCommands(self.node.clone())));
-        }
-        self.node.inner.commands.get(name)
     }
 
     /// Starts a node that a face has built, on the current tokio runtime.

@@ -3,7 +3,6 @@
 
 use std::{ops::RangeInclusive, sync::Arc};
 
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Rights of the client that has sent a command.
@@ -116,38 +115,4 @@ impl Fields {
         let allowed = if known.is_empty() { "it has none".to_owned() } else { format!("it has {}", known.join(", ")) };
         Err(format!("there is no field `{unknown}` in this command: {allowed}"))
     }
-}
-
-/// Returns the definition with the fields `all`, of which `changes` replaces some.
-pub(crate) fn with_changes<D: DeserializeOwned>(
-    mut all: Map<String, Value>,
-    changes: Map<String, Value>,
-) -> Result<D, String> {
-    for (field, value) in changes {
-        if !all.contains_key(&field) {
-            let known: Vec<&str> = all.keys().map(String::as_str).collect();
-            return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
-        }
-        let value = if field == "groups" { with_groups(all.get(&field), value) } else { value };
-        let alone = Value::Object(Map::from_iter([(field.clone(), value.clone())]));
-        serde_json::from_value::<D>(alone).map_err(|error| format!("`definition.{field}`: {error}"))?;
-        all.insert(field, value);
-    }
-    serde_json::from_value(Value::Object(all)).map_err(|error| format!("`definition`: {error}"))
-}
-
-/// Merges the settings of some groups into those of all groups. As in a JSON merge patch (RFC 7396), `null` removes a
-/// setting or a whole group.
-fn with_groups(known: Option<&Value>, changes: Value) -> Value {
-    let Value::Object(changes) = changes else { return changes };
-    let mut merged = known.and_then(Value::as_object).cloned().unwrap_or_default();
-    for (name, change) in changes {
-        let value = with_groups(merged.get(&name), change);
-        if value.is_null() || value.as_object().is_some_and(Map::is_empty) {
-            merged.remove(&name);
-        } else {
-            merged.insert(name, value);
-        }
-    }
-    Value::Object(merged)
 }

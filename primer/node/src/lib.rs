@@ -33,7 +33,7 @@ mod node;
 mod plane;
 mod publish;
 mod queue;
-mod queue_commands;
+pub mod queue_commands;
 mod retained_store;
 mod room;
 mod routes;

@@ -47,6 +47,29 @@ fn commands_at_one_node_count_for_all() {
     expect_numbers(&mut client, 12..14);
 }
 
+/// Regression: the list of a node that is no holder lacked the newest messages.
+#[test]
+fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
+    let cluster = Cluster::start_with(3, DATA);
+    json(&cluster.nodes[0], &["queue", "create", "jobs"]);
+    json(&cluster.nodes[0], &["queue", "pause", "jobs"]);
+    json(&cluster.nodes[0], &["log", "create", "l"]);
+    let home = &cluster.nodes[home_of(&cluster.nodes[0], "jobs")];
+    let _worker = worker(&cluster.nodes[1], "$queue/jobs");
+    let mut publisher = Client::v5(home.addr(), "publisher");
+    let mut published = 0;
+    for node in cluster.nodes.iter().cycle().take(9) {
+        assert_eq!(publisher.publish("$queue/jobs", "job", 1), 0);
+        assert_eq!(publisher.publish("$log/l", "record", 1), 0);
+        published += 1;
+        let queue = json(node, &["queue", "ls"])["queues"][0].take();
+        assert_eq!(queue["messages"], published);
+        assert_eq!(queue["consumers"], 1);
+        assert_eq!(queue["oldest_unix_ms"], json(home, &["queue", "browse", "jobs"])["messages"][0]["time_unix_ms"]);
+        assert_eq!(json(node, &["log", "ls"])["logs"][0]["messages"], published);
+    }
+}
+
 #[test]
 fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
     let cluster = Cluster::start_with(4, DATA);

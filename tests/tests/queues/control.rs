@@ -6,7 +6,7 @@ use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE, Version};
 use serde_json::{Value, json};
 
-use crate::queues::fixture::{ask, responses, run};
+use crate::queues::fixture::{ask, responses, run, texts};
 
 const TOPIC: &str = "$CONTROL/queue/v1";
 
@@ -22,7 +22,7 @@ fn commands_are_answered_in_their_order_each_for_itself() {
                 {"command": "createQueue", "name": name, "definition": {"messages_max": 7}, "correlationData": 17},
                 {"command": "getQueue", "name": "nothing", "correlationData": ["x"]},
                 {"command": "getQueue", "name": name},
-                {"command": "getQueue", "nam": name},
+                {"command": "getQueue"},
                 {"command": "fly"},
             ]),
         );
@@ -32,9 +32,55 @@ fn commands_are_answered_in_their_order_each_for_itself() {
         assert_eq!(all[1]["error"], "there is no queue \"nothing\"");
         assert_eq!(all[1]["correlationData"], json!(["x"]));
         assert_eq!(all[2]["data"]["name"], json!(name));
-        assert!(all[3]["error"].as_str().is_some_and(|why| why.contains("`name` is missing")), "{all:?}");
+        assert!(all[3]["error"].as_str().is_some_and(|why| why.contains("missing field `name`")), "{all:?}");
         assert!(all[4]["error"].as_str().is_some_and(|why| why.contains("`fly`") && why.contains("listQueues")));
         client.disconnect();
+    }
+}
+
+#[test]
+fn fields_that_are_wrong_are_named_with_what_is_allowed() {
+    let broker = Broker::start();
+    let mut client = Client::v5(broker.addr(), "c");
+    let browse = |field: &str, value: Value| json!({"command": "browse", "name": "a", field: value});
+    for (command, words) in [
+        (json!({"command": "getQueues"}), ["`getQueues`", "getQueue, createQueue"]),
+        (json!({"command": "getQueue", "name": 7}), ["`name`", "`7`, expected a string"]),
+        (json!({"command": "getQueue", "name": "a", "nam": 1}), ["`nam`", "expected `name`"]),
+        (json!({"command": "stats", "name": "a"}), ["`name`", "no fields"]),
+        (json!({"command": "listQueues", "limit": 0}), ["`limit`", "1 to 1000, and is 0"]),
+        (json!({"command": "listQueues", "limit": "7"}), ["`limit`", "string \"7\""]),
+        (json!({"command": "updateQueue", "name": "a"}), ["`definition`", "missing"]),
+        (json!({"command": "createQueue", "name": "a", "definition": []}), ["`definition`", "expected a map"]),
+        (json!({"command": "moveMessages", "from": "a", "max": -1}), ["`max`", "`-1`"]),
+        (json!({"command": "moveMessages", "from": "a", "max": 0}), ["`max`", "1 at least"]),
+        (browse("from", json!("first")), ["`from`", "\"oldest\", \"newest\", a position"]),
+        (browse("topic", json!("a/#/b")), ["`topic`", "a/#/b"]),
+        (browse("header", json!({"value": "x"})), ["`header`", "missing field `name`"]),
+        (browse("payload_max", json!(65_537)), ["`payload_max`", "0 to 65536"]),
+    ] {
+        let answer = ask(&mut client, &json!([command])).remove(0);
+        let why = answer["error"].as_str().expect("an error");
+        assert!(words.iter().all(|word| why.contains(word)), "{command}: {why}");
+        assert_eq!(answer["code"], "BAD_REQUEST");
+    }
+}
+
+#[test]
+fn browsing_goes_on_where_the_last_page_ended() {
+    let broker = Broker::start();
+    let mut client = Client::v5(broker.addr(), "c");
+    (0..3).for_each(|number| assert_eq!(client.publish("$queue/a", number.to_string(), 1), 0));
+    for (from, wanted, next) in [
+        (json!("oldest"), &["0", "1"][..], json!(2)),
+        (json!(2), &["2"], json!(null)),
+        (json!(1), &["1", "2"], json!(null)),
+        (json!("newest"), &["2", "1"], json!({"before": 1})),
+        (json!({"before": 1}), &["0"], json!(null)),
+    ] {
+        let answers = ask(&mut client, &json!([{"command": "browse", "name": "a", "from": from, "max": 2}]));
+        assert_eq!(texts(&answers[0]["data"]["messages"]), wanted);
+        assert_eq!(answers[0]["data"]["next"], next, "from {from}");
     }
 }
 

@@ -35,6 +35,18 @@ fn a_queue_and_what_was_said_of_it_outlive_kill_9() {
     assert_eq!(queue(&broker, "get jobs -n 3", &[]).text(), "two\nthree\nshown\n");
 }
 
+/// Regression: a message that was only on the disk had no age.
+#[test]
+fn the_oldest_message_has_its_age_after_a_restart() {
+    let mut broker = broker();
+    queue(&broker, "put jobs -m one -m two", &[]).text();
+    let published = queue(&broker, "browse jobs --json", &[]).json()["messages"][0]["time_unix_ms"].clone();
+    assert!(published.is_u64());
+    broker.restart();
+    assert_eq!(queue(&broker, "ls --json", &[]).json()["queues"][0]["oldest_unix_ms"], published);
+    assert_eq!(queue(&broker, "info jobs --json", &[]).json()["oldest_unix_ms"], published);
+}
+
 #[test]
 fn what_was_moved_is_where_it_was_moved_to() {
     let mut broker = broker();

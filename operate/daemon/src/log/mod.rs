@@ -4,24 +4,26 @@ mod records;
 mod show;
 
 use clap::{Args, Subcommand};
+use primer::{
+    KeyOf,
+    face::DefinitionChanges,
+    log::commands::{self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveGroup, ResetGroup, TrimLog, UpdateLog},
+};
 use primer_core::quantity::size;
-use serde_json::{Value, json};
 
 pub(crate) use self::show::nodes;
 use crate::{
     consumers::Consumers,
-    control::{self, Channel, Control, Target},
+    control::{self, Target},
     units::{self, Span},
 };
-
-const CONTROL: Channel = Channel { name: "log", about: "logs" };
 
 /// Commands of `primer log`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
     /// List the logs.
-    #[command(alias = "list")]
-    Ls(Ls),
+    #[command(alias = "list", disable_help_flag = true)]
+    Ls(Target),
     /// Show a log with its replicas and groups.
     Info(One),
     /// Create a log.
@@ -46,13 +48,6 @@ pub(crate) enum LogCommand {
     Rm(Rm),
     /// Continue a log whose replicas are all gone for good.
     ForceClose(ForceClose),
-}
-
-#[derive(Debug, Args)]
-#[command(disable_help_flag = true)]
-pub(crate) struct Ls {
-    #[command(flatten)]
-    target: Target,
 }
 
 #[derive(Debug, Args)]
@@ -95,7 +90,7 @@ pub(crate) struct Define {
     when_blocked: Option<String>,
     /// Key of a record: nothing, topic, publisher or property:NAME.
     #[arg(long, value_name = "KEY", value_parser = units::key)]
-    key_of: Option<Value>,
+    key_of: Option<KeyOf>,
     /// New groups get the records of each key one after another.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     by_key: Option<bool>,
@@ -179,85 +174,59 @@ pub(crate) struct ForceClose {
 
 pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
     match command {
-        LogCommand::Ls(Ls { target }) => list(&target),
-        LogCommand::Info(One { name, target }) => {
-            control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::log)
-        }
-        LogCommand::Groups(One { name, target }) => {
-            control::tell(&target, &CONTROL, "getLog", &json!({"name": name}), show::groups)
-        }
+        LogCommand::Ls(target) => show::list(&target),
+        LogCommand::Info(One { name, target }) => control::show(&target, &GetLog { name }, show::log),
+        LogCommand::Groups(One { name, target }) => control::show(&target, &GetLog { name }, show::groups),
         LogCommand::Create(define) => {
-            control::tell(&define.target, &CONTROL, "createLog", &define.fields()?, show::log)
+            let definition = Some(define.changes()?);
+            control::show(&define.target, &CreateLog { name: define.name, definition }, show::log)
         }
         LogCommand::Update(define) => {
-            control::tell(&define.target, &CONTROL, "updateLog", &define.fields()?, show::log)
+            let definition = define.changes()?;
+            control::show(&define.target, &UpdateLog { name: define.name, definition }, show::log)
         }
-        LogCommand::Append(append) => append.run(&CONTROL),
-        LogCommand::Read(read) => read.run(&CONTROL, false),
-        LogCommand::Follow(read) => read.run(&CONTROL, true),
-        LogCommand::Last(last) => last.run(&CONTROL),
+        LogCommand::Append(append) => append.run(),
+        LogCommand::Read(read) => read.run(false),
+        LogCommand::Follow(read) => read.run(true),
+        LogCommand::Last(last) => last.run(),
         LogCommand::Trim(Trim { name, before, target }) => {
-            control::tell(&target, &CONTROL, "trim", &json!({"name": name, "before": before}), show::log)
+            control::show(&target, &TrimLog { name, before: LogPosition::Text(before) }, show::log)
         }
         LogCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target }) => {
-            let fields = json!({
-                "name": name, "group": group, "topic": topic,
-                "to": to, "by_key": by_key, "at_most_once": at_most_once,
-            });
-            control::tell(&target, &CONTROL, "resetGroup", &fields, show::groups)
+            let to = LogPosition::Text(to);
+            control::show(&target, &ResetGroup { name, group, topic, to, by_key, at_most_once }, show::groups)
         }
-        LogCommand::Rm(Rm { name, group: None, target, .. }) => {
-            control::tell(&target, &CONTROL, "deleteLog", &json!({"name": name}), |data| {
-                format!("the log {name:?} is gone, with {} records\n", data["messages"])
-            })
+        LogCommand::Rm(Rm { name, group: None, target, .. }) => control::show(&target, &DeleteLog { name }, |log| {
+            format!("the log {:?} is gone, with {} records\n", log.name, log.messages)
+        }),
+        LogCommand::Rm(Rm { name, group: Some(group), topic, target }) => {
+            control::show(&target, &RemoveGroup { name, group, topic }, show::groups)
         }
-        LogCommand::Rm(Rm { name, group, topic, target }) => {
-            let fields = json!({"name": name, "group": group, "topic": topic});
-            control::tell(&target, &CONTROL, "removeGroup", &fields, show::groups)
+        LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {
+            control::show(&target, &commands::ForceClose { name, accept_loss }, show::log)
         }
-        LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => control::tell(
-            &target,
-            &CONTROL,
-            "forceClose",
-            &json!({"name": name, "accept_loss": accept_loss}),
-            show::log,
-        ),
     }
-}
-
-fn list(target: &Target) -> anyhow::Result<()> {
-    let mut control = Control::connect(target, &CONTROL)?;
-    let mut logs = Vec::new();
-    let mut after = json!("");
-    while !after.is_null() {
-        let mut page = control.ask("listLogs", &json!({"after": after}))?;
-        logs.extend(page["logs"].as_array().into_iter().flatten().cloned());
-        after = page["next"].take();
-    }
-    control.end()?;
-    control::print(target, &json!({"logs": logs}), |_| show::list(&logs))
 }
 
 impl Define {
-    fn fields(&self) -> anyhow::Result<Value> {
+    /// Returns the fields of the definition that the options give.
+    fn changes(&self) -> anyhow::Result<DefinitionChanges> {
         let filters: Vec<_> = self.bind.iter().filter(|filter| !filter.is_empty()).collect();
-        let all = [
-            ("bind", self.bind.first().map(|_| json!(filters))),
-            ("age_max_ms", self.max_age.map(|span| json!(span.0.map(units::millis)))),
-            ("bytes_max", self.max_bytes.map(Value::from)),
-            ("messages_max", self.max_messages.map(|count| json!((count > 0).then_some(count)))),
-            ("copies", self.copies.map(Value::from)),
-            ("replication", self.replication.as_deref().map(Value::from)),
-            ("sync", self.sync.as_deref().map(Value::from)),
-            ("when_blocked", self.when_blocked.as_deref().map(Value::from)),
-            ("key", self.key_of.clone()),
-            ("by_key", self.by_key.map(Value::from)),
-            ("at_most_once", self.at_most_once.map(Value::from)),
-            ("deliveries_max", self.max_deliveries.map(Value::from)),
-            ("lease_ms", self.lease.map(|span| json!(span.0.map(units::millis)))),
-        ];
-        let mut given = self.consumers.fields()?;
-        given.extend(all.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))));
-        Ok(json!({"name": self.name, "definition": given}))
+        let mut changes = DefinitionChanges::default();
+        self.consumers.add_to(&mut changes)?;
+        changes.set("bind", (!self.bind.is_empty()).then_some(filters));
+        changes.set("age_max_ms", self.max_age);
+        changes.set("bytes_max", self.max_bytes);
+        changes.set("messages_max", self.max_messages.map(|count| (count > 0).then_some(count)));
+        changes.set("copies", self.copies);
+        changes.set("replication", self.replication.as_ref());
+        changes.set("sync", self.sync.as_ref());
+        changes.set("when_blocked", self.when_blocked.as_ref());
+        changes.set("key", self.key_of.as_ref());
+        changes.set("by_key", self.by_key);
+        changes.set("at_most_once", self.at_most_once);
+        changes.set("deliveries_max", self.max_deliveries);
+        changes.set("lease_ms", self.lease);
+        Ok(changes)
     }
 }

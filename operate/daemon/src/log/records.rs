@@ -4,17 +4,20 @@ use std::io::{BufRead, BufReader, stdin};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
+use primer::log::commands::{AppendRecords, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords};
 use primer_admin::CsvExport;
-use serde_json::{Value, json};
 
 use super::show;
 use crate::{
-    control::{self, Channel, Control, Target, text},
+    control::{self, Control, Target},
     table::plain,
 };
 
 /// Bytes of standard input that are read at a time, and so share a commit.
 const INPUT_BYTES: usize = 16 << 10;
+
+/// Maximum number of records in one request.
+const PAGE: usize = 1_000;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
@@ -68,7 +71,7 @@ pub(crate) struct Last {
     topic: Option<String>,
     /// Stop after this many records.
     #[arg(short = 'n', long, value_name = "N")]
-    max: Option<u64>,
+    max: Option<usize>,
     /// Print only the payloads, as they are, each on a line.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
@@ -85,7 +88,7 @@ struct Range {
     /// True if the last record of each topic comes first.
     has_last: bool,
     /// First record and end, as the command `read` takes them; `None` for only the last records.
-    between: Option<(Value, Value)>,
+    between: Option<(LogPosition, Option<LogPosition>)>,
     follows: bool,
     /// True if the range has no end, and so also has the records that wait in the outbox.
     is_open: bool,
@@ -96,30 +99,24 @@ struct Pages<'l> {
     control: Control,
     listing: &'l Last,
     /// Number of records that are still wanted.
-    left: u64,
+    left: usize,
     /// Number of records that the user may not read.
     hidden: u64,
 }
 
 impl Append {
-    pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
-        let mut control = Control::connect(&self.target, channel)?;
-        let mut sequence = self.seq;
+    pub(super) fn run(self) -> anyhow::Result<()> {
+        let Self { name, payloads, message, topic, producer, seq: sequence, epoch, target } = self;
+        let mut control = Control::open(&target)?;
+        let mut request = AppendRecords { name, payloads: Vec::new(), topic, producer, sequence, epoch };
         let mut append = |payloads: Vec<String>| {
-            let Self { name, topic, producer, epoch, .. } = self;
-            let fields = json!({
-                "name": name, "payloads": payloads, "topic": topic,
-                "producer": producer, "sequence": sequence, "epoch": epoch,
-            });
-            sequence = sequence.map(|number| number.saturating_add(payloads.len() as u64));
-            control::print(&self.target, &control.ask("append", &fields)?, |data| {
-                show::rows(&data["offsets"])
-                    .map(|offset| if offset.is_null() { "duplicate\n".to_owned() } else { format!("{offset}\n") })
-                    .collect()
-            })
+            request.payloads = payloads;
+            let appended = control.call(&request)?;
+            request.sequence = request.sequence.map(|number| number.saturating_add(request.payloads.len() as u64));
+            let line = |offset: &Option<u64>| offset.map_or("duplicate\n".to_owned(), |offset| format!("{offset}\n"));
+            control::print(&target, &appended, |appended| appended.offsets.iter().map(line).collect())
         };
-        let mut payloads: Vec<String> =
-            self.payloads.iter().chain(&self.message).map(|one| STANDARD.encode(one)).collect();
+        let mut payloads: Vec<String> = payloads.iter().chain(&message).map(|one| STANDARD.encode(one)).collect();
         let mut input = BufReader::with_capacity(INPUT_BYTES, stdin());
         let mut line = Vec::new();
         let reads = payloads.is_empty();
@@ -138,59 +135,63 @@ impl Append {
 }
 
 impl Read {
-    pub(super) fn run(&self, channel: &Channel, follows: bool) -> anyhow::Result<()> {
+    pub(super) fn run(&self, follows: bool) -> anyhow::Result<()> {
         anyhow::ensure!(!follows || self.to.is_none(), "`follow` has no end: use `read` with --to");
         let from = self.from.as_deref().unwrap_or(if follows { "latest" } else { "earliest" });
         let has_last = from == "last";
         anyhow::ensure!(!has_last || self.to.is_none(), "--from last shows the present state: leave out --to");
         let from = if has_last { "latest" } else { from };
-        let between = (follows || !has_last).then(|| (json!(from), json!(self.to)));
-        self.listing.print(channel, Range { has_last, between, follows, is_open: self.to.is_none() })
+        let to = self.to.clone().map(LogPosition::Text);
+        let between = (follows || !has_last).then(|| (LogPosition::Text(from.to_owned()), to));
+        self.listing.print(Range { has_last, between, follows, is_open: self.to.is_none() })
     }
 }
 
 impl Pages<'_> {
-    /// Calls `each` with each page of records. Replaces the ends of the range with their offsets, so that a second call
-    /// reads the same records.
-    fn read(&mut self, range: &mut Range, mut each: impl FnMut(&Value) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        self.left = self.listing.max.unwrap_or(u64::MAX);
+    /// Calls `each` with the records of each page, and with the size of a gap that the page has crossed. Replaces the
+    /// ends of the range with their offsets, so that a second call reads the same records.
+    fn read(
+        &mut self,
+        range: &mut Range,
+        mut each: impl FnMut(&[LogRecord], Option<u64>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.left = self.listing.max.unwrap_or(usize::MAX);
         self.hidden = 0;
-        // Place among the provisional records. The field is left out until there are any: older brokers refuse it.
+        // Place among the provisional records; `None` until there are any.
         let mut provisional = None;
         if let Some((from, _)) = &mut range.between {
             // An empty range, whose answer has the offset of the start.
-            let mut page = self.ask("read", json!({"from": from, "to": 0}))?;
-            provisional = (range.is_open && page["has_provisional"] == true && *from == "latest").then(|| from.clone());
-            *from = page["next"].take();
+            let page = self.page(from.clone(), Some(LogPosition::Offset(0)), false, None)?;
+            let is_latest = matches!(from, LogPosition::Text(text) if text == "latest");
+            provisional = (range.is_open && page.has_provisional && is_latest).then(|| "latest".to_owned());
+            *from = LogPosition::Offset(page.next);
         }
-        let mut after = Value::Null;
+        let mut after = None;
         while range.has_last && self.left > 0 {
-            let mut page = self.ask("readLast", json!({"after": after}))?;
-            each(&page)?;
-            if page["is_complete"] == true {
+            let Last { name, topic, .. } = self.listing;
+            let max = Some(self.left.min(PAGE));
+            let request = ReadLastRecords { name: name.clone(), topic: topic.clone(), after, max, payload_max: None };
+            let page = self.control.call(&request)?;
+            self.count(&page.records, page.hidden);
+            each(&page.records, None)?;
+            if page.is_complete {
                 break;
             }
-            after = page["after"].take();
+            after = page.after;
         }
         let Some((from, to)) = &mut range.between else { return Ok(()) };
         let mut next = from.clone();
         while self.left > 0 {
-            let mut fields = json!({"from": next, "to": to, "wait": range.follows});
-            if let Some(place) = &provisional {
-                fields["provisional"] = place.clone();
-            }
-            let mut page = self.ask("read", fields)?;
-            each(&page)?;
-            next = page["next"].take();
-            let place = match page["provisional"].take() {
-                Value::Null => (range.is_open && page["has_provisional"] == true).then(|| json!("earliest")),
-                place => Some(place),
-            };
+            let page = self.page(next, to.clone(), range.follows, provisional.clone())?;
+            each(&page.records, page.skipped)?;
+            next = LogPosition::Offset(page.next);
+            let first_place = (range.is_open && page.has_provisional).then(|| "earliest".to_owned());
+            let place = page.provisional.or(first_place);
             let has_moved = place != provisional;
             provisional = place;
             if !range.follows {
-                *to = page["end"].take();
-                if next.as_u64() >= to.as_u64() && !has_moved {
+                *to = Some(LogPosition::Offset(page.end));
+                if page.next >= page.end && !has_moved {
                     break;
                 }
             }
@@ -198,40 +199,56 @@ impl Pages<'_> {
         Ok(())
     }
 
-    fn ask(&mut self, command: &str, mut fields: Value) -> anyhow::Result<Value> {
-        fields["name"] = json!(self.listing.name);
-        fields["topic"] = json!(self.listing.topic);
-        fields["max"] = self.left.clamp(1, 1_000).into();
-        let page = self.control.ask(command, &fields)?;
-        self.left = self.left.saturating_sub(show::rows(&page["records"]).count() as u64);
-        self.hidden += page["hidden"].as_u64().unwrap_or(0);
+    fn page(
+        &mut self,
+        from: LogPosition,
+        to: Option<LogPosition>,
+        wait: bool,
+        provisional: Option<String>,
+    ) -> anyhow::Result<LogRecords> {
+        let page = self.control.call(&ReadRecords {
+            name: self.listing.name.clone(),
+            topic: self.listing.topic.clone(),
+            from: Some(from),
+            to,
+            max: Some(self.left.clamp(1, PAGE)),
+            wait,
+            provisional,
+            ..ReadRecords::default()
+        })?;
+        self.count(&page.records, page.hidden);
         Ok(page)
+    }
+
+    const fn count(&mut self, shown: &[LogRecord], hidden: u64) {
+        self.left = self.left.saturating_sub(shown.len());
+        self.hidden += hidden;
     }
 }
 
 impl Last {
-    pub(super) fn run(&self, channel: &Channel) -> anyhow::Result<()> {
-        self.print(channel, Range { has_last: true, between: None, follows: false, is_open: false })
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        self.print(Range { has_last: true, between: None, follows: false, is_open: false })
     }
 
-    fn print(&self, channel: &Channel, mut range: Range) -> anyhow::Result<()> {
-        let mut pages = Pages { control: Control::connect(&self.target, channel)?, listing: self, left: 0, hidden: 0 };
+    fn print(&self, mut range: Range) -> anyhow::Result<()> {
+        let mut pages = Pages { control: Control::open(&self.target)?, listing: self, left: 0, hidden: 0 };
         let mut csv = CsvExport::default();
         let mut has_header = !self.csv;
         if self.csv && !range.follows {
-            pages.read(&mut range, |page| add_columns(&mut csv, page))?;
+            pages.read(&mut range, |records, _| add_columns(&mut csv, records))?;
             control::write(&csv.header())?;
             has_header = true;
         }
-        pages.read(&mut range, |page| {
-            tell_gap(page);
+        pages.read(&mut range, |records, skipped| {
+            tell_gap(skipped);
             let mut out = Vec::new();
-            if !has_header && page["records"].get(0).is_some() {
-                add_columns(&mut csv, page)?;
+            if !has_header && !records.is_empty() {
+                add_columns(&mut csv, records)?;
                 out = csv.header();
                 has_header = true;
             }
-            for record in show::rows(&page["records"]) {
+            for record in records {
                 out.extend(if self.csv { row(&csv, record)? } else { [self.line(record)?, b"\n".into()].concat() });
             }
             control::write(&out)
@@ -245,36 +262,33 @@ impl Last {
         pages.control.end()
     }
 
-    fn line(&self, record: &Value) -> anyhow::Result<Vec<u8>> {
+    fn line(&self, record: &LogRecord) -> anyhow::Result<Vec<u8>> {
         if self.raw {
             return payload(record);
         }
         if self.target.json {
-            return Ok(record.to_string().into());
+            return Ok(serde_json::to_value(record)?.to_string().into());
         }
-        let payload = record["text"].as_str().map_or_else(|| format!("base64:{}", text(&record["payload"])), plain);
-        let time = show::time(&record["time_unix_ms"]);
-        let topic = plain(text(&record["topic"]));
-        let offset = record["offset"].as_u64().map_or_else(|| "provisional".to_owned(), |offset| offset.to_string());
-        Ok(format!("{offset} {time} {topic} {payload}").into())
+        let payload = record.text.as_deref().map_or_else(|| format!("base64:{}", record.payload), plain);
+        let offset = record.offset.map_or_else(|| "provisional".to_owned(), |offset| offset.to_string());
+        Ok(format!("{offset} {} {} {payload}", show::time(record.time_unix_ms), plain(&record.topic)).into())
     }
 }
 
-fn payload(record: &Value) -> anyhow::Result<Vec<u8>> {
-    Ok(STANDARD.decode(text(&record["payload"]))?)
+fn payload(record: &LogRecord) -> anyhow::Result<Vec<u8>> {
+    Ok(STANDARD.decode(&record.payload)?)
 }
 
-fn add_columns(csv: &mut CsvExport, page: &Value) -> anyhow::Result<()> {
-    show::rows(&page["records"]).try_for_each(|record| payload(record).map(|payload| csv.add_columns(&payload)))
+fn add_columns(csv: &mut CsvExport, records: &[LogRecord]) -> anyhow::Result<()> {
+    records.iter().try_for_each(|record| payload(record).map(|payload| csv.add_columns(&payload)))
 }
 
-fn row(csv: &CsvExport, record: &Value) -> anyhow::Result<Vec<u8>> {
-    let unix_ms = record["time_unix_ms"].as_u64().unwrap_or(0);
-    Ok(csv.row(record["offset"].as_u64(), unix_ms, text(&record["topic"]), &payload(record)?))
+fn row(csv: &CsvExport, record: &LogRecord) -> anyhow::Result<Vec<u8>> {
+    Ok(csv.row(record.offset, record.time_unix_ms, &record.topic, &payload(record)?))
 }
 
-fn tell_gap(page: &Value) {
-    match page["skipped"].as_u64() {
+fn tell_gap(skipped: Option<u64>) {
+    match skipped {
         Some(0) => eprintln!("primer: the offsets jump where the log has gone on without a lost disk"),
         Some(count) => eprintln!("primer: {count} records are missing: removed, damaged, or at a node out of reach"),
         None => {}

@@ -2,23 +2,26 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use anyhow::bail;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use clap::Args;
-use serde_json::{Value, json};
+use clap::{Args, builder::RangedU64ValueParser};
+use primer::{
+    BrowseFrom,
+    info::Position,
+    queue_commands::{BrowseQueue, BrowsedMessages, DeadLetterOrigin, HeaderFilter, QueuedMessage},
+};
 
-use super::{CONTROL, Named, show::number};
+use super::Named;
 use crate::{
-    control::{Control, Target, print, text},
+    control::{Control, Target, print},
     table::{Align, Table, plain, terminal_width},
     units,
 };
 
 /// Number of messages in one request.
-const PAGE: u64 = 200;
+const PAGE: usize = 200;
 
 /// Number of bytes of each payload to request for a table: the longest line of a terminal.
-const PAYLOAD_SHOWN: u64 = 512;
+const PAYLOAD_SHOWN: usize = 512;
 
 /// Options of `primer queue browse`.
 #[derive(Debug, Args)]
@@ -28,11 +31,11 @@ pub(crate) struct Look {
     named: Named,
     /// Maximum number of messages.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 20,
-        value_parser = clap::value_parser!(u64).range(1..))]
-    count: u64,
+        value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    count: usize,
     /// First message: `oldest`, `newest` (continues with older messages), or a position.
     #[arg(long, value_name = "WHERE", default_value = "oldest", value_parser = from)]
-    from: Value,
+    from: BrowseFrom,
     /// Show only messages whose topic matches this filter.
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
@@ -52,66 +55,60 @@ pub(crate) struct Look {
     target: Target,
 }
 
-fn from(text: &str) -> Result<Value, String> {
-    match text {
-        "oldest" | "newest" => Ok(json!(text)),
-        _ => text
-            .parse::<u64>()
-            .map(|position| json!(position))
-            .map_err(|_| "write oldest, newest, or a position, which is a whole number".to_owned()),
+fn from(text: &str) -> Result<BrowseFrom, &'static str> {
+    match (text, text.parse()) {
+        ("oldest", _) => Ok(BrowseFrom::Oldest),
+        ("newest", _) => Ok(BrowseFrom::Newest),
+        (_, Ok(position)) => Ok(BrowseFrom::Position(Position(position))),
+        _ => Err("write oldest, newest, or a position, which is a whole number"),
     }
 }
 
 pub(super) fn run(look: &Look) -> anyhow::Result<ExitCode> {
-    let ago = |time: Option<Duration>| time.map(|time| units::now_unix_ms().saturating_sub(units::millis(time)));
+    let ago = |time| units::now_unix_ms().saturating_sub(units::millis(time));
     let header = look.header.as_ref().map(|text| match text.split_once('=') {
-        Some((name, value)) => json!({"name": name, "value": value}),
-        None => json!({"name": text}),
+        Some((name, value)) => HeaderFilter { name: name.to_owned(), value: Some(value.to_owned()) },
+        None => HeaderFilter { name: text.clone(), value: None },
     });
-    let mut fields = json!({
-        "name": look.named.name(),
-        "from": look.from,
-        "topic": look.topic,
-        "since_unix_ms": ago(look.since),
-        "until_unix_ms": ago(look.until),
-        "header": header,
-    });
-    if !look.full && !look.target.json {
-        fields["payload_max"] = json!(PAYLOAD_SHOWN);
-    }
-    let mut control = Control::connect(&look.target, &CONTROL)?;
-    let mut messages = Vec::new();
-    let mut unreadable = 0;
-    let next = loop {
-        fields["max"] = json!(PAGE.min(look.count - messages.len() as u64));
-        let mut page = control.ask("browse", &fields)?;
-        if page["is_partial"] == true && messages.is_empty() {
-            eprintln!("primer: no holder of the queue answers, so these are only the messages of this node");
-        }
-        unreadable += number(&page["unreadable"]);
-        let Value::Array(more) = page["messages"].take() else { bail!("the broker's answer has no messages") };
-        messages.extend(more);
-        let next = page["next"].take();
-        if next.is_null() || messages.len() as u64 >= look.count {
-            break next;
-        }
-        fields["from"] = next;
+    let mut request = BrowseQueue {
+        name: look.named.name(),
+        from: Some(look.from),
+        max: Some(PAGE.min(look.count)),
+        topic: look.topic.clone(),
+        since_unix_ms: look.since.map(ago),
+        until_unix_ms: look.until.map(ago),
+        header,
+        payload_max: (!look.full && !look.target.json).then_some(PAYLOAD_SHOWN),
     };
+    let mut control = Control::open(&look.target)?;
+    let mut all = control.call(&request)?;
+    while all.next.is_some() && all.messages.len() < look.count {
+        request.from = all.next;
+        request.max = Some(PAGE.min(look.count - all.messages.len()));
+        let BrowsedMessages { messages, next, unreadable, is_partial, .. } = control.call(&request)?;
+        all.messages.extend(messages);
+        all.next = next;
+        all.unreadable += unreadable;
+        all.is_partial |= is_partial;
+    }
     control.end()?;
-    let is_empty = messages.is_empty();
-    if is_empty {
-        eprintln!("primer: nothing of the kind is in the queue {:?}", look.named.name());
+    if all.is_partial {
+        eprintln!("primer: no holder of the queue answers, so these are only the messages of this node");
     }
-    let data = json!({"name": look.named.name(), "messages": messages, "next": next, "unreadable": unreadable});
-    print(&look.target, &data, |data| people(data, look.full))?;
-    if unreadable > 0 && !look.target.json {
-        eprintln!("primer: {unreadable} messages could not be read: their records are damaged, or the disk fails");
+    if all.messages.is_empty() {
+        eprintln!("primer: nothing of the kind is in the queue {:?}", all.name);
     }
-    Ok(if is_empty { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    print(&look.target, &all, |all| people(&all.messages, look.full))?;
+    if all.unreadable > 0 && !look.target.json {
+        eprintln!(
+            "primer: {} messages could not be read: their records are damaged, or the disk fails",
+            all.unreadable
+        );
+    }
+    Ok(if all.messages.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn people(data: &Value, full: bool) -> String {
-    let messages = data["messages"].as_array().map(Vec::as_slice).unwrap_or_default();
+fn people(messages: &[QueuedMessage], full: bool) -> String {
     if full {
         return messages.iter().map(whole).collect();
     }
@@ -128,11 +125,11 @@ fn people(data: &Value, full: bool) -> String {
     ]);
     for message in messages {
         table.row(vec![
-            message["position"].to_string(),
-            units::age(message["time_unix_ms"].as_u64()),
-            message["priority"].to_string(),
+            message.position.to_string(),
+            units::age(Some(message.time_unix_ms)),
+            message.priority.to_string(),
             state(message),
-            plain(text(&message["topic"])),
+            plain(&message.topic),
             payload(message),
         ]);
     }
@@ -140,55 +137,51 @@ fn people(data: &Value, full: bool) -> String {
 }
 
 /// Returns the state of a message, or the reason why it is a dead letter.
-fn state(message: &Value) -> String {
-    if let Some(dead) = message.get("dead") {
-        return text(&dead["reason"]).to_owned();
-    }
-    match message["due_unix_ms"].as_u64() {
-        Some(due) => format!("waits {}", units::span(due.saturating_sub(units::now_unix_ms()))),
-        None => text(&message["state"]).to_owned(),
+fn state(message: &QueuedMessage) -> String {
+    match (&message.dead, message.due_unix_ms) {
+        (Some(dead), _) => dead.reason.clone(),
+        (None, Some(due)) => format!("waits {}", units::span(due.saturating_sub(units::now_unix_ms()))),
+        (None, None) => message.state.clone(),
     }
 }
 
 /// Returns the payload for one line of the table.
-fn payload(message: &Value) -> String {
-    let bytes = number(&message["bytes"]);
-    let Some(shown) = message["text"].as_str() else {
-        return format!("({}, no text)", units::bytes(bytes));
+fn payload(message: &QueuedMessage) -> String {
+    let Some(shown) = &message.text else {
+        return format!("({}, no text)", units::bytes(message.bytes));
     };
-    let more = if (shown.len() as u64) < bytes { "…" } else { "" };
+    let more = if (shown.len() as u64) < message.bytes { "…" } else { "" };
     format!("{}{more}", plain(shown))
 }
 
 /// Returns all details of a message.
-fn whole(message: &Value) -> String {
+fn whole(message: &QueuedMessage) -> String {
     let mut shown = String::new();
     let mut line = |name: &str, value: String| shown.push_str(&format!("{name}: {value}\n"));
-    line("position", message["position"].to_string());
-    line("age", units::age(message["time_unix_ms"].as_u64()));
-    line("priority", message["priority"].to_string());
+    line("position", message.position.to_string());
+    line("age", units::age(Some(message.time_unix_ms)));
+    line("priority", message.priority.to_string());
     line("state", state(message));
-    for name in ["topic", "key", "id", "publisher", "content_type", "response_topic"] {
-        if let Some(value) = message[name].as_str() {
-            line(name, plain(value));
-        }
+    line("topic", plain(&message.topic));
+    for (name, value) in [
+        ("key", &message.key),
+        ("id", &message.id),
+        ("publisher", &message.publisher),
+        ("content_type", &message.content_type),
+        ("response_topic", &message.response_topic),
+    ] {
+        value.iter().for_each(|value| line(name, plain(value)));
     }
-    if let Some(dead) = message.get("dead") {
-        let deliveries = number(&dead["deliveries"]);
-        let queue = plain(text(&dead["queue"]));
-        let group = plain(text(&dead["group"]));
-        line("dead", format!("{} in group {group:?} of {queue:?}, delivered {deliveries}x", text(&dead["reason"])));
+    if let Some(DeadLetterOrigin { queue, group, reason, deliveries, .. }) = &message.dead {
+        line("dead", format!("{reason} in group {:?} of {:?}, delivered {deliveries}x", plain(group), plain(queue)));
     }
-    for header in message["headers"].as_array().into_iter().flatten() {
-        line(&format!("header {}", plain(text(&header[0]))), plain(text(&header[1])));
+    for [name, value] in &message.headers {
+        line(&format!("header {}", plain(name)), plain(value));
     }
-    line("bytes", message["bytes"].to_string());
-    let body = match message["text"].as_str() {
-        Some(body) => body.to_owned(),
-        None => {
-            let bytes = STANDARD.decode(text(&message["payload"])).unwrap_or_default();
-            bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
-        }
-    };
+    line("bytes", message.bytes.to_string());
+    let body = message.text.clone().unwrap_or_else(|| {
+        let bytes = STANDARD.decode(&message.payload).unwrap_or_default();
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
+    });
     format!("{shown}\n{body}\n\n")
 }

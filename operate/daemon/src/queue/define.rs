@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Args, ValueEnum};
+use primer::{Copies, KeyOf, face::DefinitionChanges};
 use primer_core::quantity::size;
-use serde_json::{Map, Value, json};
+use serde::Serialize;
 
 use crate::{
     consumers::Consumers,
@@ -13,7 +14,8 @@ use crate::{
 };
 
 /// Policy for new messages when a queue is at its high watermark.
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
 enum Overflow {
     /// Refuse new messages with an error for the publisher.
     Reject,
@@ -24,7 +26,8 @@ enum Overflow {
 }
 
 /// Moment at which a queue has accepted a message.
-#[derive(Debug, Clone, Copy, ValueEnum)]
+#[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
 enum Sync {
     /// At once. The message is in memory only and is lost when the broker ends.
     Memory,
@@ -79,7 +82,7 @@ pub(super) struct Define {
     by_key: Option<bool>,
     /// Key of messages that set none: `nothing` (default), `topic`, `publisher`, or `property:NAME` for a header.
     #[arg(long, value_name = "KEY", value_parser = key)]
-    key_of: Option<Value>,
+    key_of: Option<KeyOf>,
     /// Moment at which a broker with a data directory has accepted a message (default group).
     #[arg(long, value_enum)]
     sync: Option<Sync>,
@@ -92,7 +95,7 @@ pub(super) struct Define {
     local: Option<bool>,
     /// Number of nodes that hold the queue, or `all` (default: as the cluster).
     #[arg(long, value_name = "N", value_parser = copies)]
-    copies: Option<Value>,
+    copies: Option<Copies>,
     /// Policy while too few nodes answer for the copies (default: as the cluster).
     #[arg(long, value_name = "POLICY", value_parser = ["accept", "wait", "reject"])]
     short: Option<String>,
@@ -104,59 +107,38 @@ pub(super) struct Define {
     definition: Option<String>,
 }
 
-fn copies(text: &str) -> Result<Value, &'static str> {
+fn copies(text: &str) -> Result<Copies, &'static str> {
     match text {
-        "all" => Ok(text.into()),
-        _ => text.parse::<usize>().map(Value::from).map_err(|_| "expected a number of nodes, or `all`"),
+        "all" => Ok(Copies::All),
+        _ => text.parse().map(Copies::Nodes).map_err(|_| "expected a number of nodes, or `all`"),
     }
 }
 
 impl Define {
-    /// Returns the options given, as the JSON object that the broker expects.
-    pub(super) fn json(self) -> anyhow::Result<Map<String, Value>> {
-        let mut all = match &self.definition {
-            None => Map::new(),
-            Some(text) => match serde_json::from_str(text).context("--definition")? {
-                Value::Object(object) => object,
-                other => bail!("--definition must be a JSON object, not {other}"),
-            },
-        };
-        all.extend(self.consumers.fields()?);
-        let overflow = self.overflow.map(|overflow| match overflow {
-            Overflow::Reject => "reject",
-            Overflow::DropOldest => "drop_oldest",
-            Overflow::DeadLetter => "dead_letter",
-        });
-        let sync = self.sync.map(|sync| match sync {
-            Sync::Memory => "memory",
-            Sync::Never => "never",
-            Sync::Group => "group",
-        });
-        for (name, value) in [
-            ("messages_max", self.max_messages.map(|n| json!(n))),
-            ("bytes_max", self.max_bytes.map(|n| json!(n))),
-            ("overflow", overflow.map(|overflow| json!(overflow))),
-            ("ttl_ms", self.ttl.map(|span| json!(span.0.map(units::millis)))),
-            ("lease_ms", self.lease.map(|span| json!(span.0.map(units::millis)))),
-            ("deliveries_max", self.max_deliveries.map(|n| json!(n))),
-            ("retry_delay_ms", self.retry_delay.map(|time| json!(units::millis(time)))),
-            ("dedupe_window_ms", self.dedupe_window.map(|time| json!(units::millis(time)))),
-            ("group_expiry_ms", self.group_expiry.map(|span| json!(span.0.map(units::millis)))),
-            ("priority", self.default_priority.map(|n| json!(n))),
-            ("at_most_once", self.at_most_once.map(|yes| json!(yes))),
-            ("by_key", self.by_key.map(|yes| json!(yes))),
-            ("key", self.key_of),
-            ("local", self.local.map(Value::from)),
-            ("copies", self.copies),
-            ("short", self.short.map(Value::from)),
-            ("copy_sync", self.copy_sync.map(Value::from)),
-            ("sync", sync.map(|sync| json!(sync))),
-            ("bind", (!self.bind.is_empty()).then(|| json!(self.bind))),
-        ] {
-            if let Some(value) = value {
-                all.insert(name.to_owned(), value);
-            }
-        }
-        Ok(all)
+    /// Returns the fields of the definition that the options give.
+    pub(super) fn changes(self) -> anyhow::Result<DefinitionChanges> {
+        let json = self.definition.as_deref().unwrap_or("{}");
+        let mut changes: DefinitionChanges = serde_json::from_str(json).context("--definition takes a JSON object")?;
+        self.consumers.add_to(&mut changes)?;
+        changes.set("messages_max", self.max_messages);
+        changes.set("bytes_max", self.max_bytes);
+        changes.set("overflow", self.overflow);
+        changes.set("ttl_ms", self.ttl);
+        changes.set("lease_ms", self.lease);
+        changes.set("deliveries_max", self.max_deliveries);
+        changes.set("retry_delay_ms", self.retry_delay.map(units::millis));
+        changes.set("dedupe_window_ms", self.dedupe_window.map(units::millis));
+        changes.set("group_expiry_ms", self.group_expiry);
+        changes.set("priority", self.default_priority);
+        changes.set("at_most_once", self.at_most_once);
+        changes.set("by_key", self.by_key);
+        changes.set("key", self.key_of);
+        changes.set("local", self.local);
+        changes.set("copies", self.copies);
+        changes.set("short", self.short);
+        changes.set("copy_sync", self.copy_sync);
+        changes.set("sync", self.sync);
+        changes.set("bind", (!self.bind.is_empty()).then_some(self.bind));
+        Ok(changes)
     }
 }

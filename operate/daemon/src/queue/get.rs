@@ -13,7 +13,7 @@ use primer_mqtt::{
     ReasonCode,
     codec::packet::{PacketId, QoS, SubscribeOptions},
 };
-use serde_json::{Map, Value, json};
+use serde::Serialize;
 
 use super::Named;
 use crate::{
@@ -101,7 +101,7 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
         got += 1;
         if get.target.json {
             let before = if got == 1 { '[' } else { ',' };
-            write(format!("{before}{}", json(&arrived)).as_bytes())?;
+            write(format!("{before}{}", serde_json::to_string(&Printed::of(&arrived))?).as_bytes())?;
         } else {
             write(&text(&arrived, get.verbose))?;
         }
@@ -163,20 +163,27 @@ fn text(arrived: &Arrived, verbose: bool) -> Vec<u8> {
     out
 }
 
-fn json(arrived: &Arrived) -> Value {
-    let headers: Vec<[&str; 2]> = arrived.headers.iter().map(|(name, value)| [&**name, &**value]).collect();
-    let mut shown = Map::new();
-    let mut add = |name: &str, value: Value| shown.insert(name.to_owned(), value);
-    add("topic", json!(arrived.topic));
-    add("payload", json!(STANDARD.encode(&arrived.payload)));
-    if let Ok(text) = std::str::from_utf8(&arrived.payload) {
-        add("text", json!(text));
+/// Message as `--json` prints it.
+#[derive(Serialize)]
+struct Printed<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    headers: &'a [(String, String)],
+    payload: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
+    topic: &'a str,
+}
+
+impl<'a> Printed<'a> {
+    fn of(arrived: &'a Arrived) -> Self {
+        Self {
+            content_type: arrived.content_type.as_deref(),
+            headers: &arrived.headers,
+            payload: STANDARD.encode(&arrived.payload),
+            text: std::str::from_utf8(&arrived.payload).ok(),
+            topic: &arrived.topic,
+        }
     }
-    if !headers.is_empty() {
-        add("headers", json!(headers));
-    }
-    if let Some(content_type) = &arrived.content_type {
-        add("content_type", json!(content_type));
-    }
-    Value::Object(shown)
 }

@@ -9,13 +9,13 @@ mod show;
 
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use clap::{Args, Subcommand, builder::RangedU64ValueParser};
+use primer::queue_commands::{
+    CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
+    UpdateQueue,
+};
 
-use crate::control::{self, Channel, Target};
-
-/// Control channel for commands on queues.
-const CONTROL: Channel = Channel { name: "queue", about: "queues" };
+use crate::control::{self, Target};
 
 /// Prefix of the names of dead-letter queues.
 const DEAD: &str = "$dead/";
@@ -25,7 +25,8 @@ const DEAD: &str = "$dead/";
 pub(crate) enum Queue {
     /// List all queues with their messages, size, consumers and dead letters.
     #[command(visible_alias = "list")]
-    Ls(Ls),
+    #[command(disable_help_flag = true)]
+    Ls(Target),
     /// Show the definition, groups and counters of a queue.
     Info(One),
     /// Create a queue. Succeeds if the queue exists with the same definition.
@@ -62,7 +63,8 @@ pub(crate) enum Queue {
     #[command(subcommand)]
     Group(GroupCommand),
     /// Show the totals of all queues.
-    Stats(Stats),
+    #[command(disable_help_flag = true)]
+    Stats(Target),
 }
 
 /// Commands of `primer queue group`.
@@ -88,20 +90,6 @@ impl Named {
     fn name(&self) -> String {
         if self.dead && !self.name.starts_with(DEAD) { format!("{DEAD}{}", self.name) } else { self.name.clone() }
     }
-}
-
-#[derive(Debug, Args)]
-#[command(disable_help_flag = true)]
-pub(crate) struct Ls {
-    #[command(flatten)]
-    target: Target,
-}
-
-#[derive(Debug, Args)]
-#[command(disable_help_flag = true)]
-pub(crate) struct Stats {
-    #[command(flatten)]
-    target: Target,
 }
 
 #[derive(Debug, Args)]
@@ -133,8 +121,8 @@ pub(crate) struct Move {
     #[arg(value_name = "TO")]
     to: Option<String>,
     /// Maximum number of messages to move; all if not given.
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    max: Option<u64>,
+    #[arg(short = 'n', long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    max: Option<usize>,
     #[command(flatten)]
     target: Target,
 }
@@ -157,32 +145,36 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
 
 fn carry_out(queue: Queue) -> anyhow::Result<ExitCode> {
     match queue {
-        Queue::Ls(Ls { target }) => show::list(&target)?,
-        Queue::Stats(Stats { target }) => tell(&target, "stats", &json!({}), show::stats)?,
-        Queue::Info(One { named, target }) => tell(&target, "getQueue", &name_of(&named), show::queue)?,
-        Queue::Groups(One { named, target }) => show::groups(&target, &named.name())?,
-        Queue::Create(create) => define(create, "createQueue", "is there")?,
-        Queue::Update(update) => define(update, "updateQueue", "is changed")?,
-        Queue::Rm(One { named, target }) => tell(&target, "deleteQueue", &name_of(&named), |data| {
-            format!("the queue {} is gone, with {}\n", data["name"], show::messages(&data["messages"]))
+        Queue::Ls(target) => show::list(&target)?,
+        Queue::Stats(target) => control::show(&target, &GetTotals {}, show::totals)?,
+        Queue::Info(One { named, target }) => control::show(&target, &GetQueue { name: named.name() }, show::queue)?,
+        Queue::Groups(One { named, target }) => show::groups(&target, named.name())?,
+        Queue::Create(Create { named, define, target }) => {
+            let request = CreateQueue { name: named.name(), definition: Some(define.changes()?) };
+            control::show(&target, &request, |_| format!("the queue {:?} is there\n", request.name))?;
+        }
+        Queue::Update(Create { named, define, target }) => {
+            let request = UpdateQueue { name: named.name(), definition: define.changes()? };
+            control::show(&target, &request, |_| format!("the queue {:?} is changed\n", request.name))?;
+        }
+        Queue::Rm(One { named, target }) => control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
+            format!("the queue {:?} is gone, with {}\n", gone.name, show::messages(gone.messages))
         })?,
-        Queue::Purge(One { named, target }) => tell(&target, "purgeQueue", &name_of(&named), |data| {
-            format!("{} taken out of the queue {}\n", show::messages(&data["messages"]), data["name"])
+        Queue::Purge(One { named, target }) => control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
+            format!("{} taken out of the queue {:?}\n", show::messages(gone.messages), gone.name)
         })?,
-        Queue::Pause(One { named, target }) => tell(&target, "pauseQueue", &name_of(&named), |data| {
-            format!("the queue {} delivers nothing until `primer queue resume`\n", data["name"])
+        Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
+            format!("the queue {:?} delivers nothing until `primer queue resume`\n", queue.name)
         })?,
-        Queue::Resume(One { named, target }) => tell(&target, "resumeQueue", &name_of(&named), |data| {
-            format!("the queue {} delivers again\n", data["name"])
+        Queue::Resume(One { named, target }) => control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
+            format!("the queue {:?} delivers again\n", queue.name)
         })?,
         Queue::Move(Move { named, to, max, target }) => {
-            let fields = json!({"from": named.name(), "to": to, "max": max});
-            tell(&target, "moveMessages", &fields, show::moved)?;
+            control::show(&target, &MoveMessages { from: named.name(), to, max }, show::moved)?;
         }
         Queue::Group(GroupCommand::Rm(GroupRm { named, group, target })) => {
-            let fields = json!({"name": named.name(), "group": group});
-            tell(&target, "removeGroup", &fields, |data| {
-                format!("the group {} of the queue {} is gone\n", data["group"], data["name"])
+            control::show(&target, &RemoveGroup { name: named.name(), group }, |gone| {
+                format!("the group {:?} of the queue {:?} is gone\n", gone.group, gone.name)
             })?;
         }
         Queue::Put(put) => put::run(&put)?,
@@ -190,18 +182,4 @@ fn carry_out(queue: Queue) -> anyhow::Result<ExitCode> {
         Queue::Browse(look) => return browse::run(&look),
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn name_of(named: &Named) -> Value {
-    json!({"name": named.name()})
-}
-
-fn define(Create { named, define, target }: Create, command: &str, done: &str) -> anyhow::Result<()> {
-    let fields = json!({"name": named.name(), "definition": define.json()?});
-    tell(&target, command, &fields, |data| format!("the queue {} {done}\n", data["name"]))
-}
-
-/// Sends one command to the broker and prints the answer.
-fn tell(target: &Target, command: &str, fields: &Value, people: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
-    control::tell(target, &CONTROL, command, fields, people)
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use primer_core::topic::check_topic;
 use primer_mqtt::codec::properties::{PropertiesBuf, Property};
-use serde_json::json;
+use serde::Serialize;
 
 use super::show;
 use crate::{
@@ -76,6 +76,13 @@ struct Putting {
     sent: usize,
 }
 
+/// Result of the command.
+#[derive(Serialize)]
+struct Taken<'p> {
+    name: &'p str,
+    messages: u64,
+}
+
 pub(super) fn run(put: &Put) -> anyhow::Result<()> {
     let properties = properties(put)?;
     let client = Client::connect(&put.target, None)?;
@@ -88,8 +95,8 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
         return Err(error.context(format!("{:?} did not take a message{before}", put.name)));
     }
     putting.client.disconnect()?;
-    print(&put.target, &json!({"name": put.name, "messages": taken}), |data| {
-        format!("{} put into the queue {}\n", show::messages(&data["messages"]), data["name"])
+    print(&put.target, &Taken { name: &put.name, messages: taken as u64 }, |taken| {
+        format!("{} put into the queue {:?}\n", show::messages(taken.messages), taken.name)
     })
 }
 

@@ -1,6 +1,6 @@
 //! Logs, through the commands of `$CONTROL/log/v1`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Extension, Json,
@@ -11,11 +11,16 @@ use axum::{
 };
 use primer::{
     Start,
-    face::unix_ms_of,
-    log::{LogError, Reader, Record},
+    face::{DefinitionChanges, unix_ms_of},
+    log::{
+        LogError, LogInfo, Reader, Record,
+        commands::{
+            CreateLog, DeleteLog, GetLog, LastRecords, LogPosition, LogRecords, ReadLastRecords, ReadRecords,
+            RemoveGroup, ResetGroup, TrimLog, UpdateLog,
+        },
+    },
 };
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
@@ -50,61 +55,9 @@ pub(super) fn add(all: &mut Routes<'_>) {
     );
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Log {
-    name: String,
-    /// True while the log takes no records from this node.
-    is_blocked: bool,
-    /// False if no replica answers, so that the figures are old.
-    is_current: bool,
-    first_offset: u64,
-    next_offset: u64,
-    messages: u64,
-    bytes: u64,
-    first_unix_ms: Option<u64>,
-    last_unix_ms: Option<u64>,
-    /// Bytes that wait at this node.
-    outbox_bytes: u64,
-    /// Messages in the queue `$dead/$log/NAME`.
-    dead_letters: u64,
-    /// Chain, the head first.
-    replicas: Vec<LogReplica>,
-    groups: Vec<LogGroup>,
-    definition: BTreeMap<String, Value>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct LogReplica {
-    node: String,
-    is_up: bool,
-    /// Older records that the replica lacks.
-    missing: Option<u64>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct LogGroup {
-    name: String,
-    /// Topic filter. The same name with another filter is another group.
-    topic: Option<String>,
-    offset: u64,
-    /// Records that are not acknowledged.
-    lag: u64,
-    consumers: u64,
-    at_most_once: bool,
-    by_key: bool,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewLog {
-    name: String,
-    /// Fields as in the guide "Logs".
-    definition: Option<BTreeMap<String, Value>>,
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct LogPosition {
+struct NewPosition {
     /// `earliest`, `latest`, an offset, a time as in RFC 3339, or an age such as `1h`.
     to: String,
 }
@@ -119,11 +72,11 @@ struct Reading {
     /// Topic filter.
     topic: Option<String>,
     /// Number of records, 1 to 1,000.
-    limit: Option<u32>,
+    limit: Option<usize>,
     /// True for the last page.
     last: Option<bool>,
     /// Bytes at which payloads are cut.
-    payload_max: Option<u32>,
+    payload_max: Option<usize>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -134,9 +87,9 @@ struct LastReading {
     /// `after` of the page before.
     after: Option<String>,
     /// Number of records, 1 to 1,000.
-    limit: Option<u32>,
+    limit: Option<usize>,
     /// Bytes at which payloads are cut.
-    payload_max: Option<u32>,
+    payload_max: Option<usize>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -157,49 +110,15 @@ struct GroupFilter {
     topic: Option<String>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct LastRecords {
-    records: Vec<LogRecord>,
-    /// Topic behind which the next page begins.
-    after: Option<String>,
-    /// True if there is no next page. The first search in a large log gives empty pages for a while.
-    is_complete: bool,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct LogRecords {
-    records: Vec<LogRecord>,
-    /// Offset for the next page. There is none once it has reached `end`. With a filter, earlier pages can be empty.
-    next: u64,
-    end: u64,
-    /// Number of records in a gap that the page has crossed.
-    skipped: Option<u64>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct LogRecord {
-    offset: u64,
-    time_unix_ms: u64,
-    topic: String,
-    publisher: Option<String>,
-    headers: Vec<Vec<String>>,
-    bytes: u64,
-    /// In base64.
-    payload: String,
-    /// The payload, if UTF-8.
-    text: Option<String>,
-}
-
 /// Creates a log.
-#[utoipa::path(post, path = "/api/v5/logs", request_body = NewLog, responses((status = 201, body = Log)))]
-async fn create_log(app: AppState, Json(new): Json<NewLog>) -> Result<impl IntoResponse, ApiError> {
-    let log = app.ask::<Log>("log", "createLog", json!(new)).await?;
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name)), log))
+#[utoipa::path(post, path = "/api/v5/logs", request_body = CreateLog, responses((status = 201, body = LogInfo)))]
+async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<impl IntoResponse, ApiError> {
+    Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Lists the logs by name.
-#[utoipa::path(get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<Log>)))]
-async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<Log>> {
+#[utoipa::path(get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<LogInfo>)))]
+async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>> {
     let Page { data: names, meta } = paging.of(app.console.node().log_infos(), |log| log.name);
     let mut data = Vec::new();
     for name in names {
@@ -209,37 +128,33 @@ async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<Log>> {
 }
 
 /// Returns a log.
-#[utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = Log)))]
-async fn get_log(app: AppState, name: Path<String>) -> Answer<Log> {
-    app.ask("log", "getLog", json!({"name": *name})).await
+#[utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo)))]
+async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
+    app.call(GetLog { name }).await
 }
 
 /// Changes the given fields of a definition.
 #[utoipa::path(
-    put,
-    path = "/api/v5/logs/{name}",
-    request_body = BTreeMap<String, Value>,
-    responses((status = 200, body = Log))
+    put, path = "/api/v5/logs/{name}", request_body = DefinitionChanges,
+    responses((status = 200, body = LogInfo))
 )]
-async fn update_log(app: AppState, name: Path<String>, fields: Json<Value>) -> Answer<Log> {
-    app.ask("log", "updateLog", json!({"name": *name, "definition": *fields})).await
+async fn update_log(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<LogInfo> {
+    app.call(UpdateLog { name, definition: body.0 }).await
 }
 
 /// Deletes a log with all records.
 #[utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204)))]
-async fn delete_log(app: AppState, name: Path<String>) -> Done {
-    app.tell("log", "deleteLog", json!({"name": *name})).await
+async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
+    app.run(DeleteLog { name }).await
 }
 
 /// Removes the records before a position.
 #[utoipa::path(
-    post,
-    path = "/api/v5/logs/{name}/trim",
-    request_body = LogPosition,
-    responses((status = 200, body = Log))
+    post, path = "/api/v5/logs/{name}/trim", request_body = NewPosition,
+    responses((status = 200, body = LogInfo))
 )]
-async fn trim_log(app: AppState, name: Path<String>, body: Json<LogPosition>) -> Answer<Log> {
-    app.ask("log", "trim", json!({"name": *name, "before": body.to})).await
+async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewPosition>) -> Answer<LogInfo> {
+    app.call(TrimLog { name, before: LogPosition::Text(body.to) }).await
 }
 
 /// Returns a page of records.
@@ -247,12 +162,12 @@ async fn trim_log(app: AppState, name: Path<String>, body: Json<LogPosition>) ->
     get, path = "/api/v5/logs/{name}/records", params(Reading),
     responses((status = 200, body = LogRecords))
 )]
-async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
-    let Reading { from, to, topic, limit, last, payload_max } = query.0;
-    let fields = json!({
-        "name": *name, "from": from, "to": to, "topic": topic, "max": limit, "last": last, "payload_max": payload_max,
-    });
-    app.ask("log", "read", fields).await
+async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
+    let Reading { from, to, topic, limit: max, last, payload_max } = query.0;
+    let from = from.map(LogPosition::Text);
+    let to = to.map(LogPosition::Text);
+    let last = last.unwrap_or(false);
+    app.call(ReadRecords { name, topic, from, to, max, payload_max, last, wait: false, provisional: None }).await
 }
 
 /// Returns the last record of each topic, in the order of the topics.
@@ -260,10 +175,9 @@ async fn read_records(app: AppState, name: Path<String>, query: Query<Reading>) 
     get, path = "/api/v5/logs/{name}/last", params(LastReading),
     responses((status = 200, body = LastRecords))
 )]
-async fn read_last_records(app: AppState, name: Path<String>, query: Query<LastReading>) -> Answer<LastRecords> {
-    let LastReading { topic, after, limit, payload_max } = query.0;
-    let fields = json!({"name": *name, "topic": topic, "after": after, "max": limit, "payload_max": payload_max});
-    app.ask("log", "readLast", fields).await
+async fn read_last_records(app: AppState, Path(name): Path<String>, query: Query<LastReading>) -> Answer<LastRecords> {
+    let LastReading { topic, after, limit: max, payload_max } = query.0;
+    app.call(ReadLastRecords { name, topic, after, max, payload_max }).await
 }
 
 /// Returns records as CSV, with a column for each field of the JSON payloads.
@@ -345,16 +259,17 @@ async fn next_record(reader: &mut Reader) -> Result<Option<Record>, LogError> {
     put,
     path = "/api/v5/logs/{name}/groups/{group}",
     params(GroupFilter),
-    request_body = LogPosition,
-    responses((status = 200, body = Log))
+    request_body = NewPosition,
+    responses((status = 200, body = LogInfo))
 )]
 async fn reset_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,
-    filter: Query<GroupFilter>,
-    body: Json<LogPosition>,
-) -> Answer<Log> {
-    app.ask("log", "resetGroup", json!({"name": name, "group": group, "topic": filter.topic, "to": body.to})).await
+    Query(GroupFilter { topic }): Query<GroupFilter>,
+    Json(body): Json<NewPosition>,
+) -> Answer<LogInfo> {
+    let to = LogPosition::Text(body.to);
+    app.call(ResetGroup { name, group, topic, to, by_key: false, at_most_once: false }).await
 }
 
 /// Removes a group with its position.
@@ -362,7 +277,7 @@ async fn reset_log_group(
 async fn delete_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,
-    filter: Query<GroupFilter>,
+    Query(GroupFilter { topic }): Query<GroupFilter>,
 ) -> Done {
-    app.tell("log", "removeGroup", json!({"name": name, "group": group, "topic": filter.topic})).await
+    app.run(RemoveGroup { name, group, topic }).await
 }

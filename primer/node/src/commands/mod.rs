@@ -1,7 +1,9 @@
 //! Commands that a component of a node accepts through the node's faces; over MQTT their topic is `$CONTROL/NAME/v1`.
 
+mod changes;
 mod command;
 mod error;
+pub(crate) mod page;
 pub(crate) mod request;
 mod router;
 
@@ -11,15 +13,13 @@ use parking_lot::RwLock;
 use serde_json::{Map, Value};
 
 pub use self::{
+    changes::DefinitionChanges,
     command::{Command, Effect},
     error::{CommandError, ErrorCode},
     request::{execute, refuse},
     router::{Call, Router},
 };
 use crate::{Node, fields::Fields};
-
-/// Maximum number of queues or messages in one answer.
-pub(crate) const PAGE_MAX: usize = 1_000;
 
 /// Maximum number of bytes of a request, by default: a script fits in it.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;

@@ -14,6 +14,7 @@ use crate::node::{Backend, Node};
 
 /// State of a log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Log))]
 #[non_exhaustive]
 pub struct LogInfo {
     /// Name.
@@ -21,6 +22,7 @@ pub struct LogInfo {
     /// Identifier, as in the names of the files.
     pub id: String,
     /// Definition.
+    #[cfg_attr(feature = "openapi", schema(value_type = std::collections::BTreeMap<String, serde_json::Value>))]
     pub definition: LogDefinition,
     /// True while the log takes no records from this node.
     pub is_blocked: bool,
@@ -54,6 +56,7 @@ pub struct LogInfo {
     pub replicas: Vec<ReplicaInfo>,
     /// Number of messages in the queue `$dead/$log/NAME`.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
     pub dead_letters: u64,
     /// Consumer groups.
     pub groups: Vec<LogGroupInfo>,
@@ -61,6 +64,7 @@ pub struct LogInfo {
 
 /// Replica of a log, or a voter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct ReplicaInfo {
     /// Name of the node.
@@ -73,11 +77,12 @@ pub struct ReplicaInfo {
 
 /// Consumer group of a log, as last committed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct LogGroupInfo {
     /// Name.
     pub name: String,
-    /// Filter of the topics that the group gets; `None` for all.
+    /// Filter of the topics that the group gets, if any. The same name with another filter is another group.
     pub topic: Option<String>,
     /// Offset below which all records are acknowledged.
     pub offset: u64,

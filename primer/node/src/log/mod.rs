@@ -2,7 +2,7 @@
 
 mod appender;
 mod bookmark;
-mod commands;
+pub mod commands;
 mod copies;
 mod dealing;
 mod definition;
@@ -53,7 +53,7 @@ pub use self::{
     record::Record,
     stored::FoundBatches,
 };
-pub(crate) use self::{commands::LogCommands, delivery::LogLease, queries::serve};
+pub(crate) use self::{delivery::LogLease, queries::serve};
 use self::{driver::Driver, stored::Restored};
 use crate::{journal::StoreState, node::Node};
 

@@ -11,25 +11,33 @@ use primer_core::{
     queue::{Left, Peeked, Position, Standing},
     topic,
 };
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::at_home::AtHome;
 use super::{Envelope, Queue, item::Shared, reading::read};
 use crate::journal::Want;
 
-/// Start and direction of browsing.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", expecting = r#"expected "oldest", "newest", a position, or {"before": a position}"#)]
 pub enum BrowseFrom {
     /// From the oldest message to newer ones.
     #[default]
     Oldest,
     /// From the newest message to older ones.
     Newest,
-    /// From a position to newer messages.
-    Position(Position),
     /// From before a position to older messages.
-    Before(Position),
+    Before(#[serde(with = "PositionNumber")] Position),
+    /// From a position to newer messages.
+    #[serde(untagged)]
+    Position(#[serde(with = "PositionNumber")] Position),
 }
+
+/// JSON of a [`Position`], whose crate does without serde.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Position")]
+struct PositionNumber(u64);
 
 impl BrowseFrom {
     /// Returns the start of a page that goes on in the same direction, with the message at a position.
@@ -106,6 +114,9 @@ pub struct Page {
 /// Maximum number of messages examined per page.
 const LOOKS_MAX: usize = 10_000;
 
+/// Maximum number of messages that are read at a time.
+const BATCH_MAX: usize = 256;
+
 /// Longest time that one page waits for the disk.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -138,12 +149,14 @@ impl Queue {
             BrowseFrom::Position(position) => (Some(position), false),
             BrowseFrom::Before(position) => (position.0.checked_sub(1).map(Position), true),
         };
+        // Without conditions, one message behind the page tells whether the queue goes on.
+        let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
         let mut looks = 0;
         while let Some(from) = at
             && looks < LOOKS_MAX
             && page.messages.len() < messages_max
         {
-            let wanted = PEEK_MAX.min(LOOKS_MAX - looks).min(256);
+            let wanted = batch.min(LOOKS_MAX - looks);
             let peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
             looks += peeked.len();
             let next = |position: Position| match is_backward {
@@ -226,6 +239,10 @@ impl Queue {
 }
 
 impl Browse {
+    const fn has_conditions(&self) -> bool {
+        self.topic.is_some() || self.since.is_some() || self.until.is_some() || self.header.is_some()
+    }
+
     fn wants(&self, envelope: &Envelope) -> bool {
         let time = envelope.published_at();
         let header = |(name, value): &(String, Option<String>)| match value {

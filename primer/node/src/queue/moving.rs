@@ -27,7 +27,8 @@ use crate::{
 /// assert_eq!((moved.moved, moved.refused), (1, 0));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Moved {
     /// Number of messages moved to the other queue.
     pub moved: usize,

@@ -1,44 +1,35 @@
-//! Execution of a command on the node. All changes are durable on return.
+//! Commands on queues: `$CONTROL/queue/v1`. [`face::call`](crate::face::call) carries them out. All changes are durable
+//! on return.
 
+mod answers;
 pub(crate) mod common_queues;
-mod parse;
-mod view;
+mod requests;
 
-use primer_core::queue::name;
-use serde_json::{Map, Value, json};
+use primer_core::{queue::name, topic::check_filter};
 
-use self::parse::Command;
+pub use self::{answers::*, requests::*};
 use crate::{
-    Browse, Node, Queue,
-    commands::{Carrying, CommandError, Commands, PAGE_MAX},
+    Browse, Definition, Node, Queue,
+    clock::time_of,
+    commands::{
+        Call, CommandError, DefinitionChanges, Router,
+        page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
+        stored,
+    },
     error::QueueError,
-    fields::Fields,
-    info::{Counts, Moved, Page},
+    info::Page,
 };
-
-/// Name of the handler. Every node has it.
-pub(crate) const NAME: &str = "queue";
 
 /// Maximum number of bytes of a request. Definitions of queues are small.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// Commands on the queues of a node: the handler `queue`.
-#[derive(Debug)]
-pub(super) struct QueueCommands(pub(super) Node);
+/// Default number of queues in a list.
+const LIST_DEFAULT: usize = 100;
 
-impl Commands for QueueCommands {
-    fn unaudited(&self) -> &'static [&'static str] {
-        &["listQueues", "getQueue", "browse", "stats"]
-    }
+/// Maximum number of payload bytes of a message in an answer. Consumers get the whole payload.
+const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
-    fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
-        Box::pin(async move { carry_out(&self.0, parse::command(command, fields)?, room).await })
-    }
-
-    fn request_bytes_max(&self) -> usize {
-        REQUEST_BYTES_MAX
-    }
-}
+type Outcome<T> = Result<T, CommandError>;
 
 impl From<QueueError> for CommandError {
     fn from(error: QueueError) -> Self {
@@ -52,231 +43,196 @@ impl From<QueueError> for CommandError {
     }
 }
 
-/// Executes a command. The answer takes about `room` bytes at most, unless a single message or queue is larger.
-///
-/// # Errors
-/// Nothing has changed, unless the disk has failed.
-async fn carry_out(node: &Node, command: Command, room: usize) -> Result<Value, CommandError> {
-    let changed = match command {
-        Command::ListQueues { after, limit } => return Ok(list(node, after.as_deref(), limit, room)),
-        Command::GetQueue { name } => return Ok(view::queue(node, &up_to_date(node, &name).await?.info(), true)),
-        Command::Stats => return Ok(stats(node).await),
-        Command::Browse { name, browse, payload_max } => {
-            return look(node, &existing(node, &name)?, browse, payload_max, room).await;
-        }
-        Command::CreateQueue { name, definition } => create(node, &name, definition)?,
-        Command::UpdateQueue { name, definition } => {
-            let queue = existing(node, &name)?;
-            let definition = parse::changed(&queue.definition(), definition)?;
-            queue.redefine(definition)?;
-
-            view::queue(node, &queue.info(), true)
-        }
-        Command::DeleteQueue { name } => {
-            up_to_date(node, &name).await?;
-            let messages = node.delete_queue(&name)?;
-
-            json!({"name": name, "messages": messages})
-        }
-        Command::PurgeQueue { name } => {
-            let messages = existing(node, &name)?.purge().await?;
-            json!({"name": name, "messages": messages})
-        }
-        Command::PauseQueue { name } => {
-            existing(node, &name)?.pause();
-            json!({"name": name, "is_paused": true})
-        }
-        Command::ResumeQueue { name } => {
-            existing(node, &name)?.resume();
-            json!({"name": name, "is_paused": false})
-        }
-        Command::MoveMessages { from, to, max } => {
-            let Moved { moved, refused, unreadable } = move_messages(node, &from, to.as_deref(), max).await?;
-            json!({"from": from, "to": to, "moved": moved, "refused": refused, "unreadable": unreadable})
-        }
-        Command::RemoveGroup { name, group } => {
-            let queue = existing(node, &name)?;
-            if !queue.info().groups.iter().any(|known| known.name == group) {
-                return Err(CommandError::not_found(format!("the queue {name:?} has no group {group:?}")));
-            }
-            queue.group(&group)?.remove();
-            json!({"name": name, "group": group})
-        }
-    };
-    let named = changed["name"].as_str().or(changed["from"].as_str()).and_then(|name| node.inner.registry.get(name));
-    if let Some(known) = named.and_then(|queue| Queue::new(node.clone(), queue).known_everywhere()) {
-        // Absent nodes learn of the change when they return.
-        let _ = known.wait().await;
-    }
-    match node.sync().await {
-        true => Ok(changed),
-        false => Err(CommandError::not_stored()),
-    }
+pub(crate) fn router(node: Node) -> Router<Node> {
+    Router::new(move || Some(node.clone()))
+        .with_request_bytes_max(REQUEST_BYTES_MAX)
+        .on_call(list)
+        .on(get)
+        .on(create)
+        .on(update)
+        .on(delete)
+        .on(purge)
+        .on(pause)
+        .on(resume)
+        .on(move_messages)
+        .on_call(browse)
+        .on(remove_group)
+        .on(totals)
 }
 
-fn existing(node: &Node, name: &str) -> Result<Queue, CommandError> {
-    node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
-}
-
-/// Returns a queue that knows of all acknowledged messages, also at a node that does not hold them.
-async fn up_to_date(node: &Node, name: &str) -> Result<Queue, CommandError> {
-    let queue = node.inner.registry.get(name).map(|queue| Queue::new(node.clone(), queue));
-    if let Some(known) = queue.filter(|queue| !queue.info().is_holder).and_then(|queue| queue.known_everywhere()) {
-        // The answer of the home brings its figures. Without one, the last figures have to do.
-        let _ = known.wait().await;
-    }
-    existing(node, name)
-}
-
-fn list(node: &Node, after: Option<&str>, limit: usize, room: usize) -> Value {
-    let page = node.queues(after, limit);
-    let is_last = page.len() < limit;
-    let mut queues = Vec::new();
-    let mut bytes = 0;
-    for queue in &page {
-        let shown = view::queue(node, &queue.info(), false);
-        bytes += len(&shown);
-        if bytes > room && !queues.is_empty() {
+async fn list(node: Node, request: ListQueues, call: Call) -> Outcome<QueueList> {
+    let limit = within("limit", request.limit, LIST_DEFAULT, 1..=PAGE_MAX)?;
+    let queues = node.queues(request.after.as_deref(), limit);
+    catch_up(&queues).await;
+    let mut page = Filling::new(call.room);
+    for queue in &queues {
+        if !page.add(QueueSummary::of(queue).await) {
             break;
         }
-        queues.push(shown);
     }
-    let has_more = !is_last || queues.len() < page.len();
-    let last = page.get(queues.len().wrapping_sub(1)).filter(|_| has_more);
-    json!({"queues": queues, "next": last.map(Queue::name)})
+    let has_more = queues.len() == limit || page.items.len() < queues.len();
+    let next = page.items.last().filter(|_| has_more).map(|last| last.name.clone());
+    Ok(QueueList { queues: page.items, next })
 }
 
-/// Creates a queue. Fields that `definition` does not set come from the closest pattern.
-fn create(node: &Node, name: &str, definition: Map<String, Value>) -> Result<Value, CommandError> {
-    let definition = parse::changed(&node.backend().defined_as(name), definition)?;
-    let queue = node.create_queue(name, definition)?;
-
-    Ok(view::queue(node, &queue.info(), true))
+async fn get(node: Node, GetQueue { name }: GetQueue) -> Outcome<QueueDetails> {
+    catch_up(registered(&node, &name).as_slice()).await;
+    Ok(QueueDetails::of(&existing(&node, &name)?).await)
 }
 
-async fn move_messages(node: &Node, from: &str, to: Option<&str>, max: usize) -> Result<Moved, CommandError> {
-    let source = existing(node, from)?;
-    let Some(to) = to else {
-        if from.starts_with(name::DEAD_OF_LOG) {
-            return Err("`to` is missing: records cannot return to their log, where all groups would get them again. \
-                        Move them to a queue, or consume them where they are"
-                .into());
+async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
+    let definition = changed(&node.backend().defined_as(&name), definition.unwrap_or_default())?;
+    let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
+    settle(&node, &name).await?;
+    Ok(details)
+}
+
+async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Outcome<QueueDetails> {
+    if definition.is_empty() {
+        return Err("`definition` is missing: an object with what is to change".into());
+    }
+    let queue = existing(&node, &name)?;
+    queue.redefine(changed(&queue.definition(), definition)?)?;
+    settle(&node, &name).await?;
+    Ok(QueueDetails::of(&queue).await)
+}
+
+async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<RemovedMessages> {
+    catch_up(registered(&node, &name).as_slice()).await;
+    existing(&node, &name)?;
+    let messages = node.delete_queue(&name)? as u64;
+    settle(&node, &name).await?;
+    Ok(RemovedMessages { name, messages })
+}
+
+async fn purge(node: Node, PurgeQueue { name }: PurgeQueue) -> Outcome<RemovedMessages> {
+    let messages = existing(&node, &name)?.purge().await? as u64;
+    settle(&node, &name).await?;
+    Ok(RemovedMessages { name, messages })
+}
+
+async fn pause(node: Node, PauseQueue { name }: PauseQueue) -> Outcome<QueuePause> {
+    existing(&node, &name)?.pause();
+    settle(&node, &name).await?;
+    Ok(QueuePause { name, is_paused: true })
+}
+
+async fn resume(node: Node, ResumeQueue { name }: ResumeQueue) -> Outcome<QueuePause> {
+    existing(&node, &name)?.resume();
+    settle(&node, &name).await?;
+    Ok(QueuePause { name, is_paused: false })
+}
+
+async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages) -> Outcome<MovedMessages> {
+    let max = within("max", max, usize::MAX, 1..=usize::MAX)?;
+    let source = existing(&node, &from)?;
+    let target = target_of_move(&node, &from, to.as_deref())?;
+    let counts = source.move_to(target.as_ref(), max).await?;
+    settle(&node, &from).await?;
+    Ok(MovedMessages { from, to, counts })
+}
+
+/// Returns `None` for dead letters that return to their queues.
+fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
+    match to {
+        None if from.starts_with(name::DEAD_OF_LOG) => {
+            Err("`to` is missing: records cannot return to their log, where all groups would get them again. Move \
+                 them to a queue, or consume them where they are"
+                .into())
         }
-        if !from.starts_with(name::DEAD) {
-            return Err(format!(
-                "`to` is missing: only the messages of `{}NAME` know where they came from, and {from:?} is no queue of \
-                 dead letters",
-                name::DEAD
-            )
-            .into());
-        }
-        return Ok(source.move_to(None, max).await?);
+        None if from.starts_with(name::DEAD) => Ok(None),
+        None => Err(format!(
+            "`to` is missing: only the messages of `$dead/NAME` know where they came from, and {from:?} is no queue of \
+             dead letters"
+        )
+        .into()),
+        Some(to) if to == from => Err(format!("`to` and `from` are the same queue: {from:?}").into()),
+        Some(to) if node.backend().knows_queue(to) => Ok(Some(node.queue(to)?)),
+        Some(to) => Err(QueueError::Unknown(to.to_owned()).into()),
+    }
+}
+
+async fn browse(node: Node, request: BrowseQueue, call: Call) -> Outcome<BrowsedMessages> {
+    if let Some(filter) = &request.topic {
+        check_filter(filter)
+            .map_err(|why| format!("`topic` is to be a topic filter, and {filter:?} is none: {why}"))?;
+    }
+    let payload_max = within("payload_max", request.payload_max, PAYLOAD_BYTES_MAX, 0..=PAYLOAD_BYTES_MAX)?;
+    let browse = Browse {
+        from: request.from.unwrap_or_default(),
+        messages_max: within("max", request.max, MESSAGES_DEFAULT, 1..=PAGE_MAX)?,
+        topic: request.topic,
+        since: request.since_unix_ms.map(time_of),
+        until: request.until_unix_ms.map(time_of),
+        header: request.header.map(|header| (header.name, header.value)),
     };
-    if to == from {
-        return Err(format!("`to` and `from` are the same queue: {from:?}").into());
-    }
-    if !node.backend().knows_queue(to) {
-        return Err(QueueError::Unknown(to.to_owned()).into());
-    }
-    let target = node.queue(to)?;
-    Ok(source.move_to(Some(&target), max).await?)
-}
-
-async fn look(
-    node: &Node,
-    queue: &Queue,
-    browse: Browse,
-    payload_max: usize,
-    room: usize,
-) -> Result<Value, CommandError> {
-    let clock = &node.inner.clock;
-    let now_ms = node.inner.clock.now_ms();
-    let due_unix_ms = |due_ms: u64| clock.unix_ms().saturating_add(due_ms.saturating_sub(now_ms));
-    let Page { messages, mut next, unreadable, is_partial } = queue.browse(&browse).await;
+    let Page { messages, mut next, unreadable, is_partial } = existing(&node, &request.name)?.browse(&browse).await;
     if is_partial && messages.is_empty() {
-        return Err(QueueError::OutOfReach(queue.name().to_owned()).into());
+        return Err(QueueError::OutOfReach(request.name).into());
     }
-    let mut shown = Vec::new();
-    let mut bytes = 0;
+    let mut page = Filling::new(call.room);
     for seen in &messages {
-        let one = view::message(seen, payload_max, due_unix_ms);
-        bytes += len(&one);
-        if bytes > room && !shown.is_empty() {
+        if !page.add(QueuedMessage::of(seen, payload_max, &node.inner.clock)) {
             next = Some(browse.from.resumed_at(seen.envelope.position()));
             break;
         }
-        shown.push(one);
     }
-    let next = next.map(view::next);
-    let mut page = json!({"name": queue.name(), "messages": shown, "next": next, "unreadable": unreadable});
-    if is_partial {
-        page["is_partial"] = true.into();
-    }
-    Ok(page)
+    Ok(BrowsedMessages { name: request.name, messages: page.items, next, unreadable, is_partial })
 }
 
-/// Returns the totals of all queues. Reads the queues page by page, so that other tasks get their turn.
-async fn stats(node: &Node) -> Value {
-    let mut queues = 0_usize;
-    let mut messages = 0_usize;
-    let mut bytes = 0_usize;
-    let mut dead = 0_usize;
-    let mut groups = 0_usize;
-    let mut consumers = 0_usize;
-    let mut paused = 0_usize;
-    let mut counts = Counts::default();
-    let mut after: Option<String> = None;
-    loop {
-        let page = node.queues(after.as_deref(), PAGE_MAX);
-        for info in page.iter().map(Queue::info) {
-            queues += 1;
-            messages += info.messages;
-            bytes += info.bytes;
-            groups += info.groups.len();
-            consumers += view::consumers(&info);
-            paused += usize::from(info.is_paused);
-            if info.name.starts_with(name::DEAD) {
-                dead += info.messages;
-            }
-            add(&mut counts, &info.counts);
-        }
-        after = page.last().filter(|_| page.len() == PAGE_MAX).map(|last| last.name().to_owned());
-        if after.is_none() {
-            break;
-        }
+async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> Outcome<RemovedGroup> {
+    let queue = existing(&node, &name)?;
+    if !queue.info().groups.iter().any(|known| known.name == group) {
+        return Err(CommandError::not_found(format!("the queue {name:?} has no group {group:?}")));
+    }
+    queue.group(&group)?.remove();
+    settle(&node, &name).await?;
+    Ok(RemovedGroup { name, group })
+}
+
+/// Reads the queues page by page, so that other tasks get their turn.
+async fn totals(node: Node, _: GetTotals) -> Outcome<QueueTotals> {
+    let mut totals = QueueTotals::new();
+    let mut page = node.queues(None, PAGE_MAX);
+    while let Some(last) = page.last() {
+        page.iter().for_each(|queue| totals.add(&queue.info()));
         tokio::task::yield_now().await;
+        page = node.queues(Some(last.name()), PAGE_MAX);
     }
-    json!({
-        "queues": queues,
-        "messages": messages,
-        "bytes": bytes,
-        "dead_letters": dead,
-        "groups": groups,
-        "consumers": consumers,
-        "paused": paused,
-        "counts": view::counts(&counts),
-        "uptime_ms": node.inner.clock.now_ms(),
-    })
+    totals.uptime_ms = node.inner.clock.now_ms();
+    Ok(totals)
 }
 
-fn add(sums: &mut Counts, more: &Counts) {
-    sums.pushed += more.pushed;
-    sums.duplicates += more.duplicates;
-    sums.refused += more.refused;
-    sums.delivered += more.delivered;
-    sums.redelivered += more.redelivered;
-    sums.acked += more.acked;
-    sums.expired += more.expired;
-    sums.trimmed += more.trimmed;
-    sums.evicted += more.evicted;
-    sums.dead += more.dead;
-    sums.removed += more.removed;
-    sums.lost += more.lost;
+fn existing(node: &Node, name: &str) -> Outcome<Queue> {
+    node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
 }
 
-/// Returns the encoded length of a value in bytes.
-fn len(value: &Value) -> usize {
-    serde_json::to_vec(value).map_or(0, |bytes| bytes.len())
+/// Returns a queue, also one that is deleted or not yet known here.
+fn registered(node: &Node, name: &str) -> Option<Queue> {
+    node.inner.registry.get(name).map(|queue| Queue::new(node.clone(), queue))
+}
+
+/// Waits until the figures of these queues have all acknowledged messages, also at a node that does not hold them.
+async fn catch_up(queues: &[Queue]) {
+    let asked: Vec<_> = queues.iter().filter(|one| !one.info().is_holder).filter_map(Queue::known_everywhere).collect();
+    for answer in asked {
+        // The answer of the home brings its figures. Without one, the last figures have to do.
+        let _ = answer.wait().await;
+    }
+}
+
+/// Waits until the other nodes know the change of a queue, and the disk has it.
+async fn settle(node: &Node, name: &str) -> Outcome<()> {
+    if let Some(known) = registered(node, name).and_then(|queue| queue.known_everywhere()) {
+        // Absent nodes learn of the change when they return.
+        let _ = known.wait().await;
+    }
+    stored(node).await
+}
+
+fn changed(base: &Definition, changes: DefinitionChanges) -> Result<Definition, String> {
+    // JSON lacks these fields while they are unset, because older versions refuse fields that they do not know.
+    changes.apply(base, &["prefetch", "explicit_ack", "groups", "local", "copies", "short", "copy_sync"])
 }
 
 #[cfg(test)]

@@ -2,38 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{
-    parse::{changed, command},
-    *,
-};
-use crate::BrowseFrom;
+use super::changed;
 use crate::{
     Definition, Full, KeyOf,
-    commands::request::{COMMANDS_MAX, Request, read},
-    info::Position,
+    commands::request::{COMMANDS_MAX, read},
 };
-
-/// Parses a request with a single command.
-fn one(command: &Value) -> Result<Command, String> {
-    let body = json!({"commands": [command]}).to_string();
-    let mut all = read(body.as_bytes()).unwrap();
-    assert_eq!(all.len(), 1);
-    understood(all.remove(0))
-}
-
-/// Parses a command on queues.
-fn understood(request: Request) -> Result<Command, String> {
-    let name = request.name;
-    request.fields.and_then(|fields| command(&name, Fields::new(fields)))
-}
-
-/// Checks that a command is refused with these words.
-fn refused(command: &Value, words: &[&str]) {
-    let why = one(command).unwrap_err();
-    for word in words {
-        assert!(why.contains(word), "{command}: no {word:?} in {why:?}");
-    }
-}
 
 #[test]
 fn requests_that_are_none_say_what_one_is() {
@@ -67,52 +40,14 @@ fn one_wrong_command_leaves_the_others() {
     assert_eq!(names, ["stats", "getQueues", "unknown", "unknown"]);
     assert_eq!(all[0].correlation, Some(json!({"n": 1})));
     assert_eq!(all[3].correlation, Some(json!("x")));
-    let all: Vec<Result<Command, String>> = all.into_iter().map(understood).collect();
-    assert!(matches!(all[0], Ok(Command::Stats)));
-    let why = all[1].as_ref().unwrap_err();
-    assert!(why.contains("`getQueues`") && why.contains("getQueue, createQueue"), "{why}");
-    assert!(all[2].is_err() && all[3].is_err());
-}
-
-#[test]
-fn fields_that_are_wrong_are_named_with_what_is_allowed() {
-    refused(&json!({"command": "getQueue"}), &["`name` is missing"]);
-    refused(&json!({"command": "getQueue", "name": 7}), &["`name`", "a text", "is 7"]);
-    refused(&json!({"command": "getQueue", "name": "a", "nam": 1}), &["`nam`", "it has `name`"]);
-    refused(&json!({"command": "stats", "name": "a"}), &["`name`", "it has none"]);
-    refused(&json!({"command": "listQueues", "limit": 0}), &["`limit`", "1 to 1000", "is 0"]);
-    refused(&json!({"command": "listQueues", "limit": "7"}), &["`limit`", "is \"7\""]);
-    refused(&json!({"command": "updateQueue", "name": "a"}), &["`definition` is missing"]);
-    refused(&json!({"command": "createQueue", "name": "a", "definition": []}), &["`definition`", "an object"]);
-    refused(&json!({"command": "moveMessages", "from": "a", "max": -1}), &["`max`", "is -1"]);
-    refused(&json!({"command": "browse", "name": "a", "from": "first"}), &["`from`", "oldest", "\"first\""]);
-    refused(&json!({"command": "browse", "name": "a", "topic": "a/#/b"}), &["`topic`", "a/#/b"]);
-    refused(&json!({"command": "browse", "name": "a", "header": {"value": "x"}}), &["`header`", "`name` is missing"]);
-    refused(&json!({"command": "browse", "name": "a", "payload_max": 65_537}), &["`payload_max`", "0 to 65536"]);
-}
-
-#[test]
-fn a_look_goes_on_where_the_last_one_ended() {
-    for next in [
-        BrowseFrom::Oldest,
-        BrowseFrom::Newest,
-        BrowseFrom::Position(Position(7)),
-        BrowseFrom::Before(Position(u64::MAX)),
-    ] {
-        let shown = view::next(next);
-        let read = one(&json!({"command": "browse", "name": "a", "from": shown}));
-        let Ok(Command::Browse { browse, .. }) = read else { panic!("{next:?}: {read:?}") };
-        assert_eq!(browse.from, next);
-    }
+    let are_commands: Vec<bool> = all.iter().map(|one| one.fields.is_ok()).collect();
+    assert_eq!(are_commands, [true, true, false, false]);
 }
 
 #[test]
 fn a_definition_is_changed_field_by_field() {
     let base = Definition { messages_max: 7, ..Definition::default() };
-    let change = |changes: Value| {
-        let Value::Object(changes) = changes else { panic!("an object") };
-        changed(&base, changes)
-    };
+    let change = |changes: Value| changed(&base, serde_json::from_value(changes).unwrap());
     let wanted = Definition { overflow: Full::DropOldest, key: KeyOf::Property("unit".to_owned()), ..base.clone() };
     assert_eq!(change(json!({"overflow": "drop_oldest", "key": {"property": "unit"}})), Ok(wanted));
     assert_eq!(change(json!({"ttl_ms": null})), Ok(base.clone()));

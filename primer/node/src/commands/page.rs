@@ -1,0 +1,50 @@
+//! Limits of the pages that commands return.
+
+use std::ops::RangeInclusive;
+
+use serde::Serialize;
+
+/// Maximum number of queues or messages in one answer.
+pub(crate) const PAGE_MAX: usize = 1_000;
+
+/// Default number of messages or records in one answer.
+pub(crate) const MESSAGES_DEFAULT: usize = 20;
+
+/// Returns the number in a field, or `default`. Fails if the number is not in `range`.
+pub(crate) fn within(
+    field: &str,
+    given: Option<usize>,
+    default: usize,
+    range: RangeInclusive<usize>,
+) -> Result<usize, String> {
+    let number = given.unwrap_or(default);
+    match (range.start(), *range.end()) {
+        _ if range.contains(&number) => Ok(number),
+        (least, usize::MAX) => Err(format!("`{field}` is to be {least} at least, and is {number}")),
+        (least, most) => Err(format!("`{field}` is to be {least} to {most}, and is {number}")),
+    }
+}
+
+/// Items of an answer, as far as they fit.
+pub(crate) struct Filling<T> {
+    pub(crate) items: Vec<T>,
+    /// Bytes that are left in the answer.
+    room: usize,
+}
+
+impl<T: Serialize> Filling<T> {
+    pub(crate) const fn new(room: usize) -> Self {
+        Self { items: Vec::new(), room }
+    }
+
+    /// Adds an item. Returns false if the item has to wait for the next page. The first item always fits.
+    pub(crate) fn add(&mut self, item: T) -> bool {
+        let len = serde_json::to_vec(&item).map_or(0, |json| json.len());
+        self.room = self.room.saturating_sub(len + 1);
+        let fits = self.room > 0 || self.items.is_empty();
+        if fits {
+            self.items.push(item);
+        }
+        fits
+    }
+}

@@ -1,0 +1,279 @@
+//! Commands on logs: `$CONTROL/log/v1`. [`face::call`](crate::face::call) carries them out.
+
+mod answers;
+mod requests;
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use primer_core::{address::Start, commit::Refused};
+use primer_mesh::log::provisional::SeenRecords;
+use tokio::time::{Instant, timeout, timeout_at};
+
+pub use self::{answers::*, requests::*};
+use super::{
+    bookmark::Bookmark,
+    definition::LogDefinition,
+    error::LogError,
+    handle::Log,
+    info::LogInfo,
+    limits::{BEAT, RETRY, SEARCH},
+    provisional,
+    reader::Reader,
+    record::Record,
+};
+use crate::{
+    commands::{
+        Call, CommandError, Router,
+        page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
+    },
+    definition::Definition,
+    fields::Caller,
+    message::Message,
+    node::Node,
+};
+
+/// Largest first number of a producer, which leaves room for the numbers that follow.
+const SEQUENCE_MAX: u64 = u64::MAX / 2;
+
+type Outcome<T> = Result<T, CommandError>;
+
+impl From<LogError> for CommandError {
+    fn from(error: LogError) -> Self {
+        let message = error.to_string();
+        match error {
+            LogError::Unknown(_) | LogError::UnknownGroup(_) | LogError::Refused(Refused::NoSuchLog) => {
+                Self::not_found(message)
+            }
+            LogError::Exists(_) => Self::exists(message),
+            LogError::Refused(Refused::RecordTooLarge | Refused::InvalidProducer | Refused::InvalidTopic) => {
+                message.into()
+            }
+            LogError::Blocked | LogError::Refused(_) => Self::unavailable(message),
+            _ => message.into(),
+        }
+    }
+}
+
+pub(crate) fn router(node: Node) -> Router<Node> {
+    Router::new(move || Some(node.clone()))
+        .on_call(list)
+        .on(get)
+        .on(create)
+        .on(update)
+        .on(delete)
+        .on(append)
+        .on_call(read)
+        .on_call(read_last)
+        .on(trim)
+        .on(reset_group)
+        .on(remove_group)
+        .on(force_close)
+}
+
+async fn list(node: Node, request: ListLogs, call: Call) -> Outcome<LogList> {
+    let after = request.after.unwrap_or_default();
+    let mut page = Filling::new(call.room);
+    for known in node.log_infos().into_iter().filter(|known| known.name > after) {
+        let Ok(log) = info(&node, &known.name).await else { continue }; // just deleted
+        if !page.add(log) {
+            return Ok(LogList { next: page.items.last().map(|last| last.name.clone()), logs: page.items });
+        }
+    }
+    Ok(LogList { next: None, logs: page.items })
+}
+
+async fn get(node: Node, GetLog { name }: GetLog) -> Outcome<LogInfo> {
+    info(&node, &name).await
+}
+
+async fn create(node: Node, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
+    let definition = definition.unwrap_or_default().apply(&LogDefinition::default(), &[])?;
+    node.create_log(&name, definition).await?;
+    info(&node, &name).await
+}
+
+async fn update(node: Node, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
+    let definition = definition.apply(&info(&node, &name).await?.definition, &[])?;
+    node.log(&name)?.redefine(&definition).await?;
+    info(&node, &name).await
+}
+
+async fn delete(node: Node, DeleteLog { name }: DeleteLog) -> Outcome<DeletedLog> {
+    let messages = info(&node, &name).await?.messages;
+    node.delete_log(&name).await?;
+    Ok(DeletedLog { name, messages })
+}
+
+async fn trim(node: Node, TrimLog { name, before }: TrimLog) -> Outcome<LogInfo> {
+    node.log(&name)?.trim(before.start("before")?).await?;
+    info(&node, &name).await
+}
+
+async fn reset_group(node: Node, request: ResetGroup) -> Outcome<LogInfo> {
+    let ResetGroup { name, group, topic, to, by_key, at_most_once } = request;
+    let mut group = filtered(&node, &name, topic.as_deref())?.group(&group);
+    if by_key || at_most_once {
+        group = group.options(Definition { by_key, at_most_once, ..Definition::default() }.group());
+    }
+    group.reset(to.start("to")?).await?;
+    info(&node, &name).await
+}
+
+async fn remove_group(node: Node, RemoveGroup { name, group, topic }: RemoveGroup) -> Outcome<LogInfo> {
+    filtered(&node, &name, topic.as_deref())?.group(&group).remove().await?;
+    info(&node, &name).await
+}
+
+async fn force_close(node: Node, ForceClose { name, accept_loss }: ForceClose) -> Outcome<LogInfo> {
+    if !accept_loss {
+        return Err("records may be lost: say so with `accept_loss`".into());
+    }
+    node.log(&name)?.force_close().await?;
+    info(&node, &name).await
+}
+
+async fn info(node: &Node, name: &str) -> Outcome<LogInfo> {
+    Ok(node.log(name)?.info().await?)
+}
+
+fn filtered(node: &Node, name: &str, topic: Option<&str>) -> Outcome<Log> {
+    Ok(node.log(name)?.filtered(topic.unwrap_or("#"))?)
+}
+
+async fn append(node: Node, request: AppendRecords) -> Outcome<AppendedRecords> {
+    let AppendRecords { name, payloads, topic, producer, sequence, epoch } = request;
+    let log = node.log(&name)?;
+    if producer.is_some() != sequence.is_some() {
+        return Err("`producer` and `sequence` belong together".into());
+    }
+    let first = sequence.unwrap_or(0);
+    if first > SEQUENCE_MAX {
+        return Err(format!("`sequence` is to be 0 to {SEQUENCE_MAX}, and is {first}").into());
+    }
+    let mut messages = Vec::new();
+    for (sequence, payload) in (first..).zip(payloads) {
+        let message = Message::new(STANDARD.decode(payload).map_err(|why| format!("a payload is not base64: {why}"))?);
+        let message = producer.iter().fold(message, |message, producer| {
+            message.header("primer-producer", producer).header("primer-seq", &sequence.to_string())
+        });
+        let message = epoch.iter().fold(message, |message, epoch| message.header("primer-epoch", epoch));
+        messages.push(topic.iter().fold(message, Message::topic));
+    }
+    let mut offsets = Vec::new();
+    for appending in messages.iter().map(|message| log.begin(message)).collect::<Result<Vec<_>, _>>()? {
+        let (offset, is_new) = appending.offset().await.map_err(LogError::from)?;
+        offsets.push(is_new.then_some(offset));
+    }
+    Ok(AppendedRecords { name, offsets })
+}
+
+/// Records for the answer to one command.
+struct Shown {
+    page: Filling<LogRecord>,
+    /// Number of records that the caller may not read.
+    hidden: u64,
+    records_max: usize,
+    payload_max: usize,
+    caller: Option<Arc<dyn Caller>>,
+}
+
+impl Shown {
+    fn new(records_max: Option<usize>, payload_max: Option<usize>, call: Call) -> Result<Self, String> {
+        Ok(Self {
+            page: Filling::new(call.room),
+            hidden: 0,
+            records_max: within("max", records_max, MESSAGES_DEFAULT, 1..=PAGE_MAX)?,
+            payload_max: within("payload_max", payload_max, usize::MAX, 1..=usize::MAX)?,
+            caller: call.caller,
+        })
+    }
+
+    /// Adds a record, or counts it as hidden. Returns false if the record has to wait for the next page.
+    fn add(&mut self, record: &Record) -> bool {
+        if self.caller.as_ref().is_some_and(|caller| !caller.may_read(record.topic())) {
+            self.hidden += 1;
+            return true;
+        }
+        self.page.add(LogRecord::of(record, self.payload_max))
+    }
+}
+
+/// With a filter, a page can be empty before the end, because no command searches for longer than [`SEARCH`].
+async fn read(node: Node, request: ReadRecords, call: Call) -> Outcome<LogRecords> {
+    let log = filtered(&node, &request.name, request.topic.as_deref())?;
+    let from = request.from.map_or(Ok(Start::Earliest), |from| from.start("from"))?;
+    let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
+    let mut shown = Shown::new(request.max, request.payload_max, call)?;
+    let token = request.provisional;
+    let log = &if token.is_some() { log.provisional() } else { log };
+    let shared = log.logs().find(log.name()).await?;
+    let mut seen = match token.as_deref() {
+        None | Some("earliest") => None,
+        Some("latest") => provisional::all_so_far(log.logs(), &shared),
+        Some(token) => {
+            Some(SeenRecords::from_token(token).ok_or("`provisional` is earliest, latest, or as in the last page")?)
+        }
+    };
+    let at = |offset| Bookmark::at(Start::Offset(offset));
+    if request.last && log.filter.is_some() {
+        return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
+    }
+    // The first page of a caller has no token yet, and has to tell of the provisional records.
+    let end = log.provisional().offset_up_to_end(to).await?;
+    let mut next = match from {
+        Start::Latest => log.provisional().offset_up_to_end(from).await?,
+        _ => log.offset_of(from).await?,
+    };
+    if request.last {
+        next = next.max(end.saturating_sub(shown.records_max as u64));
+    }
+    // A reader without an end keeps its place before records that are out of reach, and gets them when they return.
+    let follows = request.wait && to == Start::Latest;
+    let mut reader = Reader::new(log, at(next), seen.clone(), (!follows).then_some(end));
+    let mut skipped = None;
+    let mut deadline = Instant::now() + if follows { BEAT } else { SEARCH };
+    while shown.page.items.len() < shown.records_max && Instant::now() < deadline {
+        match timeout_at(deadline, reader.next()).await {
+            Ok(None) | Err(_) => {
+                next = next.max(reader.position().unwrap_or(0));
+                seen = reader.seen().cloned();
+                break;
+            }
+            Ok(Some(Err(LogError::Skipped { next: offset, missing, .. }))) => {
+                next = offset;
+                *skipped.get_or_insert(0) += missing;
+            }
+            Ok(Some(Err(_))) if !shown.page.items.is_empty() => break,
+            Ok(Some(record)) => {
+                let record = record?;
+                if !shown.add(&record) {
+                    break;
+                }
+                next = next.max(reader.position().unwrap_or(0));
+                seen = reader.seen().cloned();
+                if follows {
+                    deadline = deadline.min(Instant::now() + RETRY);
+                }
+            }
+        }
+    }
+    let end = end.max(reader.position().unwrap_or(0));
+    let has_provisional = shared.state.lock().is_provisional(log.logs().clock.now_ms());
+    let provisional = token.map(|_| seen.as_ref().map_or_else(|| "earliest".to_owned(), SeenRecords::to_token));
+    let Shown { page, hidden, .. } = shown;
+    Ok(LogRecords { name: request.name, records: page.items, next, end, skipped, hidden, has_provisional, provisional })
+}
+
+async fn read_last(node: Node, request: ReadLastRecords, call: Call) -> Outcome<LastRecords> {
+    let ReadLastRecords { name, topic, mut after, max, payload_max } = request;
+    let log = filtered(&node, &name, topic.as_deref())?;
+    let mut shown = Shown::new(max, payload_max, call)?;
+    // The first search in a large log takes longer than a client waits. The next command continues it.
+    let found = timeout(SEARCH, log.last_records(after.as_deref(), shown.records_max)).await.ok().transpose()?;
+    let is_complete = found.as_ref().is_some_and(Vec::is_empty);
+    if let Some(last) = found.iter().flatten().take_while(|record| shown.add(record)).last() {
+        after = Some(last.topic().to_owned());
+    }
+    Ok(LastRecords { name, records: shown.page.items, after, is_complete, hidden: shown.hidden })
+}
