@@ -228,7 +228,7 @@ impl Lanes {
         if let Some(lane) = self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue()) {
             lane.close();
             if lane.resume_at.is_none() {
-                lane.pause = (lane.pause * 2).clamp(REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
+                lane.pause = REFUSAL_PAUSE.after(lane.pause);
                 lane.resume_at = Some(now + lane.pause);
             }
         }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use primer_core::backoff::Backoff;
+
 /// Maximum number of bridges of a broker. Each publish is compared with the mappings of all bridges.
 pub(crate) const BRIDGES_MAX: usize = 100;
 /// Maximum number of mappings in each direction.
@@ -47,13 +49,17 @@ pub(crate) const STRIKES_MAX: u8 = 3;
 /// Duration of sending a topic straight to the dead letters, after hang-ups on two messages of the topic.
 pub(crate) const DENIED_TOPIC: Duration = Duration::from_secs(600);
 /// First and longest pause after a refusal that may pass.
-pub(crate) const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+pub(crate) const REFUSAL_PAUSE: Backoff<Duration> =
+    Backoff { first: Duration::from_millis(250), max: Duration::from_secs(30) };
+/// Pause of a link after this broker has refused a message of the remote.
+pub(crate) const STALL_PAUSE: Backoff<Duration> = Backoff { first: Duration::from_secs(1), ..REFUSAL_PAUSE };
 /// Life of a link after which the backoff begins anew.
 pub(crate) const STEADY: Duration = Duration::from_secs(30);
 /// Time for the window to drain before a link is closed.
 pub(crate) const DRAIN: Duration = Duration::from_secs(5);
 /// Interval of probes of the first address, and longest interval if that address fails again and again.
-pub(crate) const FAILBACK: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(600));
+pub(crate) const FAILBACK: Backoff<Duration> =
+    Backoff { first: Duration::from_secs(15), max: Duration::from_secs(600) };
 /// Interval in which a link repeats refused subscriptions and releases unused identifiers.
 pub(crate) const UPKEEP: Duration = Duration::from_secs(60);
 

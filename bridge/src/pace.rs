@@ -1,35 +1,38 @@
-//! Rate limiter of a connection, in messages and in bytes (the generic cell rate algorithm). Pure.
+//! Rate limits of a connection, in messages and in bytes. Pure.
 
 use std::time::Duration;
 
+use primer_core::rate_limiter::RateLimiter;
 use tokio::time::Instant;
 
 /// Allowed lead of a connection over the rates. Covers the steps of the timer.
 const BURST: Duration = Duration::from_millis(40);
 
-#[derive(Debug, Default)]
-pub(crate) struct Pace {
-    /// Time at which all that was sent is paid for.
-    paid_at: Option<Instant>,
+#[derive(Debug)]
+pub(crate) struct Pace(RateLimiter<Instant>);
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self(RateLimiter::new(BURST))
+    }
 }
 
 impl Pace {
     /// Returns the time at which the next message may be sent, if that is after `now`.
     pub(crate) fn wait_until(&self, now: Instant) -> Option<Instant> {
-        self.paid_at.filter(|paid_at| *paid_at > now + BURST).map(|paid_at| paid_at - BURST)
+        self.0.wait_until(now)
     }
 
     /// Charges a message at the rates of messages and of bytes a second. Returns the delay that this adds.
     pub(crate) fn spend(&mut self, now: Instant, rate: Option<f64>, rate_bytes: Option<u64>, bytes: usize) -> Duration {
         if rate.is_none() && rate_bytes.is_none() {
-            self.paid_at = None;
+            *self = Self::default();
             return Duration::ZERO;
         }
         let seconds = rate.map_or(0.0, f64::recip).max(rate_bytes.map_or(0.0, |rate| bytes as f64 / rate as f64));
-        let cost = Duration::from_secs_f64(seconds);
-        let before = self.paid_at.map_or(now, |paid_at| paid_at.max(now));
-        self.paid_at = Some(before + cost);
-        (before + cost).saturating_duration_since(before.max(now + BURST))
+        let before = self.wait_until(now).unwrap_or(now);
+        self.0.spend(now, Duration::from_secs_f64(seconds));
+        self.wait_until(now).map_or(Duration::ZERO, |after| after - before)
     }
 }
 

@@ -53,7 +53,17 @@ impl Runner {
         let redial = Redial::new(foldhash::quality::FixedState::with_seed(seed).hash_one((&bridge.name, index)));
         let bridge = Arc::clone(bridge);
         let memory = Memory::default();
-        Self { bridge, index, changes, orders, redial, memory, dialects: Vec::new(), failback: FAILBACK.0, slowness: 0 }
+        Self {
+            bridge,
+            index,
+            changes,
+            orders,
+            redial,
+            memory,
+            dialects: Vec::new(),
+            failback: FAILBACK.first,
+            slowness: 0,
+        }
     }
 
     pub(crate) async fn run(mut self) {
@@ -112,7 +122,7 @@ impl Runner {
                 (end, _) => return end.map(|(why, setback)| (why, setback, Duration::ZERO)),
             }
             self.redial.reset();
-            self.failback = (self.failback * 2).min(FAILBACK.1);
+            self.failback = FAILBACK.after(self.failback);
         }
     }
 
@@ -174,8 +184,8 @@ impl Runner {
             }
         };
         let end = link.end(ending).await;
-        if address == 0 && begun.elapsed() > FAILBACK.1 {
-            self.failback = FAILBACK.0;
+        if address == 0 && begun.elapsed() > FAILBACK.max {
+            self.failback = FAILBACK.first;
         }
         self.bridge.show(self.index, |state| (state.phase, state.in_flight) = (Phase::Connecting, 0));
         (end.filter(|_| !is_closing), first)
@@ -195,7 +205,7 @@ impl Runner {
                     Change::Close(closing) => break batcher.finish(closing).await,
                 },
                 failure = batcher.run() => break Err(failure),
-                () = sleep_until(begun + 4 * FAILBACK.0), if is_stand_in => {
+                () = sleep_until(begun + 4 * FAILBACK.first), if is_stand_in => {
                     self.redial.reset(); // a write is the only probe that a sink has
                     break batcher.finish(Closing::soon()).await;
                 }
@@ -303,7 +313,7 @@ async fn next_change(changes: &mut watch::Receiver<Orders>, orders: &mut Orders,
 async fn await_first(caller: Caller<'_>, dialect: Option<Dialect>, interval: Duration) -> Opened {
     let mut has_answered = false;
     loop {
-        sleep(if has_answered { FAILBACK.0 } else { interval }).await;
+        sleep(if has_answered { FAILBACK.first } else { interval }).await;
         if !has_answered {
             has_answered = (caller.bridge.dialer)(caller.endpoint.server.clone()).await.is_ok();
         } else if let Ok(opened) = caller.connect(dialect).await {

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     bridge::Bridge,
     greeting::{self, RemoteTerms},
-    limits::{ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, LARGE_BYTES, OPEN_PUBLISHES_MAX, PRECEDENCE, REFUSAL_PAUSE},
+    limits::{ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, LARGE_BYTES, OPEN_PUBLISHES_MAX, PRECEDENCE, STALL_PAUSE},
     plan::Plan,
 };
 
@@ -309,7 +309,7 @@ impl Link<'_> {
         }
         self.receiver.session.abandon(token);
         if self.receiver.stall.is_none() {
-            self.memory.stall = (self.memory.stall * 2).clamp(4 * REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
+            self.memory.stall = STALL_PAUSE.after(self.memory.stall);
             let why = format!("this broker has refused a message of the remote, which sends it again: {why}");
             self.bridge.show(self.index, |state| drop(state.problems.insert("stalled".to_owned(), why.clone())));
             self.receiver.stall = Some((why, now + self.memory.stall));

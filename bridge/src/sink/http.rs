@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Collected, Full, Limited};
 use hyper::{
     Request, StatusCode,
-    client::conn::http1::{self, SendRequest},
-    header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT},
+    header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER},
 };
-use hyper_util::rt::TokioIo;
 use primer::Delivery;
 use primer_broker::bridging::VIA;
+use primer_dial::http::{Connection, read_body};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
@@ -25,8 +23,6 @@ use crate::{
     limits::{RESPONSE_BYTES, RESPONSE_PATIENCE, RETRY_AFTER_MAX},
     plan::Plan,
 };
-
-type Connection = SendRequest<Full<Bytes>>;
 
 #[derive(Debug)]
 struct Answer {
@@ -50,7 +46,7 @@ impl Http {
     async fn post(
         &mut self,
         target: &Target,
-        request: impl Fn() -> Result<Request<Full<Bytes>>, String>,
+        request: impl Fn() -> Result<Request<Bytes>, String>,
     ) -> Result<Answer, String> {
         // A server closes an idle connection at any time.
         if let Some(known) = self.connection.take().filter(|known| !known.is_closed()) {
@@ -99,31 +95,23 @@ impl Answer {
 }
 
 async fn connect(target: &Target) -> Result<Connection, String> {
-    let stream = TokioIo::new((target.dialer)(target.endpoint().server.clone()).await?);
-    let (connection, driver) = http1::handshake(stream).await.map_err(|error| error.to_string())?;
-    tokio::spawn(driver); // ends with the connection
-    Ok(connection)
+    Connection::open((target.dialer)(target.endpoint().server.clone()).await?).await
 }
 
 /// Sends a request. The flag of an error is true after a time-out.
 async fn exchange(
     patience: Duration,
     mut connection: Connection,
-    request: Request<Full<Bytes>>,
+    request: Request<Bytes>,
 ) -> Result<Answer, (String, bool)> {
-    let response = async {
-        connection.ready().await?;
-        connection.send_request(request).await
-    };
-    let (head, body) = match timeout(patience, response).await {
+    let (head, body) = match timeout(patience, connection.send(request)).await {
         Ok(Ok(response)) => response.into_parts(),
         Ok(Err(error)) => return Err((format!("the request has failed: {error}"), false)),
         Err(_) => return Err(("the remote has not answered a request in time (ack_timeout)".to_owned(), true)),
     };
-    let body =
-        timeout(RESPONSE_PATIENCE, Limited::new(body, RESPONSE_BYTES.0).collect()).await.ok().and_then(Result::ok);
+    let body = timeout(RESPONSE_PATIENCE, read_body(body, RESPONSE_BYTES.0)).await.ok().and_then(Result::ok);
     let connection = body.is_some().then_some(connection);
-    let body = body.map(Collected::to_bytes).unwrap_or_default();
+    let body = body.unwrap_or_default();
     let text = String::from_utf8_lossy(&body[..body.len().min(RESPONSE_BYTES.1)]).trim().escape_debug().to_string();
     let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?));
     Ok(Answer {
@@ -147,7 +135,7 @@ fn request(
     password: Option<&str>,
     content_type: &str,
     body: Bytes,
-) -> Result<Request<Full<Bytes>>, String> {
+) -> Result<Request<Bytes>, String> {
     let definition = &plan.definition;
     let login = match (&definition.username, password) {
         (Some(user), _) => {
@@ -158,10 +146,9 @@ fn request(
     let place = server.place();
     let host = place.strip_suffix(if server.is_tls() { ":443" } else { ":80" }).unwrap_or(&place);
     let path = if let Remote::Http { target } = remote { target.as_str() } else { "/" };
-    let mut request = Request::post(path).body(Full::new(body)).map_err(|error| error.to_string())?;
+    let mut request = Request::post(path).body(body).map_err(|error| error.to_string())?;
     let own = [
         (HOST, Some(host)),
-        (USER_AGENT, Some(concat!("primer/", env!("CARGO_PKG_VERSION")))),
         (CONTENT_TYPE, Some(content_type)),
         (AUTHORIZATION, login.as_deref()),
         (HeaderName::from_static("primer-topic"), Some(topic).filter(|_| definition.body == Body::Payload)),

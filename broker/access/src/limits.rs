@@ -1,5 +1,7 @@
 //! Fixed limits of this crate, each with its reason.
 
+use primer_core::backoff::Backoff;
+
 /// Maximum size in bytes of a password or ACL file: about a hundred thousand users or rules. Larger
 /// installations use an external service.
 pub const FILE_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -54,13 +56,10 @@ pub const GRANT_BYTES_MAX: usize = 32 * 1024;
 /// devices that retry a wrong password forever.
 pub const FAILURES_FREE: u32 = 5;
 
-/// First wait in milliseconds. Each further failure doubles the wait.
-pub const WAIT_MS_MIN: u64 = 1_000;
-
-/// Maximum wait in milliseconds. Shorter than the CONNECT timeout, so that a client with the correct password connects
-/// after the wait, even if an attacker shares its address. At eight attempts per minute, a password of eight lower-case
-/// letters lasts fifty thousand years.
-pub const WAIT_MS_MAX: u64 = 8_000;
+/// Wait in milliseconds, which each further failure doubles. The maximum is shorter than the CONNECT timeout, so that a
+/// client with the correct password connects after the wait, even if an attacker shares its address. At eight attempts
+/// per minute, a password of eight lower-case letters lasts fifty thousand years.
+pub const WAIT_MS: Backoff<u64> = Backoff { first: 1_000, max: 8_000 };
 
 /// Milliseconds without a failure after which the failures of an address are deleted.
 pub const QUIET_MS: u64 = 10 * 60 * 1_000;

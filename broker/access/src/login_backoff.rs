@@ -17,7 +17,7 @@ use std::{
     net::IpAddr,
 };
 
-use crate::limits::{CHANGES_FREE, FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX, WAIT_MS_MAX, WAIT_MS_MIN};
+use crate::limits::{CHANGES_FREE, FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX, WAIT_MS};
 
 /// Network address of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -132,7 +132,7 @@ impl Guesses {
     #[must_use]
     pub fn wait_ms(&self, lane: Lane, now_ms: u64) -> u64 {
         let Some(more) = self.failures(lane, now_ms).checked_sub(FAILURES_FREE) else { return 0 };
-        let wait_ms = (WAIT_MS_MIN << more.min(16)).min(WAIT_MS_MAX);
+        let wait_ms = WAIT_MS.nth(more);
         let last_ms = self.failing.entries.get(&lane).map_or(0, |known| known.last_ms);
         (last_ms + wait_ms).saturating_sub(now_ms)
     }

@@ -20,6 +20,7 @@ use tokio::{
 use self::url::Url;
 
 pub mod deflate;
+pub mod http;
 mod proxy;
 #[cfg(test)]
 mod tests;

@@ -10,15 +10,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     Method, Request, StatusCode, Uri,
-    client::conn::http1::{self, SendRequest},
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT},
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use primer_dial::{LinkError, Server, Tls, tls};
+use primer_dial::{
+    LinkError, Server, Tls,
+    http::{Connection, read_body},
+    tls,
+};
 use tokio::time::timeout;
 
 use crate::{
@@ -27,8 +28,6 @@ use crate::{
 };
 
 const JSON: &str = "application/json";
-
-type Connection = SendRequest<Full<Bytes>>;
 
 /// Valid `http` or `https` URL. `Display` and `Debug` leave out the path and the query, which may contain a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -163,42 +162,33 @@ impl Service {
             LinkError::Tls { why, .. } => why.replace("the broker", "the service").replace("--cafile", self.cafile_key),
             other => other.to_string(),
         })?;
-        let (connection, driver) = http1::handshake(TokioIo::new(link)).await.map_err(|error| error.to_string())?;
-        tokio::spawn(driver); // ends with the connection
-        Ok(connection)
+        Connection::open(link).await
     }
 
     async fn exchange(
         &self,
         mut connection: Connection,
-        request: Request<Full<Bytes>>,
+        request: Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), String> {
-        connection.ready().await.map_err(|error| error.to_string())?;
-        let (head, body) = connection.send_request(request).await.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| format!("the body of the answer: {}", error.source().unwrap_or(&*error)))?;
+        let (head, body) = connection.send(request).await?.into_parts();
+        let body = read_body(body, DOCUMENT_BYTES_MAX).await?;
         self.idle.lock().push((connection, Instant::now()));
-        Ok((head.status, body.to_bytes()))
+        Ok((head.status, body))
     }
 
-    fn request(
-        &self,
-        body: Option<Bytes>,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<Request<Full<Bytes>>, String> {
+    fn request(&self, body: Option<Bytes>, authorization: Option<&HeaderValue>) -> Result<Request<Bytes>, String> {
         let query = self.url.0.query().map_or_else(String::new, |query| format!("?{query}"));
         let mut request = Request::builder()
             .uri(format!("{}{query}", self.url.0.path()))
             .header(HOST, self.url.authority())
-            .header(ACCEPT, JSON)
-            .header(USER_AGENT, concat!("primer/", env!("CARGO_PKG_VERSION")));
+            .header(ACCEPT, JSON);
         if body.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, JSON);
         }
         if let Some(value) = authorization {
             request = request.header(AUTHORIZATION, value);
         }
-        request.body(Full::new(body.unwrap_or_default())).map_err(|error| error.to_string())
+        request.body(body.unwrap_or_default()).map_err(|error| error.to_string())
     }
 }
 

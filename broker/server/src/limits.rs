@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use primer_core::backoff::Backoff;
+
 /// Size in bytes of a worker thread's read buffer, which all its connections share.
 pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -197,11 +199,9 @@ pub(crate) const TOO_LARGE_PAUSE_MS: u64 = 1_000;
 /// Shortest time between two renewals of the leases that wait at a client with several queues, in milliseconds.
 pub(crate) const RENEWAL_INTERVAL_MS: u64 = 100;
 
-/// Time for which a client's other queues wait while the client has a new suspect, in milliseconds.
-pub(crate) const SUSPECT_PAUSE_MS: u64 = 2_000;
-
-/// The pause doubles with each further delivery without an answer, up to about an hour.
-pub(crate) const SUSPECT_PAUSE_DOUBLINGS_MAX: u32 = 11;
+/// Time for which a client's other queues wait while the client has a new suspect, in milliseconds. The pause
+/// doubles with each further delivery without an answer, up to about an hour.
+pub(crate) const SUSPECT_PAUSE_MS: Backoff<u64> = Backoff { first: 2_000, max: 4_096_000 };
 
 /// Time between the first two messages of a consumer at QoS 0, and after a first message that is a suspect, in
 /// milliseconds. A client that wants one message has left by then.

@@ -113,7 +113,7 @@ impl Permit {
             let mut pool = pool.lock();
             let bucket = pool.publishes.as_mut()?;
             let wait_ms = bucket.spend(publishes, now_ms);
-            bucket.limit_debt(DEBT_S_MAX);
+            bucket.limit_debt(DEBT_S_MAX, now_ms);
             Some(wait_ms)
         };
         self.pools.iter().filter_map(spend).max().unwrap_or(0)

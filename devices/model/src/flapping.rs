@@ -57,7 +57,7 @@ impl Flapping {
             contest.takeovers.push(now_ms);
             return true;
         }
-        contest.wait_ms = (2 * contest.wait_ms).clamp(*FLAPPING_WAIT_MS.start(), *FLAPPING_WAIT_MS.end());
+        contest.wait_ms = FLAPPING_WAIT_MS.after(contest.wait_ms);
         contest.until_ms = now_ms + contest.wait_ms;
         contest.takeovers.clear();
         false

@@ -1,5 +1,7 @@
 //! Fixed limits of this crate, each with its reason.
 
+use primer_core::backoff::Backoff;
+
 /// Maximum length of a device's identifier in bytes. The registry does not remember clients with longer identifiers.
 pub const DEVICE_ID_BYTES_MAX: usize = 256;
 
@@ -16,7 +18,7 @@ pub const FLAPPING_TAKEOVERS: usize = 5;
 pub const FLAPPING_WINDOW_MS: u64 = 60_000;
 
 /// First and longest wait of a client that competes for an identifier, in milliseconds.
-pub const FLAPPING_WAIT_MS: std::ops::RangeInclusive<u64> = 10_000..=300_000;
+pub const FLAPPING_WAIT_MS: Backoff<u64> = Backoff { first: 10_000, max: 300_000 };
 
 /// Maximum number of identifiers whose takeovers are counted. Further identifiers are not protected.
 pub const CONTESTS_MAX: usize = 10_000;

@@ -1,5 +1,7 @@
 //! Limits of a cluster, each with its reason.
 
+use primer_core::backoff::Backoff;
+
 /// Time for which a deletion is remembered, in milliseconds: 7 days, and longer while a member is away.
 pub const DELETIONS_KEPT_MS: u64 = 7 * 24 * 3600 * 1000;
 
@@ -126,11 +128,11 @@ pub const REDIAL_MS: u64 = 1_000;
 /// Number of new connections to a node that stays unsteady, after which each further one doubles the pause.
 pub const PROMPT_OPENINGS_MAX: u32 = 4;
 
-/// Maximum number of these doublings.
-pub const DIAL_DOUBLINGS_MAX: u32 = 3;
+/// Factor by which that pause grows.
+pub const DIAL_FACTOR: Backoff<u64> = Backoff { first: 1, max: 8 };
 
 /// Time after such a connection in which the configured address of the node is not dialled: beyond the longest pause.
-pub const SEED_PAUSE_MS: u64 = (REDIAL_MS << DIAL_DOUBLINGS_MAX) + REDIAL_MS;
+pub const SEED_PAUSE_MS: u64 = REDIAL_MS * DIAL_FACTOR.max + REDIAL_MS;
 
 /// Interval at which a node compares its feed with that of one other node, in milliseconds.
 pub const EXCHANGE_MS: u64 = 10_000;
@@ -169,11 +171,8 @@ pub const ASK_PATIENCE_MS: u64 = 3_000;
 /// Time for which a replica waits for the next requested message, in milliseconds. Many sessions share one link.
 pub const FETCH_PATIENCE_MS: u64 = 30_000;
 
-/// First pause between two offers to a holder that lacks messages, in milliseconds. The pause doubles.
-pub const OFFER_PAUSE_MS_MIN: u64 = 500;
-
-/// Longest pause between two offers, in milliseconds. A holder may be without room for days.
-pub const OFFER_PAUSE_MS_MAX: u64 = 8_000;
+/// Pause between two offers to a holder that lacks messages, in milliseconds. A holder may be without room for days.
+pub const OFFER_PAUSE_MS: Backoff<u64> = Backoff { first: 500, max: 8_000 };
 
 /// Maximum number of runs of done messages that a replica remembers. Each restart of a publisher's node adds one run.
 pub const DONE_RUNS_MAX: usize = 256;
@@ -261,8 +260,8 @@ pub const CONGESTION_IDLE_MS: u64 = 900;
 /// Replaces [`SILENT_MS`] for a congested link, in milliseconds. A new connection would begin large messages again.
 pub const CONGESTED_SILENT_MS: u64 = 2_000;
 
-/// Longest pause after repeated refusals, in milliseconds. A node may be without room for days.
-pub const REFUSAL_MS_MAX: u64 = 32_000;
+/// Pause after repeated refusals, in milliseconds. A node may be without room for days.
+pub const REFUSAL_PAUSE_MS: Backoff<u64> = Backoff { first: REFUSAL_MS, max: 32_000 };
 
 /// Time for which subscribers may have another value than the retained one, in milliseconds. A row and its message
 /// travel separately, and usually arrive within a moment.

@@ -5,6 +5,7 @@
 //! the same pause after each answer, however late the answer is.
 
 use primer::journal::Patience;
+use primer_core::backoff::Backoff;
 
 /// Shortest pause after an answer for a publisher to count as slow enough for any delay.
 const SLOW_PAUSE_MS: u64 = 500;
@@ -24,9 +25,8 @@ const DELAYED_MAX: u8 = 3;
 /// Interval between two measurements of the publisher's own cycle, each with an ungathered message.
 const MEASURE_INTERVAL_MS: u64 = 30_000;
 
-/// Time without gathering for a waiting publisher, and the maximum number of doublings.
-const RESPITE_MS: u64 = 10_000;
-const RESPITE_DOUBLINGS_MAX: u8 = 8;
+/// Time without gathering for a waiting publisher, in milliseconds.
+const RESPITE_MS: Backoff<u64> = Backoff { first: 10_000, max: 2_560_000 };
 
 /// Time from a publisher's last message to the answer, and to the next message, in milliseconds.
 #[derive(Debug, Clone, Copy)]
@@ -105,9 +105,9 @@ impl Pace {
         self.delayed = if was_delayed { self.delayed + 1 } else { 0 };
         if self.delayed == DELAYED_MAX {
             // A publisher that fails again soon after its respite has not just been unlucky.
-            let is_relapse = now_ms < self.respite_until_ms + RESPITE_MS;
-            self.respites = if is_relapse { (self.respites + 1).min(RESPITE_DOUBLINGS_MAX) } else { 0 };
-            self.respite_until_ms = now_ms + (RESPITE_MS << self.respites);
+            let is_relapse = now_ms < self.respite_until_ms + RESPITE_MS.first;
+            self.respites = if is_relapse { self.respites.saturating_add(1) } else { 0 };
+            self.respite_until_ms = now_ms + RESPITE_MS.nth(self.respites.into());
             self.delayed = 0;
         }
     }

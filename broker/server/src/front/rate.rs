@@ -1,39 +1,33 @@
-//! Token bucket for rate limits. It has no clock; the caller passes the time.
+//! Rate limits of the broker, which count tokens a second. The caller passes the time.
 
-/// Bucket of tokens that refills at a fixed rate. It can go into debt, which the caller has to wait out.
+use std::time::Duration;
+
+use primer_core::rate_limiter::RateLimiter;
+
+/// Bucket that holds the tokens of one second. It can go into debt, which the caller has to wait out.
 #[derive(Debug, Clone)]
 pub(crate) struct Bucket {
     per_second: u32,
-    /// Thousandths of a token, at most for one second.
-    milli_tokens: i64,
-    filled_at_ms: u64,
+    limiter: RateLimiter<Duration>,
 }
 
 impl Bucket {
     /// Returns a full bucket. If `per_second` is 0, the rate is unlimited.
-    pub(crate) fn new(per_second: u32, now_ms: u64) -> Self {
-        Self { per_second, milli_tokens: i64::from(per_second) * 1000, filled_at_ms: now_ms }
+    pub(crate) fn new(per_second: u32, _now_ms: u64) -> Self {
+        Self { per_second, limiter: RateLimiter::new(Duration::from_secs(1)) }
     }
 
     /// Forgives the debt that takes longer than `seconds` to pay.
-    pub(crate) fn limit_debt(&mut self, seconds: u32) {
-        self.milli_tokens = self.milli_tokens.max(-i64::from(self.per_second) * 1000 * i64::from(seconds));
+    pub(crate) fn limit_debt(&mut self, seconds: u32, now_ms: u64) {
+        self.limiter.limit_wait(Duration::from_millis(now_ms), Duration::from_secs(seconds.into()));
     }
 
     /// Spends tokens and returns the number of milliseconds to wait before the next use.
     pub(crate) fn spend(&mut self, tokens: u64, now_ms: u64) -> u64 {
-        if self.per_second == 0 {
-            return 0;
-        }
-        let rate = i64::from(self.per_second);
-        let elapsed = i64::try_from(now_ms.saturating_sub(self.filled_at_ms)).unwrap_or(i64::MAX).min(3_600_000);
-        self.filled_at_ms = self.filled_at_ms.max(now_ms); // several threads can share a bucket
-        let spent = i64::try_from(tokens).unwrap_or(i64::MAX / 2000).min(i64::MAX / 2000) * 1000;
-        self.milli_tokens = (self.milli_tokens + elapsed * rate).min(rate * 1000).saturating_sub(spent);
-        if self.milli_tokens >= 0 {
-            return 0;
-        }
-        u64::try_from(-self.milli_tokens / rate + 1).unwrap_or(u64::MAX)
+        let Some(cost) = Duration::from_secs(tokens).checked_div(self.per_second) else { return 0 };
+        let now = Duration::from_millis(now_ms);
+        self.limiter.spend(now, cost);
+        self.limiter.wait_until(now).map_or(0, |end| (end - now).as_millis() as u64 + 1)
     }
 }
 

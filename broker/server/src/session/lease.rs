@@ -17,8 +17,7 @@ use primer_core::{
 use primer_mqtt::{ReasonCode, codec::packet::PacketId};
 
 use crate::limits::{
-    EXPLICIT_LEASES_MAX, FIRST_MESSAGE_PAUSE_MS, RENEWAL_INTERVAL_MS, SUSPECT_PAUSE_DOUBLINGS_MAX, SUSPECT_PAUSE_MS,
-    TOO_LARGE_PAUSE_MS,
+    EXPLICIT_LEASES_MAX, FIRST_MESSAGE_PAUSE_MS, RENEWAL_INTERVAL_MS, SUSPECT_PAUSE_MS, TOO_LARGE_PAUSE_MS,
 };
 
 /// Offsets that a reader of a log has sent, and that are not acknowledged.
@@ -131,8 +130,7 @@ impl OpenLeases {
         let is_next_at_risk = !is_answered || lease_of_group.is_isolated();
         let pause = if is_answered && has_others && lease_of_group.is_isolated() {
             // A long job needs a long pause to finish alone.
-            let doublings = (lease_of_group.attempts().unanswered - 1).min(SUSPECT_PAUSE_DOUBLINGS_MAX);
-            let pause_ms = SUSPECT_PAUSE_MS << doublings;
+            let pause_ms = SUSPECT_PAUSE_MS.nth(lease_of_group.attempts().unanswered - 1);
             Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
         } else if is_first && is_next_at_risk {
             Pause { until_ms: now_ms + FIRST_MESSAGE_PAUSE_MS, ended_by: None }

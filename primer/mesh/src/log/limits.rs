@@ -1,5 +1,7 @@
 //! Limits and times of logs. No time decides anything about safety (R9).
 
+use primer_core::backoff::Backoff;
+
 /// Maximum number of logs.
 pub const LOGS_MAX: usize = 1_000;
 
@@ -42,6 +44,9 @@ pub const WINDOW_RECORDS_MAX: usize = 4_096;
 
 /// Time after which an unanswered message is sent again.
 pub const RESEND_MS: u64 = 1_000;
+
+/// Pause before a node repeats a proposal that has not been decided, in milliseconds.
+pub const PROPOSAL_PAUSE_MS: Backoff<u64> = Backoff { first: RESEND_MS / 8, max: 4 * RESEND_MS };
 
 /// Time without progress after which a replica counts as failed, although its node answers.
 pub const STALL_MS: u64 = 5_000;

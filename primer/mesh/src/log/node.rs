@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     directory::Amendment,
-    limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, RESEND_MS},
+    limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, PROPOSAL_PAUSE_MS, RESEND_MS},
     register::Register,
     replica::{Replica, ReplicaWrite, StoredReplica},
     view::{LogPeer, LogView},
@@ -41,7 +41,7 @@ pub struct LogNode {
     /// Amendments with the times at which they are given up.
     amendments: Vec<(Amendment, u64)>,
     propose_at_ms: u64,
-    attempts: u64,
+    attempts: u32,
     /// Directories that other nodes have.
     ranks: BTreeMap<Life, Rank>,
     /// Time at which each node may be asked for its rank again.
@@ -334,7 +334,7 @@ impl LogNode {
         self.amendments.iter().for_each(|(amendment, _)| next.amend(amendment));
         // Pauses grow, and differ between nodes, so that one of several proposers gets through.
         self.attempts += 1;
-        let pause_ms = (RESEND_MS / 8) << self.attempts.min(5);
+        let pause_ms = PROPOSAL_PAUSE_MS.nth(self.attempts);
         self.propose_at_ms = now_ms + pause_ms + (self.own ^ now_ms).wrapping_mul(0x9E37_79B9_7F4A_7C15) % pause_ms;
         let votes = self.register.propose(next);
         let own = self.address(votes);

@@ -7,8 +7,7 @@ use crate::{
     forwards::{Incoming, Outgoing},
     id::NodeId,
     limits::{
-        CONGESTED_SILENT_MS, DIAL_DOUBLINGS_MAX, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SILENT_MS,
-        SLOW_MS,
+        CONGESTED_SILENT_MS, DIAL_FACTOR, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SILENT_MS, SLOW_MS,
     },
     wall_clock::WallClock,
 };
@@ -218,7 +217,7 @@ impl<C: Clone> Peer<C> {
     /// Returns the factor for the pause between two dials. Connections that open and do not help are a sign of a full
     /// link, and each further one takes more than 10 KB of it.
     pub(super) fn backoff(&self) -> u64 {
-        1 << self.life.openings.saturating_sub(PROMPT_OPENINGS_MAX).min(DIAL_DOUBLINGS_MAX)
+        DIAL_FACTOR.nth(self.life.openings.saturating_sub(PROMPT_OPENINGS_MAX))
     }
 
     /// Returns true if the direct connection works.

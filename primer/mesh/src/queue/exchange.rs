@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{PAGE_BYTES_MAX, REFUSAL_MS, REFUSAL_MS_MAX},
+    limits::{PAGE_BYTES_MAX, REFUSAL_PAUSE_MS},
     replica::{Dot, DotSet},
 };
 
@@ -94,8 +94,8 @@ impl<W> QueueReplica<W> {
         let begin = |pause_ms| (pause_ms, now_ms + pause_ms);
         let (_, end_ms) = *self.refusal_ms.insert(match self.refusal_ms {
             Some(running @ (_, end_ms)) if now_ms < end_ms => running,
-            Some((pause_ms, _)) => begin(REFUSAL_MS_MAX.min(2 * pause_ms)),
-            None => begin(REFUSAL_MS),
+            Some((pause_ms, _)) => begin(REFUSAL_PAUSE_MS.after(pause_ms)),
+            None => begin(REFUSAL_PAUSE_MS.first),
         });
         for round in self.rounds.values_mut().filter(|round| round.refuses_until_ms.is_none()) {
             round.refuses_until_ms = Some(end_ms);

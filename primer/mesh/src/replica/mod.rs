@@ -50,7 +50,7 @@ pub use self::{
 };
 use crate::{
     id::NodeId,
-    limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS_MAX, OFFER_PAUSE_MS_MIN, RUNS_PER_ACTOR_MAX},
+    limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS, RUNS_PER_ACTOR_MAX},
 };
 
 /// Way on which a message reaches a replica.
@@ -129,7 +129,7 @@ impl Replica {
             leftovers: BTreeMap::new(),
             owed: BTreeMap::new(),
             offer_at_ms: None,
-            offer_pause_ms: OFFER_PAUSE_MS_MIN,
+            offer_pause_ms: OFFER_PAUSE_MS.first,
             lost: None,
             catch_up: None,
             order: SendOrder::default(),
@@ -156,7 +156,7 @@ impl Replica {
         }
         if !self.held.dots().is_empty() {
             self.offer_at_ms = Some(0);
-            self.offer_pause_ms = OFFER_PAUSE_MS_MIN;
+            self.offer_pause_ms = OFFER_PAUSE_MS.first;
         }
     }
 
@@ -198,7 +198,7 @@ impl Replica {
         }
         if supply == Supply::Spare {
             // The node needs no earlier message. The offer makes the holders tell it when the message is done.
-            self.offer(now_ms + OFFER_PAUSE_MS_MIN);
+            self.offer(now_ms + OFFER_PAUSE_MS.first);
             return Some(self.order.place_spare(dot, end));
         }
         let seen = self.seen.run_up_to(dot).map_or(0, |(_, last)| last);
@@ -280,7 +280,7 @@ impl Replica {
         if self.lost.replace(dot).is_none() {
             self.replies.extend(self.holders.iter().map(|node| (*node, Purpose::Lost)));
         }
-        self.offer(now_ms + OFFER_PAUSE_MS_MIN);
+        self.offer(now_ms + OFFER_PAUSE_MS.first);
     }
 
     /// Handles a report. Returns the positions of messages that are done elsewhere, which the host removes. The host
@@ -489,7 +489,7 @@ impl Replica {
             self.owed.remove(&from);
             if self.owed.is_empty() {
                 self.offer_at_ms = None;
-                self.offer_pause_ms = OFFER_PAUSE_MS_MIN;
+                self.offer_pause_ms = OFFER_PAUSE_MS.first;
             }
         }
     }
@@ -510,7 +510,7 @@ impl Replica {
         self.replies.extend(self.owed.keys().map(|node| (*node, Purpose::Offer)));
         if !self.owed.is_empty() {
             self.offer_at_ms = Some(now_ms + self.offer_pause_ms);
-            self.offer_pause_ms = (2 * self.offer_pause_ms).min(OFFER_PAUSE_MS_MAX);
+            self.offer_pause_ms = OFFER_PAUSE_MS.after(self.offer_pause_ms);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::mem::take;
 
 use super::{Dot, DotSet, Replica, gaps::Gaps, send_order::SendOrder};
-use crate::{id::NodeId, limits::OFFER_PAUSE_MS_MIN};
+use crate::{id::NodeId, limits::OFFER_PAUSE_MS};
 
 /// Replica without messages and work. It knows how to number and address the next message.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Default for Past {
             arrived: Box::default(),
             gaps: None,
             cursor: 0,
-            offer_pause_ms: OFFER_PAUSE_MS_MIN,
+            offer_pause_ms: OFFER_PAUSE_MS.first,
         }
     }
 }

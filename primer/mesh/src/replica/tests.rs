@@ -88,8 +88,8 @@ fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
     let view = View { nodes: view.nodes[..1].to_vec(), ..view }; // no answer is awaited
     let missed = Dot { actor: 1, number: 1 };
     replica.miss(0, missed);
-    replica.poll(OFFER_PAUSE_MS_MIN, &view);
-    let end_ms = OFFER_PAUSE_MS_MIN + GAP_PATIENCE_MS;
+    replica.poll(OFFER_PAUSE_MS.first, &view);
+    let end_ms = OFFER_PAUSE_MS.first + GAP_PATIENCE_MS;
     assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED, 0), Some(PARKING_DISTANCE));
     replica.insert(PARKING_DISTANCE, missed.with(3));
     replica.poll(end_ms, &view);

@@ -1,0 +1,58 @@
+//! HTTP/1.1 client over an open [`Link`]. Follows no redirects. Time limits and retries are up to the caller, who knows
+//! whether a request may be sent twice.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{
+    Request, Response,
+    body::Incoming,
+    client::conn::http1::{self, SendRequest},
+    header::{HeaderValue, USER_AGENT},
+};
+use hyper_util::rt::TokioIo;
+
+use crate::Link;
+
+/// Connection to an HTTP server, for one request at a time.
+#[derive(Debug)]
+pub struct Connection(SendRequest<Full<Bytes>>);
+
+impl Connection {
+    /// Starts the task of a connection, which ends with the connection.
+    ///
+    /// # Errors
+    /// Fails with a reason for the user.
+    pub async fn open(link: Link) -> Result<Self, String> {
+        let (sender, driver) = http1::handshake(TokioIo::new(link)).await.map_err(|error| error.to_string())?;
+        tokio::spawn(driver);
+        Ok(Self(sender))
+    }
+
+    /// Sends a request, and returns the response as soon as its head has arrived. [`read_body`] reads the rest.
+    ///
+    /// # Errors
+    /// Fails with a reason for the user. The server may have got the request.
+    pub async fn send(&mut self, mut request: Request<Bytes>) -> Result<Response<Incoming>, String> {
+        let agent = HeaderValue::from_static(concat!("primer/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(USER_AGENT).or_insert(agent);
+        self.0.ready().await.map_err(|error| error.to_string())?;
+        self.0.send_request(request.map(Full::new)).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns true if the connection has ended.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+/// Reads the body of a response. The connection can then take the next request.
+///
+/// # Errors
+/// Fails if the body breaks off, or has more than `bytes_max` bytes.
+pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, String> {
+    match Limited::new(body, bytes_max).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) => Err(format!("the body of the answer: {}", error.source().unwrap_or(&*error))),
+    }
+}
