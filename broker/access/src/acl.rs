@@ -41,9 +41,13 @@ use primer_core::{
     scope::Scope,
     topic::{self, TopicError},
 };
+use serde::{Deserialize, Serialize};
 
 use self::filters::Filters;
-use crate::limits::{FILE_BYTES_MAX, RULE_LEVELS_MAX};
+use crate::{
+    accounts::{AclRule, AclSubject},
+    limits::{FILE_BYTES_MAX, RULE_LEVELS_MAX},
+};
 
 /// Maximum number of characters of a line in an error message.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -124,22 +128,39 @@ pub enum Reading {
 }
 
 /// Access that a rule grants or denies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Access {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// Subscribing and receiving.
     Read,
+    /// Publishing.
     Write,
+    /// Both of these.
+    #[serde(rename = "readwrite")]
     Both,
+    /// Neither, whatever other rules say.
     Deny,
 }
 
 impl Access {
-    fn parse(word: &str) -> Option<Self> {
-        match word {
-            "read" => Some(Self::Read),
-            "write" => Some(Self::Write),
-            "readwrite" => Some(Self::Both),
-            "deny" => Some(Self::Deny),
-            _ => None,
+    /// All kinds of access.
+    pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Both, Self::Deny];
+
+    /// Returns the access that a word of an ACL file names.
+    #[must_use]
+    pub fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|access| access.name() == word)
+    }
+
+    /// Returns the word in an ACL file.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Both => "readwrite",
+            Self::Deny => "deny",
         }
     }
 
@@ -196,10 +217,6 @@ struct Pattern {
 }
 
 impl Pattern {
-    fn has_names(text: &str) -> bool {
-        text.contains("%c") || text.contains("%u")
-    }
-
     /// Returns the rule as a filter for this client, or `None` if the rule does not apply to the client.
     fn of(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
         let is_grant = self.access != Access::Deny;
@@ -226,6 +243,11 @@ impl Pattern {
     fn deny(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
         if self.access == Access::Deny { self.of(client) } else { None }
     }
+}
+
+/// Returns true if a topic has a placeholder for a name.
+pub(crate) fn has_names(text: &str) -> bool {
+    text.contains("%c") || text.contains("%u")
 }
 
 /// Inserts the names in a single pass, so that a `%u` in a client identifier is not replaced.
@@ -286,12 +308,15 @@ impl Heading {
     }
 }
 
-/// Line with `deny`, for explanations.
+/// Rule with `deny`, for explanations.
 #[derive(Debug, Clone)]
 struct DenyingLine {
-    number: usize,
+    /// Number of the line; `None` for a rule of the accounts.
+    number: Option<usize>,
     text: Box<str>,
     heading: Heading,
+    is_pattern: bool,
+    filter: Box<str>,
 }
 
 impl Acl {
@@ -317,13 +342,35 @@ impl Acl {
                 continue;
             }
             acl.read_line(text, &mut heading).map_err(|why| wrong(text, why))?;
-            if let ("topic" | "pattern", rest) = cut(text)
-                && matches!(rule(rest), Ok((Access::Deny, _)))
+            if let (word @ ("topic" | "pattern"), rest) = cut(text)
+                && let Ok((Access::Deny, filter)) = rule(rest)
             {
-                acl.denying.push(DenyingLine { number: index + 1, text: text.into(), heading: heading.clone() });
+                acl.denying.push(DenyingLine {
+                    number: Some(index + 1),
+                    text: text.into(),
+                    heading: heading.clone(),
+                    is_pattern: word == "pattern",
+                    filter: filter.into(),
+                });
             }
         }
         Ok(acl)
+    }
+
+    /// Adds a valid rule of the accounts.
+    pub(crate) fn add(&mut self, rule: &AclRule) {
+        let name = rule.name.as_deref().unwrap_or_default().into();
+        let heading = match rule.who {
+            AclSubject::User => Heading::User(name),
+            AclSubject::Group => Heading::Group(name),
+            AclSubject::Anonymous | AclSubject::Everybody => Heading::None,
+        };
+        let is_pattern = rule.is_pattern();
+        self.insert(&heading, is_pattern, rule.access, &rule.topic);
+        if rule.access == Access::Deny {
+            let text = rule.to_string().into();
+            self.denying.push(DenyingLine { number: None, text, heading, is_pattern, filter: (*rule.topic).into() });
+        }
     }
 
     fn read_line(&mut self, text: &str, heading: &mut Heading) -> Result<(), RuleError> {
@@ -351,7 +398,7 @@ impl Acl {
             Heading::User(name) => (self.users.entry(name.clone()).or_default(), &mut self.patterns),
             Heading::None => (&mut self.nameless, &mut self.patterns),
         };
-        if is_pattern && Pattern::has_names(filter) {
+        if is_pattern && has_names(filter) {
             patterns.push(Pattern { access, text: filter.into() });
         } else {
             rules.insert(access, filter);
@@ -400,15 +447,14 @@ impl Acl {
         self.may(client, Right::Write, topic)
     }
 
-    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter.
+    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter. A rule of the
+    /// accounts has no number.
     #[must_use]
-    pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(usize, &str)> {
-        let denies = |line: &&DenyingLine| match (cut(&line.text).0, rule(cut(&line.text).1)) {
-            (word, _) if !line.heading.includes(client, word == "pattern") => false,
-            ("pattern", Ok((access, text))) => {
-                Pattern { access, text: text.into() }.deny(client).is_some_and(|it| filter::covers(&it, topic))
-            }
-            (_, rule) => rule.is_ok_and(|(_, it)| filter::covers(it, topic)),
+    pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(Option<usize>, &str)> {
+        let denies = |line: &&DenyingLine| {
+            let pattern = Pattern { access: Access::Deny, text: line.filter.clone() };
+            let denied = if line.is_pattern { pattern.deny(client) } else { Some(Cow::Borrowed(&*line.filter)) };
+            line.heading.includes(client, line.is_pattern) && denied.is_some_and(|it| filter::covers(&it, topic))
         };
         self.denying.iter().find(denies).map(|line| (line.number, &*line.text))
     }
@@ -489,11 +535,17 @@ fn rule(text: &str) -> Result<(Access, &str), RuleError> {
         (filter, "") => (Access::Both, filter),
         (word, filter) => (Access::parse(word).ok_or_else(|| RuleError::Access(word.to_owned()))?, filter),
     };
+    check_topic(filter)?;
+    Ok((access, filter))
+}
+
+/// Checks the topic of a rule.
+pub(crate) fn check_topic(filter: &str) -> Result<(), RuleError> {
     topic::check_filter(filter)?;
     if filter.split('/').count() > RULE_LEVELS_MAX {
         return Err(RuleError::TooDeep);
     }
-    Ok((access, filter))
+    Ok(())
 }
 
 #[cfg(test)]

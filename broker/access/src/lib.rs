@@ -5,6 +5,7 @@
 //!
 //! - [`passwords`] reads, checks and edits password files in mosquitto's format.
 //! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
+//! - [`accounts`] has the users and rules that commands manage at run time.
 //! - [`dynamic_security`] reads the users, groups and roles of mosquitto's plugin of that name.
 //! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
 //! - [`login_backoff`] computes the delay for an address after wrong passwords.
@@ -15,9 +16,11 @@
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod accounts;
 pub mod acl;
 pub mod device_secret;
 pub mod dynamic_security;
+mod fingerprint;
 pub mod grant;
 pub mod limits;
 pub mod login_backoff;
@@ -25,8 +28,10 @@ pub mod passwords;
 pub mod rights;
 
 pub use self::{
+    accounts::{Accounts, AclRule, AclSubject},
     acl::{Acl, AclError, Client, Reading},
     dynamic_security::{DynamicSecurity, DynamicSecurityError},
+    fingerprint::fingerprint,
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},

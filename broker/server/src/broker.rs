@@ -25,6 +25,7 @@ use tokio::{
 
 use crate::{
     access::{Authenticator, Decider},
+    accounts,
     bridging::Bridging,
     cluster::{
         self,
@@ -197,6 +198,7 @@ impl Broker {
         hub.plane.node.backend().set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
         let inspector = Inspector::start(&hub);
         hub.plane.node.backend().set_commands("broker", Arc::new(BrokerCommands(inspector.clone())));
+        accounts::serve(&hub, inspector.clone());
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
         prepare(&Bridging(Arc::clone(&hub)));
@@ -332,10 +334,7 @@ impl Broker {
     /// Visits every session, which takes a while with a million sessions. Do not call this where blocking is not
     /// allowed.
     pub fn access_changed(&self) {
-        self.hub.note_access_change();
-        for session in self.hub.registry.all() {
-            session.lock().access_changed(&self.hub);
-        }
+        accounts::check_sessions(&self.hub);
     }
 
     /// Stops gracefully. The broker accepts no new connections, and only those publishes that clients have sent before
@@ -504,6 +503,7 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };
     journal.store().on_alarm(alarm(hub));
     hub.plane.node.backend().restore(queues, &state); // before the sessions, which may consume from queues
+    accounts::restore(hub);
     join(hub)?; // before the subscriptions, which the other nodes have to know
     cluster::older_rows::convert(hub, journal, &state);
     Ok(found.restore(hub, journal, &state))
@@ -562,6 +562,12 @@ impl Face for Programs {
     fn change_nodes(&self) {
         if let Some(hub) = self.0.upgrade() {
             hub.replication.handle_new_view();
+        }
+    }
+
+    fn change_table(&self, name: &str) {
+        if let Some(hub) = self.0.upgrade().filter(|_| accounts::is_its_table(name)) {
+            hub.timers_changed.notify_one(); // the housekeeper applies the change
         }
     }
 

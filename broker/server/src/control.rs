@@ -38,7 +38,8 @@ use crate::{
 const FRAME_BYTES_MAX: usize = 16;
 
 /// Fields of a command that name what it changes. None of them has a secret.
-const OBJECTS: [&str; 11] = ["id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role"];
+const OBJECTS: [&str; 13] =
+    ["id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "access", "topic"];
 
 /// Returns the handler that a topic names.
 fn handler(hub: &Hub, topic: &str) -> Option<Arc<dyn Commands>> {

@@ -7,7 +7,7 @@ use primer_core::message::Message;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    bans,
+    accounts, bans,
     cluster::{retained, sessions::rows::Rows},
     hub::{Hub, Timer},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
@@ -61,6 +61,7 @@ async fn run(hub: Arc<Hub>) {
         if let Some(missed_ms) = hub.plane.clock.newly_missed_ms(&mut counted_ms) {
             restore::hasten_expiry(&hub, missed_ms);
         }
+        accounts::follow_cluster(&hub);
         let mut batch = Batch::of_task(&hub);
         hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
         recovery::look(&hub, &mut batch);
@@ -82,6 +83,7 @@ async fn run(hub: Arc<Hub>) {
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
             bans::enforcing::follow_cluster(&hub, &mut ban_changes);
+            accounts::files::announce(&hub);
             if hub.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
                 tokio::spawn(async move { hub.audit.save(&hub.plane.node).await });

@@ -11,6 +11,7 @@
 //! - `session`: sessions with their queues, subscriptions and wills, from opening to end;
 //! - `publish`: the path of a publish to its destinations, and of the acknowledgement back;
 //! - `control`: commands over MQTT;
+//! - `accounts`: users and ACL rules at run time;
 //! - `cluster`: connections to other nodes, and their messages;
 //! - `inspect`: overview, incidents, traces, and the way of a message to a client;
 //! - `console`: reading and changing the broker from another face, such as HTTP;
@@ -23,6 +24,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod access;
+pub mod accounts;
 pub mod bans;
 pub mod bridging;
 mod broker;

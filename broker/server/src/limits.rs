@@ -395,3 +395,12 @@ pub(crate) const AUDIT_SERIES_OF_ADDRESS_MAX: usize = 50;
 
 /// Time for which the answer to a change waits for its entry in the audit trail to be durable.
 pub(crate) const AUDIT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Maximum number of users that commands can make. Each change reads all of them; a fleet belongs in the registry.
+pub(crate) const MANAGED_USERS_MAX: usize = 5_000;
+
+/// Maximum number of ACL rules that commands can make. With the users, the list fits into one answer.
+pub(crate) const MANAGED_RULES_MAX: usize = 5_000;
+
+/// Maximum number of bytes of the name of such a user.
+pub(crate) const USER_NAME_BYTES_MAX: usize = 256;

@@ -2,6 +2,7 @@
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod access;
 mod bench;
 mod bridge;
 mod clients;
@@ -102,6 +103,12 @@ enum Command {
     /// Check and test mapping rules, and manage the rules of a running broker.
     #[command(subcommand)]
     Rules(Box<rules::Rules>),
+    /// Manage the users of a running broker, at all nodes of its cluster.
+    #[command(subcommand)]
+    User(Box<access::User>),
+    /// Manage the ACL rules of a running broker, at all nodes of its cluster.
+    #[command(subcommand)]
+    Acl(Box<access::Acl>),
     /// Add, change and remove users in a password file. Takes the options of mosquitto_passwd.
     Passwd(passwd::Passwd),
     /// Measure the throughput, latency and resource use of brokers.
@@ -144,6 +151,8 @@ fn main() -> ExitCode {
         Command::Device(what) => control::unless_unread(device::run(*what).map(|()| ExitCode::SUCCESS)),
         Command::Cluster(what) => cluster::run(*what),
         Command::Rules(what) => rules::run(*what),
+        Command::User(what) => control::unless_unread(access::user(&what).map(|()| ExitCode::SUCCESS)),
+        Command::Acl(what) => control::unless_unread(access::acl(&what).map(|()| ExitCode::SUCCESS)),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Bench(arguments) => bench::run(*arguments),
         Command::Completions(arguments) => clients::complete(&arguments, program()),

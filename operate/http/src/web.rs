@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = files![
     "navigation.js",
     "mqtt.js",
     "secrets.js",
+    "pages/access.js",
     "pages/activity.js",
     "pages/alarms.js",
     "pages/bridges.js",

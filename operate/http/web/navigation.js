@@ -1,6 +1,7 @@
 // The pages in their groups. A desk shows all of them; a phone shows the groups, and the pages of one group.
 
 import { frame } from './live.js';
+import { Access } from './pages/access.js';
 import { Activity } from './pages/activity.js';
 import { Alarms } from './pages/alarms.js';
 import { Bridges } from './pages/bridges.js';
@@ -54,6 +55,7 @@ const GROUPS = [
     pages: [
       { path: 'cluster', title: 'Cluster', key: 'n', view: Cluster },
       { path: 'store', title: 'Store', key: 's', view: Store },
+      { path: 'access', title: 'Access', key: 'u', view: Access },
       { path: 'settings', title: 'Settings', key: 'e', view: Settings },
     ],
   },

@@ -81,6 +81,9 @@ impl Node {
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
         if let Some((name, key)) = key.split_once('\0').filter(|_| table == TABLES) {
             self.table(name).take_row(key);
+            if let Some(face) = self.inner.face() {
+                face.change_table(name);
+            }
             if name == replicator::DELETED && self.find_queue(key).is_some_and(|queue| !queue.definition().local) {
                 self.follow_deletion(key); // a queue without a definition of its own has no other row
             }

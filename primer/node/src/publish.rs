@@ -49,6 +49,9 @@ pub trait Face: Send + Sync + std::fmt::Debug {
     /// other nodes have changed them.
     fn change_sessions(&self, keys: &[Box<str>]);
 
+    /// Notes that another node may have changed an entry of a shared table.
+    fn change_table(&self, name: &str);
+
     /// Notes a change of the view ([`Cluster::membership`](crate::cluster::Cluster::membership)).
     fn change_nodes(&self);
 }

@@ -1,5 +1,6 @@
 //! Clusters of brokers: clients at different nodes behave as if there were one broker.
 
+mod accounts;
 mod bridges;
 mod clients;
 mod clocks;

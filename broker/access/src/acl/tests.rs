@@ -33,7 +33,10 @@ fn rules_below_a_group_apply_to_its_members_only() {
     assert_eq!(rights(of("c", "pumps")), ["--", "--", "--", "rw", "rw"], "a user name is no membership");
     assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
     assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [Reading::Some, Reading::All]);
-    assert_eq!([member, ALICE].map(|it| acl.denying_line(it, "all/alice")), [Some((5, "pattern deny all/%u")), None]);
+    assert_eq!(
+        [member, ALICE].map(|it| acl.denying_line(it, "all/alice")),
+        [Some((Some(5), "pattern deny all/%u")), None]
+    );
     assert!(matches!(Acl::parse(b"group"), Err(AclError::Line { why: RuleError::NoGroup, .. })));
 }
 

@@ -1,5 +1,5 @@
 //! Access control with a password file, an ACL file, a list of users, and authorities for all other users. A listener
-//! can have files of its own.
+//! can have files of its own. For all other listeners, the users and rules of the [accounts](crate::accounts) count too.
 //!
 //! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
 //! A reload with a faulty file changes nothing.
@@ -17,11 +17,12 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use primer::Node;
-use primer_access::{AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
+use primer::{Node, Table};
+use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
 use primer_core::address::rule_topic;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
+pub(crate) use self::realm::Fingerprints;
 use self::realm::Realm;
 use super::{
     Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Scope, Standing, is_its, is_sys,
@@ -144,10 +145,12 @@ struct Shared {
     scratches: Mutex<Vec<Scratch>>,
     /// True if any file has rules. Read for each burst of publishes, so that no lock is taken without rules.
     has_rules: AtomicBool,
+    /// [`Table::foreign_changes`] when the accounts were read. The lock is held while `present` is replaced.
+    accounts_read_at: Mutex<u64>,
 }
 
 /// Loaded files and their options, replaced as a whole.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Present {
     options: AccessOptions,
     general: Realm,
@@ -163,7 +166,7 @@ impl Guard {
         let present = Present::read(options)?;
         let has_rules = AtomicBool::new(present.all().any(Realm::has_rules));
         let present = RwLock::new(Arc::new(present));
-        Ok(Self(Arc::new(Shared { present, scratches: Mutex::default(), has_rules })))
+        Ok(Self(Arc::new(Shared { present, scratches: Mutex::default(), has_rules, accounts_read_at: Mutex::new(0) })))
     }
 
     /// Reads the files again. All changes take effect together, or none. Call
@@ -182,18 +185,23 @@ impl Guard {
     /// # Errors
     /// As for [`load`](Self::load). The files that were loaded before stay in effect.
     pub fn reload_with(&self, options: AccessOptions) -> Result<Loaded, AccessError> {
-        let present = Arc::new(Present::read(options)?);
-        let loaded = present.loaded();
-        let mut held = self.0.present.write();
-        self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
-        *held = present;
-        Ok(loaded)
+        let present = Present::read(options)?;
+        let _replacing = self.0.accounts_read_at.lock();
+        self.replace(present, self.now().general.accounts.clone());
+        Ok(self.loaded())
     }
 
     /// Returns a summary of the loaded files.
     #[must_use]
     pub fn loaded(&self) -> Loaded {
         self.now().loaded()
+    }
+
+    fn replace(&self, mut present: Present, accounts: Option<Arc<Accounts>>) {
+        present.general = present.general.with_accounts(accounts);
+        let mut held = self.0.present.write();
+        self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
+        *held = Arc::new(present);
     }
 
     fn is_right(&self, realm: &Realm, client_id: &str, username: &str, password: &[u8]) -> bool {
@@ -217,6 +225,55 @@ impl Guard {
             return None;
         }
         ask(present.realm_of(identity))
+    }
+}
+
+/// # For the accounts
+impl Guard {
+    /// Reads the accounts from their table. Does not read the files again.
+    pub(crate) fn set_accounts(&self, table: &Table) {
+        let mut read_at = self.0.accounts_read_at.lock();
+        *read_at = table.foreign_changes();
+        let accounts = Accounts::read(&table.entries(""));
+        self.replace(Present::clone(&self.now()), Some(Arc::new(accounts)));
+    }
+
+    /// Returns true if another node has changed the table since the accounts were read.
+    pub(crate) fn is_behind(&self, table: &Table) -> bool {
+        *self.0.accounts_read_at.lock() != table.foreign_changes()
+    }
+
+    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+        self.now().general.accounts.clone().unwrap_or_default()
+    }
+
+    pub(crate) fn has_configured_user(&self, name: &str) -> bool {
+        self.now().general.has_configured(name)
+    }
+
+    /// Returns true if there is a user, or an authority that can admit one.
+    pub(crate) fn has_logins(&self) -> bool {
+        let general = &self.now().general;
+        general.has_users() || !general.authorities.is_empty()
+    }
+
+    pub(crate) fn admits_anonymous(&self) -> bool {
+        self.now().allows_anonymous(None, None)
+    }
+
+    /// Returns true if the rules of the accounts are in force.
+    pub(crate) fn applies_rules(&self) -> bool {
+        self.now().general.has_acl()
+    }
+
+    pub(crate) fn fingerprints(&self) -> Fingerprints {
+        let present = self.now();
+        let mut all = present.general.fingerprints.clone();
+        for (listener, realm) in &present.realms {
+            let files = realm.fingerprints.iter();
+            all.extend(files.map(|(file, print)| (format!("{file} of the listener {listener}"), print.clone())));
+        }
+        all
     }
 }
 
@@ -249,7 +306,8 @@ impl Present {
     fn allows_anonymous(&self, listener: Option<&str>, by_listener: Option<bool>) -> bool {
         let in_general = self.options.allow_anonymous;
         let own = listener.and_then(|listener| self.options.realms.get(listener));
-        by_listener.or(own.map(|files| files.allows_anonymous(in_general))).unwrap_or(in_general)
+        let by_realm = own.map(|files| files.allows_anonymous(in_general));
+        by_listener.or(by_realm).unwrap_or(in_general && !self.general.requires_login())
     }
 }
 
@@ -259,7 +317,7 @@ impl Authenticator for Guard {
         let realm = present.realm(attempt.listener);
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Standing::Proven),
-            Some(username) if realm.checks_names() => match attempt.password {
+            Some(username) if realm.checks_name(username) => match attempt.password {
                 Some(password) if self.is_right(realm, attempt.client_id, username, password) => Ok(Standing::Proven),
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
             },
@@ -297,9 +355,11 @@ impl Authenticator for Guard {
         match (&identity.username, identity.standing) {
             _ if identity.is_certified || identity.is_operator => true,
             // A new hash may belong to the same password, so a client that has proven its password stays.
-            (Some(username), standing) if realm.checks_names() => {
+            (Some(username), standing) if realm.checks_name(username) => {
                 standing == Standing::Proven && realm.admits(username, &identity.client_id)
             }
+            // A deleted user must not keep the rights of the name, although the broker admits clients without a login.
+            (Some(_), Standing::Proven) if realm.accounts.is_some() => false,
             _ => present.allows_anonymous(listener_of(identity), identity.allow_anonymous),
         }
     }
@@ -313,6 +373,10 @@ impl Authenticator for Guard {
 
     fn knows_user(&self, name: &str) -> bool {
         self.now().all().any(|realm| realm.names(name))
+    }
+
+    fn guard(&self) -> Option<&Guard> {
+        Some(self)
     }
 
     fn is_slow(&self) -> bool {

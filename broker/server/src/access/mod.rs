@@ -7,6 +7,7 @@ mod guard;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
+pub(crate) use self::guard::Fingerprints;
 pub use self::{
     authority::{Asking, Authority, Denial, Ruling},
     guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
@@ -171,6 +172,12 @@ pub trait Authenticator: Send + Sync + 'static {
     /// Returns true if a user of this name exists or has rights. A device cannot claim such a name.
     fn knows_user(&self, _name: &str) -> bool {
         false
+    }
+
+    /// Returns the guard behind this authenticator. Only with a guard does the broker accept the commands about users and
+    /// ACL rules ([`accounts`](crate::accounts)).
+    fn guard(&self) -> Option<&Guard> {
+        None
     }
 
     /// Returns true if [`authenticate`](Self::authenticate) computes or waits for a long time. It then runs on a thread

@@ -18,7 +18,7 @@ use super::{
     },
     packets::list,
 };
-use crate::{hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
+use crate::{accounts, hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
 
 /// Time for which an incident counts as present, in milliseconds.
 pub(super) const RECENT_MS: u64 = 60_000;
@@ -53,6 +53,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
+    all.extend(accounts::files::alarms(hub));
     all.extend(queues.iter().filter_map(of_queue));
     all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
     all.extend(of_component(hub, "device").await.unwrap_or_default());

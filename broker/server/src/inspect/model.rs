@@ -470,7 +470,7 @@ pub struct Traced {
 }
 
 impl Finding {
-    pub(super) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into(), ..Self::default() }
     }
 

@@ -158,6 +158,7 @@ fn subject(handler: &'static str) -> &'static str {
         "cluster" => "clusters",
         "broker" => "clients",
         "logging" => "the log level",
+        "access" => "users and ACL rules",
         "http" => "HTTP",
         other => other,
     }

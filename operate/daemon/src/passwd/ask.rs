@@ -13,7 +13,7 @@ const DELETE: u8 = 0x7F;
 const KILL_LINE: u8 = 0x15;
 
 /// Reads a new password from the user.
-pub(super) fn password() -> anyhow::Result<Vec<u8>> {
+pub(crate) fn password() -> anyhow::Result<Vec<u8>> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return first_line(&mut stdin.lock());

@@ -1,6 +1,6 @@
 //! `primer passwd`: manages a password file, with the options of `mosquitto_passwd`.
 
-mod ask;
+pub(crate) mod ask;
 mod file;
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};

@@ -2,6 +2,7 @@
 
 #![expect(unused_qualifications, reason = "in the code that utoipa generates")]
 
+mod access;
 mod bans;
 mod bridges;
 mod clients;
@@ -34,6 +35,7 @@ use crate::{app::App, guard, options::Role, web};
 pub(crate) fn router(app: &Arc<App>) -> Router {
     let mut all = routes::Routes::new(app);
     for add in [
+        access::add,
         bans::add,
         bridges::add,
         clients::add,

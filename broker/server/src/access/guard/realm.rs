@@ -12,32 +12,60 @@ use std::{
 };
 
 use primer::Node;
-use primer_access::{Acl, Client, DynamicSecurity, Passwords, Reading, Rights, Scratch, limits::FILE_BYTES_MAX};
+use primer_access::{
+    Accounts, Acl, Client, DynamicSecurity, Passwords, Reading, Rights, Scratch, fingerprint, limits::FILE_BYTES_MAX,
+};
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
 
 use super::{AccessError, AccessFiles, AccessOptions};
 use crate::access::{Action, Attempt, Authority, Identity, Ruling, Scope};
 
-#[derive(Debug)]
+/// Fingerprints of files, by a name for the operator. `None` stands for a file that is not configured.
+pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
+
+#[derive(Debug, Clone)]
 pub(super) struct Realm {
     files: AccessFiles,
-    passwords: Option<Passwords>,
-    acl: Option<Acl>,
-    security: Option<DynamicSecurity>,
+    pub(super) fingerprints: Fingerprints,
+    passwords: Option<Arc<Passwords>>,
+    acl_file: Option<Arc<Acl>>,
+    /// Rules of the ACL file and of the accounts together.
+    acl: Option<Arc<Acl>>,
+    security: Option<Arc<DynamicSecurity>>,
+    /// Users and rules that commands have made; `None` before the first such command.
+    pub(super) accounts: Option<Arc<Accounts>>,
     pub(super) users: BTreeMap<Box<str>, Credentials>,
     pub(super) authorities: Vec<Arc<dyn Authority>>,
 }
 
 impl Realm {
     pub(super) fn read(files: &AccessFiles) -> Result<Self, AccessError> {
+        let passwords = files.password_file.as_deref().map(read_passwords).transpose()?;
+        let acl = files.acl_file.as_deref().map(read_acl).transpose()?;
+        let security = files.dynamic_security_file.as_deref().map(read_security).transpose()?;
+        let (passwords, of_passwords) = passwords.unzip();
+        let (acl, of_acl) = acl.unzip();
+        let (security, of_security) = security.unzip();
+        let fingerprints =
+            [("password file", of_passwords), ("ACL file", of_acl), ("dynamic security file", of_security)];
         Ok(Self {
             files: files.clone(),
-            passwords: files.password_file.as_deref().map(read_passwords).transpose()?,
-            acl: files.acl_file.as_deref().map(read_acl).transpose()?,
-            security: files.dynamic_security_file.as_deref().map(read_security).transpose()?,
+            fingerprints: fingerprints.map(|(name, fingerprint)| (name.to_owned(), fingerprint)).into(),
+            passwords,
+            acl_file: acl.clone(),
+            acl,
+            security,
+            accounts: None,
             users: BTreeMap::new(),
             authorities: Vec::new(),
         })
+    }
+
+    /// Replaces the users and the rules that commands have made.
+    pub(super) fn with_accounts(self, accounts: Option<Arc<Accounts>>) -> Self {
+        let Some(accounts) = accounts else { return self };
+        let acl = accounts.acl_with(self.acl_file.as_deref()).map(Arc::new);
+        Self { acl, accounts: Some(accounts), ..self }
     }
 
     /// Adds the users and the authorities that are in no file.
@@ -50,12 +78,16 @@ impl Realm {
         let with_passwords = self.passwords.as_ref().map(|file| file.users().len());
         with_passwords
             .into_iter()
-            .chain(self.security.as_ref().map(DynamicSecurity::users))
+            .chain(self.security.as_deref().map(DynamicSecurity::users))
             .reduce(usize::saturating_add)
     }
 
     pub(super) fn acl_rules(&self) -> Option<usize> {
-        self.acl.as_ref().map(Acl::rules)
+        self.acl_file.as_deref().map(Acl::rules)
+    }
+
+    pub(super) const fn has_acl(&self) -> bool {
+        self.acl.is_some()
     }
 
     pub(super) const fn has_rules(&self) -> bool {
@@ -64,16 +96,27 @@ impl Realm {
 
     /// Returns true if there are users, so that a user name can be verified.
     pub(super) fn has_users(&self) -> bool {
-        self.files.has_users() || !self.users.is_empty()
+        self.has_configured_users() || self.managed_users().is_some_and(|users| users.users().len() > 0)
     }
 
-    /// Returns true if a user name needs a proof.
-    pub(super) fn checks_names(&self) -> bool {
-        self.has_users() || !self.authorities.is_empty()
+    /// Returns true if a command has made a login necessary.
+    pub(super) fn requires_login(&self) -> bool {
+        self.accounts.as_ref().is_some_and(|accounts| accounts.requires_login)
+    }
+
+    /// Returns true if a user name needs a proof. The first user of the accounts does not shut out the clients of an
+    /// open broker that send other names.
+    pub(super) fn checks_name(&self, username: &str) -> bool {
+        self.has_configured_users() || !self.authorities.is_empty() || self.requires_login() || self.knows(username)
     }
 
     /// Returns true if the user exists, regardless of the password.
     pub(super) fn knows(&self, username: &str) -> bool {
+        self.has_configured(username) || self.managed_users().is_some_and(|users| users.knows(username))
+    }
+
+    /// Returns true if a file or the options have the user. They take precedence over the accounts.
+    pub(super) fn has_configured(&self, username: &str) -> bool {
         self.users.contains_key(username)
             || self.passwords.as_ref().is_some_and(|file| file.knows(username))
             || self.security_of(username).is_some()
@@ -93,12 +136,14 @@ impl Realm {
         // Each name takes the time of all checks, so that clients cannot find out which names exist.
         let by_file = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
         let by_security = self.security.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
+        let by_accounts = self.managed_users().is_some_and(|users| users.verify_in(username, password, scratch));
         let listed = self.users.get(username);
         let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
         match (listed, self.security_of(username)) {
             (Some(_), _) => by_list,
             (None, Some(_)) => by_security,
-            (None, None) => by_file,
+            (None, None) if self.has_configured(username) => by_file,
+            (None, None) => by_accounts,
         }
     }
 
@@ -169,26 +214,37 @@ impl Realm {
         if let Some(path) = &self.files.dynamic_security_file {
             return Some(format!("the roles in {} do not let {who} {verb} it", path.display()));
         }
-        let path = self.files.acl_file.as_ref()?.display();
-        Some(match self.acl.as_ref()?.denying_line(client(identity), topic) {
-            Some((line, text)) => format!("{path}, line {line}: {text}"),
-            None => format!("no line of {path} lets {who} {verb} it"),
+        let denial = self.acl.as_ref()?.denying_line(client(identity), topic);
+        let path = self.files.acl_file.as_ref().map(|path| path.display());
+        Some(match (denial, path) {
+            (Some((Some(line), text)), Some(path)) => format!("{path}, line {line}: {text}"),
+            (Some((_, text)), _) => format!("a rule of `primer acl`: {text}"),
+            (None, Some(path)) => format!("no line of {path} lets {who} {verb} it"),
+            (None, None) => format!("no rule of `primer acl` lets {who} {verb} it"),
         })
+    }
+
+    fn has_configured_users(&self) -> bool {
+        self.files.has_users() || !self.users.is_empty()
+    }
+
+    fn managed_users(&self) -> Option<&Passwords> {
+        self.accounts.as_ref().map(|accounts| &accounts.users)
     }
 
     /// Returns the dynamic security file if it has the user.
     fn security_of(&self, username: &str) -> Option<&DynamicSecurity> {
-        self.security.as_ref().filter(|file| file.knows(username))
+        self.security.as_deref().filter(|file| file.knows(username))
     }
 
     /// Returns the dynamic security file, unless the client has brought its own rights.
     fn roles_for(&self, identity: &Identity) -> Option<&DynamicSecurity> {
         let has_own = identity.grant.as_ref().is_some_and(|grant| grant.is_superuser || grant.restricts());
-        self.security.as_ref().filter(|_| !has_own)
+        self.security.as_deref().filter(|_| !has_own)
     }
 
     fn rights<'r>(&'r self, identity: &'r Identity) -> Option<Rights<'r>> {
-        Some(Rights { acl: self.acl.as_ref(), client: client(identity), grant: identity.grant.as_ref()? })
+        Some(Rights { acl: self.acl.as_deref(), client: client(identity), grant: identity.grant.as_ref()? })
     }
 }
 
@@ -198,24 +254,31 @@ fn client(identity: &Identity) -> Client<'_> {
     Client { client_id: &identity.client_id, username: identity.proven(), groups }
 }
 
-fn read_passwords(path: &Path) -> Result<Passwords, AccessError> {
+/// Content of a file, and its fingerprint.
+type Parsed<T> = (Arc<T>, String);
+
+fn read_passwords(path: &Path) -> Result<Parsed<Passwords>, AccessError> {
     let (file, is_public) = read(path)?;
     if is_public {
         let advice =
             "anybody on this machine can read the password hashes: chmod 0600, or 0640 with the broker's group";
         tracing::warn!(file = %path.display(), "{advice}");
     }
-    Passwords::parse(&file).map_err(|source| AccessError::Passwords { path: path.to_owned(), source })
+    let content = Passwords::parse(&file).map_err(|source| AccessError::Passwords { path: path.to_owned(), source })?;
+    Ok((Arc::new(content), fingerprint(&file)))
 }
 
-fn read_acl(path: &Path) -> Result<Acl, AccessError> {
+fn read_acl(path: &Path) -> Result<Parsed<Acl>, AccessError> {
     let (file, _) = read(path)?;
-    Acl::parse(&file).map_err(|source| AccessError::Acl { path: path.to_owned(), source })
+    let content = Acl::parse(&file).map_err(|source| AccessError::Acl { path: path.to_owned(), source })?;
+    Ok((Arc::new(content), fingerprint(&file)))
 }
 
-fn read_security(path: &Path) -> Result<DynamicSecurity, AccessError> {
+fn read_security(path: &Path) -> Result<Parsed<DynamicSecurity>, AccessError> {
     let (file, _) = read(path)?;
-    DynamicSecurity::parse(&file).map_err(|source| AccessError::DynamicSecurity { path: path.to_owned(), source })
+    let content = DynamicSecurity::parse(&file)
+        .map_err(|source| AccessError::DynamicSecurity { path: path.to_owned(), source })?;
+    Ok((Arc::new(content), fingerprint(&file)))
 }
 
 /// Reads a file up to one byte beyond the size limit. Returns its contents, and true if every local user can read it.

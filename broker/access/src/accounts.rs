@@ -1,0 +1,218 @@
+//! The accounts: users and ACL rules that commands manage at run time, beside those of the files.
+//!
+//! Each fact is one entry of a table, so that the changes on both sides of a split merge one by one.
+//!
+//! ```text
+//! user/NAME        hash of the password, as in a password file
+//! rule/JSON        1; the key has the rule
+//! require/login    1, while clients need a user name and a password
+//! require/rule     1, while clients may do only what a rule allows
+//! ```
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    acl::{self, Access, Acl, RuleError},
+    passwords::{Hash, Passwords},
+};
+
+const USER: &str = "user/";
+const RULE: &str = "rule/";
+
+/// Key of the entry that is present while clients need a user name and a password.
+pub const REQUIRE_LOGIN: &str = "require/login";
+
+/// Key of the entry that is present while clients may do only what a rule allows.
+pub const REQUIRE_RULE: &str = "require/rule";
+
+/// Value of the entries whose key says everything.
+pub const PRESENT: &str = "1";
+
+/// Users, rules and switches of the accounts.
+#[derive(Debug, Default)]
+pub struct Accounts {
+    /// Users with their hashes.
+    pub users: Passwords,
+    /// Rules, in the order of their keys.
+    pub rules: Vec<AclRule>,
+    /// True if clients need a user name and a password, unless their listener says otherwise.
+    pub requires_login: bool,
+    /// True if the rules apply also without an ACL file.
+    pub requires_rule: bool,
+}
+
+impl Accounts {
+    /// Reads the entries of the table. Leaves out entries that this version does not know.
+    #[must_use]
+    pub fn read(entries: &[(String, Vec<u8>)]) -> Self {
+        let mut users = BTreeMap::new();
+        let mut hashes = Vec::new();
+        let mut accounts = Self::default();
+        for (key, value) in entries {
+            if let Some(name) = key.strip_prefix(USER) {
+                users.extend(Hash::parse(&String::from_utf8_lossy(value)).map(|hash| (name.into(), hash)));
+                hashes.extend_from_slice(value);
+            } else if let Some(rule) = key.strip_prefix(RULE) {
+                accounts.rules.extend(serde_json::from_str::<AclRule>(rule));
+            }
+            accounts.requires_login |= key == REQUIRE_LOGIN;
+            accounts.requires_rule |= key == REQUIRE_RULE;
+        }
+        Self { users: Passwords::of(users, &hashes), ..accounts }
+    }
+
+    /// Returns the rules of an ACL file together with those of the accounts; `None` if no rules apply.
+    #[must_use]
+    pub fn acl_with(&self, file: Option<&Acl>) -> Option<Acl> {
+        let mut acl = file.cloned().or_else(|| self.requires_rule.then(Acl::default))?;
+        for rule in self.rules.iter().filter(|rule| rule.check().is_ok()) {
+            acl.add(rule);
+        }
+        Some(acl)
+    }
+}
+
+/// Returns the key of a user's entry.
+#[must_use]
+pub fn user_key(name: &str) -> String {
+    format!("{USER}{name}")
+}
+
+/// Rule about the topics that some clients may use. It means the same as its line in an ACL file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct AclRule {
+    /// Kind of the clients.
+    pub who: AclSubject,
+    /// Name of the user or of the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Right that the rule gives or denies.
+    pub access: Access,
+    /// Topic filter. For a group and for everybody, `%u` stands for the user name and `%c` for the client identifier.
+    pub topic: String,
+}
+
+/// Clients to which a rule applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum AclSubject {
+    /// Clients of one user.
+    User,
+    /// Members of a group.
+    Group,
+    /// Clients without a proven user name.
+    Anonymous,
+    /// All clients.
+    Everybody,
+}
+
+impl AclSubject {
+    /// Returns the name in commands.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::User => "user",
+            Self::Group => "group",
+            Self::Anonymous => "anonymous",
+            Self::Everybody => "everybody",
+        }
+    }
+}
+
+/// Reason for refusing a rule.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AclRuleError {
+    /// A user or a group has no name.
+    #[error("`name` is missing: the name of the user or of the group")]
+    NoName,
+    /// The rule has a name, and is for no user and no group.
+    #[error("only a rule for a user or a group has a `name`")]
+    NeedlessName,
+    /// The topic has a placeholder that would not be replaced.
+    #[error("%u and %c work only in rules for a group or for everybody")]
+    Placeholder,
+    /// The topic is invalid.
+    #[error(transparent)]
+    Topic(#[from] RuleError),
+}
+
+impl AclRule {
+    /// Returns the key of the rule's entry.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("{RULE}{}", serde_json::to_string(self).unwrap_or_default())
+    }
+
+    /// Checks the rule.
+    ///
+    /// # Errors
+    /// Returns the first fault.
+    pub fn check(&self) -> Result<(), AclRuleError> {
+        let needs_name = matches!(self.who, AclSubject::User | AclSubject::Group);
+        match self.name.as_deref() {
+            None | Some("") if needs_name => return Err(AclRuleError::NoName),
+            Some(_) if !needs_name => return Err(AclRuleError::NeedlessName),
+            _ => {}
+        }
+        if !self.is_pattern() && acl::has_names(&self.topic) {
+            return Err(AclRuleError::Placeholder);
+        }
+        Ok(acl::check_topic(&self.topic)?)
+    }
+
+    /// Returns true if the rule is a `pattern` line in an ACL file, and false for a `topic` line.
+    pub(crate) const fn is_pattern(&self) -> bool {
+        matches!(self.who, AclSubject::Group | AclSubject::Everybody)
+    }
+}
+
+/// Writes the rule as the arguments of `primer acl add`.
+impl fmt::Display for AclRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--{}", self.who.name())?;
+        if let Some(name) = &self.name {
+            write!(f, " {name}")?;
+        }
+        write!(f, " {} '{}'", self.access.name(), self.topic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Client;
+
+    fn entry(who: AclSubject, name: Option<&str>, access: Access, topic: &str) -> (String, Vec<u8>) {
+        let rule = AclRule { who, name: name.map(str::to_owned), access, topic: topic.to_owned() };
+        (rule.key(), PRESENT.into())
+    }
+
+    #[test]
+    fn rules_add_to_the_file_and_a_denial_of_either_wins() {
+        let accounts = Accounts::read(&[
+            entry(AclSubject::User, Some("ann"), Access::Both, "home/#"),
+            entry(AclSubject::Everybody, None, Access::Deny, "shop/%u/till"),
+        ]);
+        let file = Acl::parse(b"user ann\ntopic shop/#\ntopic deny home/safe").unwrap();
+        let acl = accounts.acl_with(Some(&file)).unwrap();
+        let ann = Client { client_id: "c", username: Some("ann"), groups: &[] };
+        let topics = ["home/lamp", "home/safe", "shop/door", "shop/ann/till", "street"];
+        assert_eq!(topics.map(|topic| acl.may_write(ann, topic)), [true, false, true, false, false]);
+        assert_eq!(acl.denying_line(ann, "home/safe"), Some((Some(3), "topic deny home/safe")));
+        assert_eq!(acl.denying_line(ann, "shop/ann/till"), Some((None, "--everybody deny 'shop/%u/till'")));
+    }
+
+    #[test]
+    fn without_a_file_the_rules_apply_only_when_they_are_required() {
+        let rule = entry(AclSubject::Anonymous, None, Access::Read, "a");
+        assert!(Accounts::read(std::slice::from_ref(&rule)).acl_with(None).is_none());
+        let required = Accounts::read(&[rule, (REQUIRE_RULE.to_owned(), PRESENT.into())]);
+        assert_eq!(required.acl_with(None).unwrap().rules(), 1);
+    }
+}

@@ -1,0 +1,16 @@
+//! Fingerprints, by which the nodes of a cluster compare their password and ACL files.
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use sha2::{Digest, Sha256};
+
+/// Returns a digest of a file's lines, without comments, blank lines, and spaces around a line.
+#[must_use]
+pub fn fingerprint(file: &[u8]) -> String {
+    let lines = file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let mut digest = Sha256::new();
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")) {
+        digest.update(line);
+        digest.update(b"\n");
+    }
+    BASE64_STANDARD.encode(digest.finalize())
+}

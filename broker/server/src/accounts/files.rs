@@ -1,0 +1,70 @@
+//! Comparison of the password and ACL files of the nodes. A client that moves between nodes with different files is
+//! refused at one of them, or loses messages that it may read at the other.
+//!
+//! Each node writes the fingerprints of its files into a shared table, and only when they change.
+
+use primer::cluster::Peer;
+
+use crate::{
+    access::Fingerprints,
+    hub::Hub,
+    inspect::model::{Finding, Severity},
+};
+
+const TABLE: &str = "access_files";
+
+/// Tells the other nodes the fingerprints of this node's files, if these have changed.
+pub(crate) fn announce(hub: &Hub) {
+    let node = &hub.plane.node;
+    let Some((guard, cluster)) = hub.authenticator.guard().zip(node.cluster()) else { return };
+    let own = guard.fingerprints();
+    let is_compared = own.values().any(Option::is_some) || node.backend().find_table(TABLE).is_some();
+    if !is_compared {
+        return; // no node has a file
+    }
+    let table = node.shared_table(TABLE);
+    let key = cluster.node().to_string();
+    let value = serde_json::to_vec(&own).ok();
+    if table.get(&key) != value {
+        // The table has room for thousands of nodes.
+        let _ = table.set(&key, value.as_deref());
+    }
+}
+
+/// Returns an alarm for each file that differs between this node and a node that answers.
+pub(crate) fn alarms(hub: &Hub) -> Vec<Finding> {
+    let node = &hub.plane.node;
+    let Some((table, cluster)) = node.backend().find_shared_table(TABLE).zip(node.cluster()) else { return Vec::new() };
+    let with_files = |peer: Peer| {
+        let files: Fingerprints = serde_json::from_slice(&table.get(&peer.id.to_string())?).ok()?;
+        Some((peer.member.name, files))
+    };
+    let serving = cluster.brokers().into_iter().filter(|peer| peer.is_steady() && !peer.member.is_witness);
+    let mut nodes: Vec<_> = serving.filter_map(with_files).collect();
+    nodes.sort();
+    let own = hub.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
+    own.keys().filter_map(|file| of_file(file, &nodes)).collect()
+}
+
+/// Returns an alarm if the nodes have several versions of a file. All nodes use the same words, so it is one alarm.
+fn of_file(file: &str, nodes: &[(String, Fingerprints)]) -> Option<Finding> {
+    let mut versions: Vec<(&Option<String>, Vec<&str>)> = Vec::new();
+    // A node that lacks a listener has no entry for its files.
+    for (name, fingerprint) in nodes.iter().filter_map(|(name, files)| Some((name, files.get(file)?))) {
+        match versions.iter_mut().find(|(known, _)| *known == fingerprint) {
+            Some((_, names)) => names.push(name),
+            None => versions.push((fingerprint, vec![name])),
+        }
+    }
+    if versions.len() < 2 {
+        return None;
+    }
+    let describe = |(fingerprint, names): &(&Option<String>, Vec<&str>)| {
+        let version = if fingerprint.is_some() { "one version" } else { "none" };
+        format!("{version} at {}", names.join(" and "))
+    };
+    let versions: Vec<String> = versions.iter().map(describe).collect();
+    let text = format!("the {file} differs between the nodes: {}", versions.join(", "));
+    let advice = "copy one file to all nodes and reload them; `primer user` and `primer acl` need no files";
+    Some(Finding::new(Severity::Warning, "access_files", text, advice))
+}

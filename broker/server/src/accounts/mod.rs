@@ -1,0 +1,52 @@
+//! Users and ACL rules that commands manage at run time, once for the whole cluster (docs/decisions/0083).
+//!
+//! They are the entries of a shared table. This module passes the table to the broker's [`Guard`], which judges clients
+//! by the table and by its files together.
+
+pub mod commands;
+pub(crate) mod files;
+mod handler;
+
+pub(crate) use self::handler::serve;
+use crate::{access::Guard, heavy, hub::Hub};
+
+const TABLE: &str = "access";
+
+/// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages
+/// and wills are dropped if their rights are missing.
+pub(crate) fn restore(hub: &Hub) {
+    if let Some((guard, table)) = hub.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
+        guard.set_accounts(&table);
+    }
+}
+
+/// Applies the changes that other nodes have made since the last call.
+pub(crate) fn follow_cluster(hub: &Hub) {
+    let Some((guard, table)) = hub.authenticator.guard().zip(hub.plane.node.backend().find_shared_table(TABLE)) else {
+        return;
+    };
+    if guard.is_behind(&table) {
+        apply(hub, guard);
+    }
+}
+
+/// Applies the present table to new clients, and to all sessions.
+fn apply(hub: &Hub, guard: &Guard) {
+    heavy::run(true, || {
+        guard.set_accounts(&hub.plane.node.shared_table(TABLE));
+        check_sessions(hub);
+    });
+}
+
+/// Checks every session against the present users and rights.
+pub(crate) fn check_sessions(hub: &Hub) {
+    hub.note_access_change();
+    for session in hub.registry.all() {
+        session.lock().access_changed(hub);
+    }
+}
+
+/// Returns true if a change of this shared table decides about clients, and so must be applied at once.
+pub(crate) fn is_its_table(name: &str) -> bool {
+    name == TABLE
+}

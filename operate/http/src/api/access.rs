@@ -1,0 +1,114 @@
+//! Users and ACL rules of MQTT clients, through the commands of `$CONTROL/access/v1`.
+
+use axum::{
+    Extension, Json,
+    extract::{Path, Query},
+    response::IntoResponse,
+};
+use primer_broker::accounts::commands::{
+    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, GetAccess,
+    RemoveAclRule, SetPassword, SetRequirement,
+};
+use serde::Deserialize;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{app::AppState, error::Answer, guard::Audit, options::Role};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(
+        Role::Administrator,
+        [
+            routes!(get_access),
+            routes!(create_user),
+            routes!(set_password),
+            routes!(delete_user),
+            routes!(add_acl_rule),
+            routes!(remove_acl_rule),
+            routes!(set_requirement),
+        ],
+    );
+}
+
+/// Lists the users and the ACL rules that were made at run time.
+#[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))]
+async fn get_access(app: AppState) -> Answer<AccountList> {
+    app.call(GetAccess {}).await
+}
+
+/// Creates a user at all nodes.
+#[utoipa::path(
+    post,
+    path = "/api/v5/access/users",
+    request_body = CreateUser,
+    responses((status = 200, body = AccessChanged))
+)]
+async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
+    (Extension(Audit::Detail(request.name.clone())), app.call(request).await)
+}
+
+/// Either a password or its hash.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewPassword {
+    password: Option<String>,
+    /// Hash as in a password file.
+    password_hash: Option<String>,
+}
+
+/// Changes the password of a user.
+#[utoipa::path(
+    put,
+    path = "/api/v5/access/users/{name}",
+    request_body = NewPassword,
+    responses((status = 200, body = AccessChanged))
+)]
+async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
+    app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash })).await
+}
+
+/// Deletes a user, and disconnects the user's clients at all nodes.
+#[utoipa::path(delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged)))]
+async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessChanged> {
+    app.call(DeleteUser { name }).await
+}
+
+/// Adds an ACL rule at all nodes.
+#[utoipa::path(
+    post,
+    path = "/api/v5/access/rules",
+    request_body = AclRule,
+    responses((status = 200, body = AccessChanged))
+)]
+async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResponse {
+    (Extension(Audit::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
+}
+
+/// Removes the ACL rule that has exactly these fields.
+#[utoipa::path(
+    delete,
+    path = "/api/v5/access/rules",
+    params(
+        ("who" = inline(AclSubject), Query),
+        ("name" = Option<String>, Query),
+        ("access" = inline(Access), Query),
+        ("topic" = String, Query),
+    ),
+    responses((status = 200, body = AccessChanged))
+)]
+async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl IntoResponse {
+    (Extension(Audit::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
+}
+
+/// Makes a login or a rule necessary for all clients, or ends that.
+#[utoipa::path(
+    put,
+    path = "/api/v5/access/requirement",
+    request_body = SetRequirement,
+    responses((status = 200, body = AccessChanged))
+)]
+async fn set_requirement(app: AppState, Json(request): Json<SetRequirement>) -> impl IntoResponse {
+    let detail = format!("{:?} {}", request.name, if request.is_on { "on" } else { "off" });
+    (Extension(Audit::Detail(detail.to_lowercase())), app.call(request).await)
+}

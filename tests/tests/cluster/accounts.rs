@@ -1,0 +1,151 @@
+//! Users and ACL rules at run time: made at one node, and in force at all nodes.
+
+use primer_harness::{
+    Broker, Client, ScratchDir,
+    http::Http,
+    ran::{self, Ran, against},
+    wire::{self, Version},
+};
+use serde_json::json;
+
+use crate::cluster::fixture::{Cluster, DATA, eventually, json};
+
+const BAD_PASSWORD: u8 = 0x86;
+const NOT_AUTHORIZED: u8 = 0x87;
+
+/// Runs `primer user add` or `primer user passwd`.
+fn with_password(node: &Broker, command: &str, name: &str, password: &str) -> Ran {
+    ran::run(&["user", command, name, "-p", &node.port().to_string()], password.as_bytes())
+}
+
+/// Connects with a persistent session under the user's name. Returns the reason code of a refusal.
+fn log_in(node: &Broker, name: &str, password: &str) -> Result<Client, Option<u8>> {
+    let connect = wire::connect(Version::V5, name).user(name).password(password.as_bytes());
+    Client::try_open(node.addr(), &connect.clean(false).session_expiry(600)).map_err(|refused| refused.code)
+}
+
+fn connect_anonymously(node: &Broker) -> Result<Client, Option<u8>> {
+    Client::try_open(node.addr(), &wire::connect(Version::V5, "")).map_err(|refused| refused.code)
+}
+
+#[test]
+fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
+    let cluster = Cluster::start_with(3, DATA);
+    let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
+    let mut legacy = log_in(third, "legacy", "anything").expect("an open broker");
+    against(first, "user require on").failed(1, &["nobody could log in"]);
+
+    with_password(first, "add", "ann", "secret").said(0, &["still admitted"]);
+    legacy.ping();
+    assert_eq!(log_in(second, "ann", "wrong").err(), Some(Some(BAD_PASSWORD)));
+    let mut ann = log_in(third, "ann", "secret").expect("the user is at all nodes when the command ends");
+    with_password(second, "add", "ann", "other").failed(1, &["exists"]);
+
+    against(second, "user require on").printed(0, &["a login is required"]);
+    assert_eq!(legacy.expect_closed(), Some(NOT_AUTHORIZED));
+    assert_eq!(connect_anonymously(first).err(), Some(Some(NOT_AUTHORIZED)));
+
+    let as_ann = |node, words: &str| against(node, &format!("{words} -u ann -P secret"));
+    as_ann(first, "acl add --user ann readwrite home/#").said(0, &["no rule applies yet"]);
+    assert_eq!(ann.subscribe("shop/#", 1), 1);
+    as_ann(first, "acl require on").failed(1, &["nobody could give commands"]);
+    as_ann(first, "acl add --user ann write $CONTROL/#").said(0, &[]);
+    as_ann(first, "acl require on").printed(0, &["a rule is required"]);
+    assert_eq!(ann.publish("shop/door", "open", 1), NOT_AUTHORIZED);
+    assert_eq!(ann.subscribe("home/#", 1), 1);
+
+    as_ann(second, "acl add --everybody deny home/%u/safe").printed(0, &["added"]);
+    assert_eq!(ann.publish("home/ann/safe", "open", 1), NOT_AUTHORIZED);
+    as_ann(first, "why ann home/ann/safe").printed(1, &["a rule of `primer acl`: --everybody deny 'home/%u/safe'"]);
+    as_ann(third, "acl ls").printed(0, &["everybody", "user ann"]);
+    as_ann(first, "acl rm --everybody deny home/%u/safe").printed(0, &["removed"]);
+    assert_eq!(ann.publish("home/ann/safe", "open", 1), 0);
+
+    as_ann(first, "user rm ann").printed(0, &["deleted"]);
+    assert_eq!(log_in(second, "ann", "secret").err(), Some(Some(BAD_PASSWORD)));
+    assert_eq!(connect_anonymously(first).err(), Some(Some(NOT_AUTHORIZED)), "the last user's end opens nothing");
+}
+
+#[test]
+fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    for name in ["ann", "bob"] {
+        with_password(&cluster.nodes[0], "add", name, "secret").said(0, &[]);
+    }
+    against(&cluster.nodes[0], "user require on").said(0, &[]);
+    cluster.nodes[1].kill9();
+    against(&cluster.nodes[0], "user rm bob -u ann -P secret").said(0, &["no answer from node1"]);
+    cluster.nodes[0].kill9();
+    cluster.nodes[1].start_again();
+    let mut bob = log_in(&cluster.nodes[1], "bob", "secret").expect("the node cannot know yet");
+    cluster.nodes[0].start_again();
+    assert_eq!(bob.expect_closed(), Some(NOT_AUTHORIZED));
+    for node in &cluster.nodes {
+        assert_eq!(json(node, &["user", "ls", "-u", "ann", "-P", "secret"])["users"], json!(["ann"]));
+    }
+}
+
+#[test]
+fn a_rule_beside_an_acl_file_keeps_the_messages_of_a_session_over_a_reload_and_a_power_cut() {
+    let folder = ScratchDir::new("accounts");
+    let acl = folder.path().join("acl");
+    std::fs::write(&acl, "topic write #\ntopic write $CONTROL/#\n").expect("a file");
+    let mut broker = Broker::with_args(&[DATA, &["--acl-file", acl.to_str().expect("a path")]].concat());
+    with_password(&broker, "add", "van", "secret").said(0, &[]);
+    against(&broker, "acl add --user van read orders").printed(0, &["added"]);
+    let mut van = log_in(&broker, "van", "secret").expect("a user");
+    assert_eq!(van.subscribe("orders", 1), 1);
+    van.disconnect();
+    assert_eq!(Client::v5(broker.addr(), "office").publish("orders", "seven", 1), 0);
+    broker.hang_up_and_wait("Reloaded");
+    broker.kill9();
+    broker.start_again();
+    with_password(&broker, "passwd", "van", "new").printed(0, &["changed"]);
+    assert_eq!(log_in(&broker, "van", "secret").err(), Some(Some(BAD_PASSWORD)));
+    assert_eq!(log_in(&broker, "van", "new").expect("the new password").recv().text(), "seven");
+}
+
+#[test]
+fn rest_manages_users_and_rules_and_refuses_bad_ones() {
+    let cluster = Cluster::start_with(2, DATA);
+    let http = Http::as_role(&cluster.nodes[0], "administrator");
+    http.expect(r#"POST access/users {"name":"ann","password":"hunter2"}"#, 200, &[r#""missing":[]"#]);
+    let mut ann = log_in(&cluster.nodes[1], "ann", "hunter2").expect("a user");
+    http.expect(r#"POST access/users {"name":"a:b","password":"x"}"#, 400, &["no colon"]);
+    http.expect(r#"POST access/users {"name":"bob"}"#, 400, &["`password`"]);
+    http.expect(r#"PUT access/users/bob {"password":"x"}"#, 404, &["no user"]);
+    http.expect(r#"POST access/rules {"who":"user","access":"read","topic":"a"}"#, 400, &["`name` is missing"]);
+    http.expect(r#"POST access/rules {"who":"everybody","access":"read","topic":"a/#/b"}"#, 400, &["topic"]);
+    http.expect(r#"POST access/rules {"who":"user","name":"ann","access":"read","topic":"a/+"}"#, 200, &[]);
+    http.expect("DELETE access/rules?who=user&name=ann&access=read&topic=a/%2B", 200, &[]);
+    assert_eq!(http.get("access")["rules"], json!([]));
+    http.expect("DELETE access/users/ann", 200, &[]);
+    assert_eq!(ann.expect_closed(), Some(NOT_AUTHORIZED));
+    let audit = json(&cluster.nodes[0], &["audit"]).to_string();
+    assert!(audit.contains("access/users") && !audit.contains("hunter2"), "{audit}");
+}
+
+#[test]
+fn nodes_whose_files_differ_raise_one_alarm() {
+    let folder = ScratchDir::new("accounts");
+    let acl = folder.path().join("acl");
+    let rules = "topic #\ntopic $CONTROL/#\n";
+    std::fs::write(&acl, rules).expect("a file");
+    let mut cluster = Cluster::start_with(2, &["--acl-file", acl.to_str().expect("a path")]);
+    let alarms = |cluster: &Cluster| {
+        let mut all = json(&cluster.nodes[0], &["top"])["alarms"].as_array().expect("a list").clone();
+        all.retain(|alarm| alarm["name"] == "access_files");
+        all
+    };
+    std::fs::write(&acl, format!("{rules}topic deny safe\n")).expect("a file");
+    cluster.nodes[1].hang_up_and_wait("Reloaded");
+    eventually(
+        "both nodes raise the alarm",
+        || matches!(&alarms(&cluster)[..], [alarm] if alarm["nodes"] == json!(["node0", "node1"])),
+    );
+    let text = "the ACL file differs between the nodes: one version at node0, one version at node1";
+    assert_eq!(alarms(&cluster)[0]["text"], text);
+    std::fs::write(&acl, format!("# a comment is no difference\n{rules}topic deny safe\n")).expect("a file");
+    cluster.nodes[0].hang_up_and_wait("Reloaded");
+    eventually("the alarm ends", || alarms(&cluster).is_empty());
+}
