@@ -143,7 +143,8 @@ impl Writer {
             if self.cleaning.is_some_and(|cleaning| cleaning.number == *number) {
                 self.cleaning = None;
             }
-            self.shared.segments.write().remove(number);
+            let removed = self.shared.segments.write().remove(number);
+            removed.into_iter().for_each(|segment| self.hand_to_images(&segment));
             self.shared.broken.lock().remove(number);
             self.suspects.remove(number);
             self.ledger.remove_segment(*number);

@@ -24,6 +24,7 @@ pub mod draft;
 pub mod folder;
 pub mod history;
 mod identity;
+mod image;
 mod intervals;
 mod journal;
 mod ledger;
@@ -61,6 +62,7 @@ pub use self::{
     change::{Change, Move, QueueId, Whereabouts},
     draft::{Draft, Patience},
     folder::{Disk, Folder},
+    image::{Image, ImageHandle},
     intervals::Intervals,
     loader::{Loaded, LoadedMessage, Loader, Want},
     options::{Options, Sync},

@@ -144,6 +144,12 @@ pub const REREAD_PAUSE: Duration = Duration::from_millis(50);
 /// Attempts to read from such a segment before its messages are reported as unreadable.
 pub const REREADS: usize = 30;
 
+/// Attempts of an image to read from a segment that is being reopened: ten seconds.
+pub(crate) const IMAGE_REREADS: usize = 200;
+
+/// Bytes that an image reads in one transaction, and keeps in memory for each table of a segment.
+pub(crate) const IMAGE_READ_BYTES: usize = 64 << 10;
+
 /// Bytes that cleaning moves in one commit.
 pub const CLEAN_BYTES: usize = 512 << 10;
 

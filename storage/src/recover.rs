@@ -447,7 +447,7 @@ impl Recovered {
             self.ledger.add_segment(*number, segment.about.base);
         }
         self.ledger.checkpointed(self.journal_from());
-        let mut show = Show::new(&self.state, &mut self.ledger, &mut self.report, visit);
+        let mut show = Show::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
         show.all(&self.segments, &self.tail)?;
         (self.active_bytes, self.suspects) = show.end();
         Ok(())

@@ -83,7 +83,8 @@ pub(crate) struct Seen<'a> {
 /// Visitor of all messages in a store.
 pub(crate) struct Show<'s> {
     state: &'s StoreState,
-    ledger: &'s mut Ledger,
+    /// `None` for an image, which only reads.
+    ledger: Option<&'s mut Ledger>,
     report: &'s mut Report,
     visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
     counts: Counts,
@@ -118,7 +119,7 @@ struct Partial {
 impl<'s> Show<'s> {
     pub(crate) fn new(
         state: &'s StoreState,
-        ledger: &'s mut Ledger,
+        ledger: Option<&'s mut Ledger>,
         report: &'s mut Report,
         visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
     ) -> Self {
@@ -155,6 +156,16 @@ impl<'s> Show<'s> {
     pub(crate) fn end(self) -> (u64, BTreeMap<u64, u64>) {
         self.report.damaged += self.counts.damaged.values().sum::<u64>();
         (self.counts.bytes.last_key_value().map_or(0, |(_, bytes)| *bytes), self.counts.damaged)
+    }
+
+    /// Takes the next row in commit order; `None` for a damaged one. Returns true if the row is sound.
+    pub(crate) fn take(&mut self, number: u64, row: Option<Row<'_>>) -> bool {
+        match &row {
+            Some(row) if row.kind == Kind::Chunk => self.chunk(number, row),
+            Some(row) => self.partial = self.begin(number, row),
+            None => *self.counts.damaged.entry(number).or_default() += 1,
+        }
+        row.is_some()
     }
 
     /// Takes a row of a stream, after the moved records before it. Returns false if the row is lost to damage.
@@ -251,13 +262,12 @@ impl<'s> Show<'s> {
                 (self.visit)(self.state, stored);
             }
         }
-        if wanted > 0 {
-            self.report.messages += 1;
-            if self.ledger.place(sequence) == Some(number) {
-                self.ledger.write(sequence, len, wanted);
-            } else {
-                self.ledger.write_moved(sequence, len, wanted, number);
-            }
+        self.report.messages += u64::from(wanted > 0);
+        let Some(ledger) = self.ledger.as_mut().filter(|_| wanted > 0) else { return };
+        if ledger.place(sequence) == Some(number) {
+            ledger.write(sequence, len, wanted);
+        } else {
+            ledger.write_moved(sequence, len, wanted, number);
         }
     }
 }

@@ -173,7 +173,7 @@ impl Shared {
     }
 
     /// Changes the pending drafts, and makes the writer plan anew.
-    fn tell_writer(&self, change: impl FnOnce(&mut Pending)) {
+    pub(crate) fn tell_writer(&self, change: impl FnOnce(&mut Pending)) {
         let mut pending = self.pending.lock();
         change(&mut pending);
         let waker = pending.waker.take();
@@ -248,6 +248,7 @@ impl Shared {
     fn refuse_pending(&self) -> RangeInclusive<u64> {
         let mut pending = self.pending.lock();
         pending.is_stopped = true;
+        pending.image_requests.clear();
         let count = pending.len();
         pending.take(count).0.iter_mut().for_each(Draft::refuse);
         pending.last += 1; // a caller may wait for the next commit

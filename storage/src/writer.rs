@@ -14,6 +14,7 @@ use crate::{
     commit::Prepared,
     commit_delay::{CommitDelay, Waiting},
     draft::Draft,
+    image::{Hold, ImageRequest},
     journal::Journal,
     ledger::Ledger,
     limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT},
@@ -52,6 +53,8 @@ pub struct Writer {
     pub(crate) reserve: Reserve,
     pub(crate) cleaning: Option<Cleaning>,
     pub(crate) spared: Option<Spared>,
+    /// Images that are being read.
+    pub(crate) images: Vec<Arc<Hold>>,
     /// Segments with damaged rows or a failed sync, and the number of damaged rows.
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Failed attempts to clean, by segment.
@@ -111,6 +114,7 @@ enum Work {
     Commit(Group),
     /// Sync the unawaited commits.
     Sync,
+    Image(ImageRequest),
     Idle,
     Clean,
     Reopen,
@@ -174,6 +178,7 @@ impl Writer {
             reserve,
             cleaning: None,
             spared: None,
+            images: Vec::new(),
             suspects,
             clean_failures: BTreeMap::new(),
             too_large_to_clean: None,
@@ -220,11 +225,13 @@ impl Writer {
         let stats = &self.shared.stats;
         *stats.wear.lock() = self.wear_meter.update(stats.written_bytes(), now);
         stats.set_cause(Cause::Checkpoints);
+        self.limit_images();
         let work = self.next_work(waker);
         self.is_recovering = matches!(work, Work::Reopen | Work::Retry);
         match work {
             Work::Commit(group) => self.group(group),
             Work::Sync => self.sync_unawaited(),
+            Work::Image(request) => self.take_image(request),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
             Work::Reopen => self.reopen_broken(),
@@ -248,6 +255,12 @@ impl Writer {
         let mut pending = shared.pending.lock();
         // Registered first: a segment that breaks after the look below must wake the writer.
         pending.waker = Some(waker.clone());
+        if let Some(request) = pending.image_requests.pop() {
+            return Work::Image(request);
+        }
+        if let Some(until) = self.pause_for_images() {
+            return Work::Wait(Some(until));
+        }
         let is_well = self.retry_at.is_none();
         let timers = [
             (self.retry_at, Work::Retry),

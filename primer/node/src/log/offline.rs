@@ -1,4 +1,4 @@
-//! Logs of a data directory that no node uses, for dumps.
+//! Logs of a data directory that no node uses, or of the image of a store, for dumps.
 //!
 //! Restored logs have their old offsets and new identifiers, and belong to a new directory with one node. They can
 //! therefore never be mistaken for the logs of a cluster that has gone on.
@@ -114,7 +114,9 @@ impl StoredLog {
                 missing += (next - offset).min(next % primer_mesh::log::limits::FORCED_OFFSET_STEP);
                 next
             });
-            rows.into_iter().filter_map(Record::decode).for_each(|record| visit(&record));
+            // The files of a running node are newer than the image of its store.
+            let rows = rows.into_iter().filter(|row| row.0 < self.header.next_offset);
+            rows.filter_map(Record::decode).for_each(|record| visit(&record));
         }
         Ok(missing)
     }
