@@ -19,8 +19,8 @@ use crate::{
     probe,
 };
 
-/// Exit code of a dump without the damaged parts of the store.
-const INCOMPLETE: u8 = 2;
+/// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
+pub(crate) const INCOMPLETE: u8 = 2;
 
 /// Options of `primer dump`.
 #[derive(Debug, Args)]
@@ -60,7 +60,7 @@ pub(crate) struct Restore {
     /// the directory count as free space.
     #[arg(long, value_parser = budget, env = "PRIMER_DISK_LIMIT")]
     disk_limit: Option<u64>,
-    /// Dump, compressed or not; `-` for standard input.
+    /// Backup or dump, compressed or not; `-` for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -71,20 +71,16 @@ pub(crate) fn dump(arguments: Dump) -> anyhow::Result<ExitCode> {
     let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(primer_bridge::entry_without_secrets) };
     let mut reading = primer_dump::open(&directory, Some(Box::new(probe::ask_unchanged)))?;
     let mut shown = Shown::new("dumped");
-    let mut write = |out: &mut dyn Write| {
-        primer_dump::dump(&directory, &mut reading, env!("CARGO_PKG_VERSION"), secrets, out, &mut |done| {
-            shown.show(done);
-        })
+    let gzip = compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
+    let mut write = |out: &mut dyn Write| -> anyhow::Result<Dumped> {
+        let mut out = Packed::new(out, gzip);
+        let program = env!("CARGO_PKG_VERSION");
+        let dumped =
+            primer_dump::dump(&directory, &mut reading, program, secrets, &mut out, &mut |done| shown.show(done))?;
+        out.finish().and_then(Write::flush).context("cannot write the dump")?;
+        Ok(dumped)
     };
-    let dumped = if file == Path::new("-") {
-        let mut out = Packed::new(io::stdout(), compress);
-        let dumped = write(&mut out)?;
-        out.finish().and_then(|mut out| out.flush()).context("cannot write the dump")?;
-        dumped
-    } else {
-        let gzip = compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
-        to_file(&file, gzip, &mut write)?
-    };
+    let dumped = if file == Path::new("-") { write(&mut io::stdout())? } else { to_file(&file, write)? };
     shown.end(&dumped.progress);
     Ok(judge(&dumped))
 }
@@ -98,25 +94,23 @@ fn begin(part: &Path) -> io::Result<File> {
     }
 }
 
-fn to_file(
-    file: &Path,
-    gzip: bool,
-    write: &mut dyn FnMut(&mut dyn Write) -> Result<Dumped, primer_dump::DumpError>,
-) -> anyhow::Result<Dumped> {
+/// Writes a file that gets its name only when it is complete on the disk.
+pub(crate) fn to_file<T>(file: &Path, write: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut name = file.as_os_str().to_owned();
     name.push(".part");
     let part = PathBuf::from(name);
     let cannot = || format!("cannot write {}", file.display());
-    let mut out = Packed::new(begin(&part).with_context(cannot)?, gzip);
-    let written = write(&mut out).map_err(anyhow::Error::from).and_then(|dumped| {
-        out.finish().and_then(|out| out.sync_all()).with_context(cannot)?;
-        std::fs::rename(&part, file).with_context(cannot)?;
-        Ok(dumped)
+    let mut out = begin(&part).with_context(cannot)?;
+    let written = write(&mut out).and_then(|written| {
+        out.sync_all().and_then(|()| std::fs::rename(&part, file)).with_context(cannot)?;
+        Ok(written)
     });
     if written.is_err() {
         // The file may not exist.
         let _ = std::fs::remove_file(&part);
     }
+    // The name then survives a power cut. Some folders can be written, but not opened.
+    let _ = File::open(Path::new(".").join(file).with_file_name(".")).and_then(|folder| folder.sync_all());
     written
 }
 
@@ -173,6 +167,10 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
              them. The first was {first:?}",
             restored.topics_changed
         );
+    }
+    if !restored.missing_nodes.is_empty() {
+        let nodes = restored.missing_nodes.join(", ");
+        eprintln!("primer: the backup was made without {nodes}; messages that had no copy elsewhere are not here");
     }
     if restored.left_out > 0 {
         eprintln!("primer: {} records were damaged in the source store, and are not here", restored.left_out);

@@ -3,6 +3,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod access;
+mod backup;
 mod bench;
 mod bridge;
 mod clients;
@@ -63,9 +64,11 @@ enum Command {
         /// Store file.
         file: std::path::PathBuf,
     },
+    /// Save the data of a running broker, or of its whole cluster, in one file.
+    Backup(Box<backup::Backup>),
     /// Export a data directory as JSON lines. The broker must be stopped.
     Dump(dump::Dump),
-    /// Restore a data directory from a dump. The broker must be stopped.
+    /// Restore a data directory from a backup or a dump. The broker must be stopped.
     Restore(dump::Restore),
     /// Check, inspect or compact a data directory. The broker must be stopped.
     #[command(subcommand)]
@@ -135,6 +138,7 @@ fn main() -> ExitCode {
         Command::Config(what) => config::run(*what),
         Command::Import(arguments) => import::run(&arguments),
         Command::Probe { file, unchanged } => probe::answer(&file, unchanged).map(|()| ExitCode::SUCCESS),
+        Command::Backup(arguments) => backup::run(&arguments),
         Command::Dump(arguments) => dump::dump(arguments),
         Command::Restore(arguments) => dump::restore(arguments),
         Command::Store(what) => store::run(what),

@@ -1,6 +1,7 @@
 //! Writer of dumps from a data directory.
 
 use std::{
+    collections::HashSet,
     io::{self, Write},
     path::Path,
     sync::Arc,
@@ -8,14 +9,14 @@ use std::{
 };
 
 use primer::{
-    journal::{Folder, OpenError, Probe, Reading, StoreState},
+    journal::{Disk, Folder, Image, OpenError, Probe, QueueId, Reading, Report, StoreState, Stored},
     log::offline::StoredLog,
 };
 
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
-    format::{End, FORMAT, Header, Line, Message, Row},
+    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row},
     keyed,
     lines::hexadecimal,
     logs,
@@ -80,26 +81,102 @@ pub fn dump(
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<Dumped, DumpError> {
+    let terms = Terms { program, time: SystemTime::now(), secrets, part: None };
+    write(reading, terms, out, progress).map_err(|error| match error {
+        DumpError::Store(source) => DumpError::Open { directory: directory.to_owned(), source },
+        other => other,
+    })
+}
+
+/// Store of which a dump is written: that of a data directory, or the image of a running one.
+pub(super) trait Contents {
+    /// True if retention goes on, or other nodes have records of the logs. A gap in a log is then no damage.
+    const IS_RUNNING: bool;
+
+    fn state(&self) -> &StoreState;
+    fn report(&self) -> &Report;
+    fn disk(&self) -> Arc<dyn Disk>;
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError>;
+}
+
+impl Contents for Reading {
+    const IS_RUNNING: bool = false;
+
+    fn state(&self) -> &StoreState {
+        self.state()
+    }
+
+    fn report(&self) -> &Report {
+        self.report()
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(self.disk())
+    }
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+        self.visit(visit)
+    }
+}
+
+impl Contents for Image {
+    const IS_RUNNING: bool = true;
+
+    fn state(&self) -> &StoreState {
+        self.state()
+    }
+
+    fn report(&self) -> &Report {
+        self.report()
+    }
+
+    fn disk(&self) -> Arc<dyn Disk> {
+        self.disk()
+    }
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+        self.visit(visit)
+    }
+}
+
+/// First line of a dump, and the treatment of secrets.
+#[derive(Debug)]
+pub(super) struct Terms<'t> {
+    pub(super) program: &'t str,
+    pub(super) time: SystemTime,
+    pub(super) secrets: Secrets,
+    pub(super) part: Option<PartHeader>,
+}
+
+pub(super) fn write<C: Contents>(
+    store: &mut C,
+    Terms { program, time, secrets, part }: Terms<'_>,
+    out: &mut dyn Write,
+    progress: &mut dyn FnMut(&Progress),
+) -> Result<Dumped, DumpError> {
+    let is_part = part.is_some();
     let mut writer = Writer::new(out, progress);
-    writer.begin(program, reading.report().incarnation);
-    let state = reading.state();
+    writer.begin(program, time, store.report().incarnation, part);
+    let state = store.state();
     let deadlines = Deadlines::of(state);
-    let mut left_out = writer.sessions(state) + writer.queues(state) + writer.tables(state, secrets);
-    let mut gathering = Gathering::default();
-    let visited = reading.visit(&mut |state, stored| {
+    let superseded = outward::superseded(state);
+    let mut left_out =
+        writer.sessions(state, &superseded, is_part) + writer.queues(state) + writer.tables(state, secrets);
+    let mut gathering = Gathering::new(is_part, superseded);
+    let visited = store.visit(&mut |state, stored| {
         if writer.error.is_none() {
             gathering.take(state, &stored, &mut |message| writer.message(deadlines.message(message)));
         }
     });
     gathering.end(&mut |message| writer.message(deadlines.message(message)));
-    visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    left_out += gathering.left_out + reading.report().damaged;
-    left_out += keyed::visit(&gathering.rows, reading.state(), &mut |row| writer.row(row));
-    let logs = gathering.of_logs.into_logs(reading.state(), reading.disk()).and_then(|logs| writer.logs(logs));
-    left_out +=
-        logs.map_err(|error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) })?;
+    visited.map_err(DumpError::Store)?;
+    left_out += gathering.left_out + store.report().damaged;
+    left_out += keyed::visit(&gathering.rows, store.state(), &mut |row| writer.row(row));
+    let logs = gathering.of_logs.into_logs(store.state(), &store.disk());
+    let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING));
+    left_out += of_logs.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
     let progress = writer.end(left_out)?;
-    Ok(Dumped { progress, left_out, files_damaged: reading.report().files_damaged() })
+    Ok(Dumped { progress, left_out, files_damaged: store.report().files_damaged() })
 }
 
 /// Writes the lines of a dump, and their checksum and counts into the last line.
@@ -119,9 +196,10 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes the first line.
-    pub(super) fn begin(&mut self, program: &str, incarnation: u64) {
-        let time = rfc3339(SystemTime::now());
-        self.write(&Line::PrimerDump(Header { format: FORMAT, program: program.to_owned(), time, incarnation }));
+    pub(super) fn begin(&mut self, program: &str, time: SystemTime, incarnation: u64, part: Option<PartHeader>) {
+        let format = if part.is_some() { FORMAT_OF_PARTS } else { FORMAT };
+        let time = rfc3339(time);
+        self.write(&Line::PrimerDump(Header { format, program: program.to_owned(), time, incarnation, part }));
     }
 
     /// Writes the last line.
@@ -148,10 +226,17 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes all sessions. Returns the number of invalid entries.
-    fn sessions(&mut self, state: &StoreState) -> u64 {
+    fn sessions(&mut self, state: &StoreState, superseded: &HashSet<QueueId>, is_part: bool) -> u64 {
         let mut left_out = 0;
         let deadlines = Deadlines::of(state);
-        for (session, nonsense) in state.queues().filter_map(|(_, queue)| outward::session(queue)) {
+        for (id, queue) in state.queues() {
+            let Some((mut session, nonsense)) = outward::session(queue) else { continue };
+            if superseded.contains(&id) {
+                session.client_id = outward::superseded_name(id);
+                session.expiry_s = Some(0);
+                session.subscriptions.clear();
+            }
+            session.served = outward::replica_note(queue).filter(|_| is_part).map(|note| (note.epoch, note.served_ms));
             left_out += nonsense;
             self.done.sessions += 1;
             self.write(&Line::Session(deadlines.session(session)));
@@ -198,15 +283,20 @@ impl<'w> Writer<'w> {
     }
 
     /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.
-    fn logs(&mut self, logs: Vec<StoredLog>) -> io::Result<u64> {
+    fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool) -> io::Result<u64> {
         let mut left_out = 0;
+        logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
         for mut log in logs {
             self.write(&Line::Log(logs::line(&log.header)));
-            left_out += u64::from(!log.is_current)
-                + log.visit(&mut |record| {
-                    self.done.messages += 1;
-                    self.write(&Line::Record(logs::record_line(record)));
-                })?;
+            let missing = log.visit(&mut |record| {
+                self.done.messages += 1;
+                self.write(&Line::Record(logs::record_line(record)));
+            })?;
+            if !is_running {
+                left_out += missing + u64::from(!log.is_current);
+            } else if log.is_damaged() {
+                left_out += missing;
+            }
         }
         Ok(left_out)
     }

@@ -23,7 +23,7 @@ impl<'w> RetainedDump<'w> {
     /// Begins a dump; `program` is the version for the first line.
     pub fn begin(program: &str, out: &'w mut dyn Write, progress: &'w mut dyn FnMut(&Progress)) -> Self {
         let mut writer = Writer::new(out, progress);
-        writer.begin(program, 0);
+        writer.begin(program, SystemTime::now(), 0, None);
         Self { writer }
     }
 
@@ -40,7 +40,7 @@ impl<'w> RetainedDump<'w> {
             payload: Base64(Cow::Borrowed(payload)),
             properties: Properties::of(properties),
             expires_unix_ms: expires,
-            to: vec![Destination::Retained { position, qos: qos as u8 }],
+            to: vec![Destination::Retained { position, qos: qos as u8, stamp: None }],
         });
     }
 

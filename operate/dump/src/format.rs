@@ -14,8 +14,11 @@ use super::{
     tables::Table,
 };
 
-/// Format of new dumps, and the newest format that can be read.
+/// Format of new dumps.
 pub(super) const FORMAT: u32 = 6;
+
+/// Format of the parts in a backup of a cluster, and the newest format that can be read.
+pub(super) const FORMAT_OF_PARTS: u32 = 7;
 
 /// First format with queues.
 pub(super) const FORMAT_OF_QUEUES: u32 = 2;
@@ -58,6 +61,22 @@ pub(super) struct Header {
     /// Time of the dump, as in RFC 3339, in UTC.
     pub(super) time: String,
     pub(super) incarnation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) part: Option<PartHeader>,
+}
+
+/// Place of a dump in a backup of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PartHeader {
+    /// Identifier that all parts of a backup have.
+    pub(super) backup: String,
+    pub(super) node: String,
+    /// Number of the part, from 1 to `of`.
+    pub(super) number: usize,
+    pub(super) of: usize,
+    /// Nodes without a part.
+    pub(super) missing: Vec<String>,
 }
 
 /// A row of a keyed table.
@@ -92,6 +111,9 @@ pub(super) struct Session<'a> {
     /// QoS 2 publishes to the client that wait for its PUBCOMP, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) released: Vec<u16>,
+    /// In a part: epoch of the session, and time of its last connection at this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) served: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,11 +232,17 @@ pub(super) enum Destination {
         /// Packet identifier of a message in flight, which waits for PUBACK or PUBREC.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         packet_id: Option<u16>,
+        /// In a part: actor and number, which all copies of the message have.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dot: Option<(u64, u64)>,
     },
     Queue(QueuePlace),
     Retained {
         position: u64,
         qos: u8,
+        /// In a part: time of the publish in the cluster, and node.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        stamp: Option<(u64, u64)>,
     },
     Delayed {
         position: u64,

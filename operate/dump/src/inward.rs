@@ -232,7 +232,7 @@ impl Inward {
                 let target = target.ok_or_else(|| wrong(format!("there is no queue {:?}", place.name), KNOWN))?;
                 target.take(place, changes)
             }
-            Destination::Retained { position, qos } => {
+            Destination::Retained { position, qos, .. } => {
                 let note = schema::retained_note(self::qos(*qos)?, None);
                 Ok((self.retained, self.own(*position), note))
             }

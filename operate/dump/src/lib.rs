@@ -4,10 +4,12 @@
 //! [`dump`] writes the contents of a data directory, and [`restore`] creates a data directory from a dump, on which a
 //! broker continues. [`survey`] describes a data directory, [`peruse()`] the messages of a dump. All lock the data
 //! directory, so none of them runs beside a broker on the same directory. [`dump`] and [`survey`] change no file there.
+//! [`backup`] makes dumps inside of running brokers.
 //!
 //! Payloads are streamed: memory holds one message, the state of the store, and the rows of its keyed tables.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+pub mod backup;
 mod deadlines;
 mod dump;
 mod foreign;
@@ -26,6 +28,7 @@ mod queue_outward;
 mod restore;
 mod survey;
 mod tables;
+mod union;
 
 use std::{io, path::PathBuf};
 
@@ -85,6 +88,12 @@ pub enum DumpError {
         /// Error of the store.
         source: OpenError,
     },
+    /// A store that is open cannot be read to its end.
+    #[error(transparent)]
+    Store(OpenError),
+    /// A backup of a cluster comes as a stream, or to a function that reads one dump.
+    #[error("this is a backup of a cluster, which is read several times: give it to `primer restore` as a file")]
+    OfCluster,
     /// The dump cannot be written.
     #[error("cannot write the dump: {0}")]
     Write(io::Error),

@@ -4,7 +4,9 @@ use std::io::{BufRead, Read};
 
 use super::{
     DumpError, Progress,
-    format::{End, FORMAT, FORMAT_OF_QUEUES, FORMAT_OF_ROWS, FORMAT_OF_TABLES, Header, Line},
+    format::{
+        End, FORMAT, FORMAT_OF_PARTS, FORMAT_OF_QUEUES, FORMAT_OF_ROWS, FORMAT_OF_TABLES, Header, Line, PartHeader,
+    },
 };
 
 /// Maximum length of a line in bytes. A queue with the maximum number of identifiers, each of maximum length, fits. The
@@ -21,21 +23,61 @@ pub(super) struct Lines<R> {
     pub(super) left_out: u64,
     /// Format in the first line.
     format: u32,
+    part: Option<PartHeader>,
 }
 
 impl<R: BufRead> Lines<R> {
-    /// Reads the first line.
+    /// Reads the first line of a single dump.
     pub(super) fn begin(input: R) -> Result<(Self, Header), DumpError> {
+        let (lines, header) = Self::begin_part(input)?;
+        if header.part.is_some() { Err(DumpError::OfCluster) } else { Ok((lines, header)) }
+    }
+
+    /// Reads the first line of a single dump, or of a backup of a cluster.
+    pub(super) fn begin_part(input: R) -> Result<(Self, Header), DumpError> {
+        let empty = || DumpError::NoDump { says: "not there: the file is empty".to_owned() };
+        let (lines, header) = Self::begin_after(input, 0)?.ok_or_else(empty)?;
+        if header.part.as_ref().is_some_and(|part| part.number != 1) {
+            return Err(out_of_order(1, 1));
+        }
+        Ok((lines, header))
+    }
+
+    /// Goes on after the last line of a part. Returns `None` after the last part.
+    pub(super) fn next_part(self) -> Result<Option<(Self, Header)>, DumpError> {
+        let Some(before) = self.part.filter(|part| part.number < part.of) else { return Ok(None) };
+        let line = self.number;
+        let (lines, header) = Self::begin_after(self.input, line)?.ok_or(DumpError::CutOff { line })?;
+        let number = before.number + 1;
+        if !header.part.as_ref().is_some_and(|part| part.backup == before.backup && part.number == number) {
+            return Err(out_of_order(lines.number, number));
+        }
+        Ok(Some((lines, header)))
+    }
+
+    fn begin_after(input: R, number: u64) -> Result<Option<(Self, Header)>, DumpError> {
         let line = Vec::new();
         let progress = Progress::default();
-        let mut lines = Self { input, line, number: 0, crc: 0, progress, left_out: 0, format: 0 };
+        let mut lines = Self { input, line, number, crc: 0, progress, left_out: 0, format: 0, part: None };
         if !lines.read()? {
-            return Err(DumpError::NoDump { says: "not there: the file is empty".to_owned() });
+            return Ok(None);
         }
         let header = header(&lines.line)?;
         lines.count();
         lines.format = header.format;
-        Ok((lines, header))
+        lines.part.clone_from(&header.part);
+        Ok(Some((lines, header)))
+    }
+
+    /// Returns the [next](Self::next) line with its number.
+    pub(super) fn next_numbered(&mut self) -> Result<Option<(Line<'_>, u64)>, DumpError> {
+        let number = self.number + 1;
+        Ok(self.next()?.map(|line| (line, number)))
+    }
+
+    /// Returns the last line that was read once more.
+    pub(super) fn current(&self) -> Result<Line<'_>, DumpError> {
+        serde_json::from_slice(&self.line).map_err(|error| of_json(self.number, &error))
     }
 
     /// Returns the next session, queue, table, row or message; `None` after the last line, once its checksum and
@@ -54,26 +96,25 @@ impl<R: BufRead> Lines<R> {
         let progress = &mut self.progress;
         let line = serde_json::from_slice(&self.line).map_err(|error| of_json(number, &error))?;
         match &line {
-            Line::Session(_) => progress.sessions += 1,
-            Line::Queue(_) if format >= FORMAT_OF_QUEUES => progress.queues += 1,
-            Line::Table(_) if format >= FORMAT_OF_TABLES => progress.tables += 1,
-            Line::Row(_) if format >= FORMAT_OF_ROWS => progress.rows += 1,
-            Line::Log(_) => {}
-            Line::Message(_) | Line::Record(_) => progress.messages += 1,
-            Line::Queue(_) => return Err(too_old(number, format, "queue", FORMAT_OF_QUEUES)),
-            Line::Table(_) => return Err(too_old(number, format, "table", FORMAT_OF_TABLES)),
-            Line::Row(_) => return Err(too_old(number, format, "row", FORMAT_OF_ROWS)),
+            Line::Queue(_) if format < FORMAT_OF_QUEUES => {
+                return Err(too_old(number, format, "queue", FORMAT_OF_QUEUES));
+            }
+            Line::Table(_) if format < FORMAT_OF_TABLES => {
+                return Err(too_old(number, format, "table", FORMAT_OF_TABLES));
+            }
+            Line::Row(_) if format < FORMAT_OF_ROWS => return Err(too_old(number, format, "row", FORMAT_OF_ROWS)),
             Line::PrimerDump(_) | Line::End(_) => {
                 let says = "a second first line".to_owned();
                 let expected = "a session, a queue, a table, a message, or the end: one dump after another is no dump";
                 return Err(DumpError::Line { line: number, says, expected: expected.to_owned() });
             }
+            line => progress.count(line),
         }
         Ok(Some(line))
     }
 
     /// Reads to the end and checks everything but the meaning of the lines.
-    pub(super) fn check(mut self, progress: &mut dyn FnMut(&Progress)) -> Result<(), DumpError> {
+    pub(super) fn check(&mut self) -> Result<(), DumpError> {
         loop {
             if !self.read()? {
                 return Err(DumpError::CutOff { line: self.number });
@@ -82,7 +123,6 @@ impl<R: BufRead> Lines<R> {
                 return self.last().map(drop);
             }
             self.count();
-            progress(&self.progress);
         }
     }
 
@@ -124,7 +164,8 @@ impl<R: BufRead> Lines<R> {
         if found != end.crc32c {
             return Err(DumpError::Altered { found, says: end.crc32c });
         }
-        if self.read()? {
+        let has_next_part = self.part.as_ref().is_some_and(|part| part.number < part.of);
+        if !has_next_part && self.read()? {
             let says = "it comes after the last line".to_owned();
             return Err(DumpError::Line { line: self.number, says, expected: "the end of the dump".to_owned() });
         }
@@ -160,6 +201,24 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
+impl Progress {
+    pub(super) const fn count(&mut self, line: &Line<'_>) {
+        match line {
+            Line::Session(_) => self.sessions += 1,
+            Line::Queue(_) => self.queues += 1,
+            Line::Table(_) => self.tables += 1,
+            Line::Row(_) => self.rows += 1,
+            Line::Message(_) | Line::Record(_) => self.messages += 1,
+            Line::Log(_) | Line::PrimerDump(_) | Line::End(_) => {}
+        }
+    }
+}
+
+fn out_of_order(line: u64, number: usize) -> DumpError {
+    let says = "another dump begins here".to_owned();
+    DumpError::Line { line, says, expected: format!("part {number} of the backup") }
+}
+
 /// Error for a kind of line that the format of the dump does not have yet.
 fn too_old(line: u64, format: u32, what: &str, since: u32) -> DumpError {
     let says = format!("a {what} in a dump of format {format}");
@@ -185,8 +244,8 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
         let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]);
         return Err(DumpError::NoDump { says: format!("`{}`", text.trim_end().escape_debug()) });
     };
-    if format > u64::from(FORMAT) {
-        return Err(DumpError::Newer { found: u32::try_from(format).unwrap_or(u32::MAX), reads: FORMAT });
+    if format > u64::from(FORMAT_OF_PARTS) {
+        return Err(DumpError::Newer { found: u32::try_from(format).unwrap_or(u32::MAX), reads: FORMAT_OF_PARTS });
     }
     match serde_json::from_slice(line) {
         Ok(Line::PrimerDump(header)) => Ok(header),

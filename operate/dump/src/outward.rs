@@ -1,14 +1,18 @@
 //! Conversion from a store to the lines of a dump.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap, HashSet},
+};
 
 use primer::{
     Start,
+    cluster::replica::Dot,
     face::FoundRows,
-    journal::{DELAYED, QueueState, RETAINED, StoreState, Stored, queues},
+    journal::{DELAYED, QueueId, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,
 };
-use primer_broker::schema::{self, Ids};
+use primer_broker::schema::{self, Ids, ReplicaNote};
 use primer_core::{message::NEVER_MS, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
@@ -34,6 +38,7 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
         will: None,
         received: Vec::new(),
         released: Vec::new(),
+        served: None,
     };
     let mut left_out = 0;
     let mut released: BTreeMap<u64, u16> = BTreeMap::new();
@@ -58,6 +63,25 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
     session.received.sort_unstable(); // the store orders them by their lower byte
     session.released = released.into_values().collect();
     Some((session, left_out))
+}
+
+/// Returns the sessions that have ended, although the store still has them beside a newer session of their client.
+/// They hand the messages of shared subscriptions on, or publish a will.
+pub(super) fn superseded(state: &StoreState) -> HashSet<QueueId> {
+    let mut newest: HashMap<&[u8], QueueId> = HashMap::new();
+    let mut superseded = HashSet::new();
+    for kind in [schema::CONNECTION, schema::SESSION] {
+        for (id, queue) in state.queues() {
+            let client_id = queue.name.strip_prefix(&[kind]);
+            superseded.extend(client_id.and_then(|client_id| newest.insert(client_id, id)));
+        }
+    }
+    superseded
+}
+
+/// Returns the client identifier of a [superseded] session in a dump, which has each identifier once.
+pub(super) fn superseded_name(queue: QueueId) -> String {
+    format!("$ended/{}", queue.0)
 }
 
 pub(super) fn client_id(queue: &QueueState) -> Option<&str> {
@@ -114,7 +138,7 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Des
     match &*queue.name {
         RETAINED => {
             let qos = stored.note.first().copied().and_then(schema::qos_of)? as u8;
-            Some(Destination::Retained { position, qos })
+            Some(Destination::Retained { position, qos, stamp: None })
         }
         DELAYED => {
             let (qos, retain, due_unix_ms, by) = schema::read_delayed_note(stored.note)?;
@@ -137,8 +161,36 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Des
                 ids: note.ids.as_slice().to_vec(),
                 share: share.map(|share| Share { group: (*share.group).into(), filter: (*share.filter).into() }),
                 packet_id: queue.leases.get(&position).copied(),
+                dot: None,
             })
         }
+    }
+}
+
+/// Returns the data of a session's replica; `None` outside of a cluster.
+pub(super) fn replica_note(queue: &QueueState) -> Option<ReplicaNote> {
+    queue.entries.get(schema::REPLICA).and_then(ReplicaNote::read)
+}
+
+/// Adds the name under which all nodes of a cluster know the message at this destination.
+fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
+    // A message from before the cluster is numbered by its position, under the first actor of its replica.
+    let pair = |dot: Option<Dot>, first_actor: Option<u64>| match dot {
+        Some(dot) => Some((dot.actor, dot.number)),
+        None => first_actor.map(|actor| (actor, stored.position + 1)),
+    };
+    match to {
+        Destination::Session { dot, .. } => {
+            *dot = pair(schema::dot_of(stored.note), replica_note(queue).map(|note| note.first_actor));
+        }
+        Destination::Queue(place) => {
+            let first_actor = queue.entries.get(queues::REPLICA).and_then(|value| schema::ValueReader(value).u64());
+            place.dot = pair(queues::read_note(stored.note).and_then(|note| note.dot), first_actor);
+        }
+        Destination::Retained { stamp, .. } => {
+            *stamp = schema::retained_stamp(stored.note).map(|stamp| (stamp.unix_ms, stamp.node.0));
+        }
+        Destination::Delayed { .. } => {}
     }
 }
 
@@ -193,6 +245,9 @@ impl<'a> Properties<'a> {
 pub(super) struct Gathering {
     pub(super) of_logs: FoundBatches,
     pub(super) rows: FoundRows,
+    /// True for a part of a backup of a cluster.
+    is_part: bool,
+    superseded: HashSet<QueueId>,
     sequence: u64,
     expires_unix_ms: Option<u64>,
     content: Vec<u8>,
@@ -202,6 +257,10 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
+    pub(super) fn new(is_part: bool, superseded: HashSet<QueueId>) -> Self {
+        Self { is_part, superseded, ..Self::default() }
+    }
+
     /// Adds a destination. If a new record begins, passes the previous record to `whole`.
     pub(super) fn take(&mut self, state: &StoreState, stored: &Stored<'_>, whole: &mut dyn FnMut(Message<'_>)) {
         if self.of_logs.take(state, stored) || self.rows.take(state, stored) {
@@ -214,10 +273,17 @@ impl Gathering {
             self.content.clear();
             self.content.extend_from_slice(stored.content);
         }
-        match destination(state, stored) {
-            Some(destination) => self.to.push(destination),
-            None => self.left_out += 1,
+        let Some((mut to, queue)) = destination(state, stored).zip(state.queue(stored.queue)) else {
+            self.left_out += 1;
+            return;
+        };
+        if self.is_part {
+            add_identity(&mut to, queue, stored);
         }
+        if let (Destination::Session { client_id, .. }, true) = (&mut to, self.superseded.contains(&stored.queue)) {
+            *client_id = superseded_name(stored.queue);
+        }
+        self.to.push(to);
     }
 
     /// Passes the last record to `whole`.

@@ -1,8 +1,14 @@
 //! Compression of dumps with gzip, which every system can decompress.
 
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Read, Write},
+    path::Path,
+};
 
 use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
+
+use super::DumpError;
 
 const GZIP: [u8; 2] = [0x1F, 0x8B];
 
@@ -62,6 +68,11 @@ impl<W: Write> Write for Packed<W> {
             Self::Gzip(encoder) => encoder.flush(),
         }
     }
+}
+
+/// Opens a dump, compressed or not.
+pub(super) fn open_file(path: &Path) -> Result<Box<dyn BufRead>, DumpError> {
+    File::open(path).and_then(unpack).map_err(|source| DumpError::Read { line: 0, source })
 }
 
 /// Returns a reader that decompresses gzip. Other input is passed through; the first bytes decide.

@@ -123,5 +123,6 @@ pub(super) fn place(name: &str, stored: &Stored<'_>) -> Option<QueuePlace> {
             retain: extra.sent.retain,
             hops: extra.sent.hops,
         }),
+        dot: None,
     })
 }

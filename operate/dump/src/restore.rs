@@ -2,7 +2,6 @@
 //! is complete and the dump is verified. Until then, and after any error, the directory is unchanged.
 
 use std::{
-    fs::File,
     io::{BufRead, Read},
     path::{Path, PathBuf},
     sync::Arc,
@@ -16,15 +15,16 @@ use primer::{
 
 use super::{
     DumpError, Progress, Redact,
-    format::{Header, Line},
+    format::Line,
     inward::{Inward, Wrong},
     keyed,
     lines::Lines,
     logs,
     merge::{self, Queues},
     outward,
-    pack::unpack,
+    pack::{open_file, unpack},
     queue_outward, tables,
+    union::{Take, Union},
 };
 
 /// Source of a dump.
@@ -75,6 +75,8 @@ pub struct Restored {
     pub progress: Progress,
     /// Number of records missing from the dump because of damage, and of invalid records in the existing store.
     pub left_out: u64,
+    /// Nodes that a backup of a cluster lacks.
+    pub missing_nodes: Vec<String>,
     /// Number of topics and filters with control characters, which clients refuse. U+FFFD replaces the characters.
     pub topics_changed: u64,
     /// The first of these topics, before the replacement.
@@ -104,26 +106,53 @@ pub struct Restored {
 /// # Errors
 /// Returns a [`DumpError`]. The data directory is then unchanged.
 pub fn restore(what: Restore, source: Source, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
-    match source {
-        Source::File(path) => {
-            let (lines, _) = Lines::begin(open(&path)?)?;
-            lines.check(&mut |_| {})?;
-            read(what, open(&path)?, progress)
+    let path = match source {
+        Source::File(path) => path,
+        Source::Stream(stream) => {
+            let input = unpack(stream).map_err(|source| DumpError::Read { line: 0, source })?;
+            return restore_dump(what, input, progress);
         }
-        Source::Stream(stream) => read(what, unpack(stream).map_err(unreadable)?, progress),
-    }
+    };
+    let (mut lines, header) = Lines::begin_part(open_file(&path)?)?;
+    let Some(part) = header.part else {
+        lines.check()?;
+        return restore_dump(what, open_file(&path)?, progress);
+    };
+    let union = Union::read(&path)?;
+    let left_out = union.left_out;
+    let mut done = Progress::default();
+    let restored = build(what, union.incarnation, |take| {
+        union.visit(&path, &mut |line, number| {
+            done.count(&line);
+            progress(&done);
+            take(line, number)
+        })
+    })?;
+    Ok(Restored { progress: done, left_out: restored.left_out + left_out, missing_nodes: part.missing, ..restored })
 }
 
-fn open(path: &Path) -> Result<Box<dyn BufRead>, DumpError> {
-    File::open(path).and_then(unpack).map_err(unreadable)
-}
-
-fn unreadable(source: std::io::Error) -> DumpError {
-    DumpError::Read { line: 0, source }
-}
-
-fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
+fn restore_dump(
+    what: Restore,
+    input: impl BufRead,
+    progress: &mut dyn FnMut(&Progress),
+) -> Result<Restored, DumpError> {
     let (mut lines, header) = Lines::begin(input)?;
+    let restored = build(what, header.incarnation, |take| {
+        while let Some((line, number)) = lines.next_numbered()? {
+            take(line, number)?;
+            progress(&lines.progress);
+        }
+        Ok(())
+    })?;
+    Ok(Restored { progress: lines.progress, left_out: restored.left_out + lines.left_out, ..restored })
+}
+
+/// Builds the new store from the lines that `feed` passes on, and puts it in place if `feed` succeeds.
+fn build(
+    what: Restore,
+    incarnation: u64,
+    feed: impl FnOnce(Take<'_>) -> Result<(), DumpError>,
+) -> Result<Restored, DumpError> {
     let Restore { directory, store, probe, merge, holds, redact } = what;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory, probe)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
@@ -139,23 +168,18 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
     }
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
     let building = Building::begin(&directory).map_err(failed)?;
-    let mut inward = Inward::new(new_store(&building, &store, &header, &existing).map_err(opened)?, merge);
+    let mut inward = Inward::new(new_store(&building, &store, incarnation, &existing).map_err(opened)?, merge);
     let mut import = LogImport::new(Arc::clone(&folder));
-    while let Some(mut line) = lines.next()? {
+    feed(&mut |mut line, number| {
         if let Line::Table(table) = &mut line {
             table.keep_secrets(existing.state(), redact);
         }
-        let taken = take(line, &there, &mut inward, &mut import)?;
-        let number = lines.number;
-        taken.map_err(|Wrong { says, expected }| {
+        take(line, &there, &mut inward, &mut import)?.map_err(|Wrong { says, expected }| {
             let expected = expected.to_owned();
             DumpError::Line { line: number, says, expected }
         })?;
-        inward.write()?;
-        progress(&lines.progress);
-    }
-    restored.progress = lines.progress;
-    restored.left_out += lines.left_out;
+        inward.write()
+    })?;
     logs::write(&mut import, true)?;
     if holds && !inward.has_table(primer_broker::restored::TABLE) {
         inward.table(&tables::Table::hold())?;
@@ -185,10 +209,10 @@ fn read(what: Restore, input: impl BufRead, progress: &mut dyn FnMut(&Progress))
 fn new_store(
     building: &Building,
     options: &Options,
-    header: &Header,
+    incarnation: u64,
     existing: &Reading,
 ) -> Result<primer::journal::Store, OpenError> {
-    let incarnation = header.incarnation.max(existing.report().incarnation).saturating_add(1);
+    let incarnation = incarnation.max(existing.report().incarnation).saturating_add(1);
     building.store(Options { evicts: false, ..options.clone() }, incarnation)
 }
 

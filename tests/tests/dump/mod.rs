@@ -1,5 +1,6 @@
-//! Tests of the commands that work on a data directory without a broker: `primer dump`, `restore` and `store`.
+//! Tests of `primer backup`, and of the commands for a data directory without a broker: `dump`, `restore` and `store`.
 
+mod backup;
 mod characters;
 mod cycle;
 mod faults;

@@ -68,7 +68,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
     refused(&place, &made_up(2, &[jobs], wrong), &["altered", "1 queues", "says 2"]);
     refused(&place, &made_up(2, &[jobs], none), &["line 3", "missing field `queues`"]);
     refused(&place, &made_up(1, &[jobs], none), &["line 2", "a queue in a dump of format 1"]);
-    refused(&place, &made_up(7, &[jobs], none), &["format 7", "newer"]);
+    refused(&place, &made_up(8, &[jobs], none), &["format 8", "newer"]);
 }
 
 #[test]

@@ -32,7 +32,15 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-bridge", These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt"])),
     (
         "primer-admin",
-        These(&["primer", "primer-bridge", "primer-broker", "primer-core", "primer-fleet", "primer-mqtt"]),
+        These(&[
+            "primer",
+            "primer-bridge",
+            "primer-broker",
+            "primer-core",
+            "primer-dump",
+            "primer-fleet",
+            "primer-mqtt",
+        ]),
     ),
     ("primer-dump", These(&["primer", "primer-broker", "primer-core", "primer-mqtt"])),
     ("primer-bench", These(&["primer-mqtt"])),

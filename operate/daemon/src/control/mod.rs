@@ -153,6 +153,7 @@ fn subject(handler: &'static str) -> &'static str {
     match handler {
         "queue" => "queues",
         "log" => "logs",
+        "backup" => "backups",
         "bridge" => "bridges",
         "device" => "devices",
         "cluster" => "clusters",

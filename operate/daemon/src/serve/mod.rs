@@ -20,6 +20,7 @@ use clap::Args;
 use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard, bridging::Bridging};
 use primer_config::{Flags, Settings};
+use primer_dump::backup::Backups;
 use primer_fleet::Fleet;
 use primer_login::HookMemory;
 use primer_mapping::{Host, Mapping};
@@ -94,6 +95,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     };
     let broker = start(&settings, &guard, prepare)?;
     let (bridges, mapping, fleet) = parts.context("the broker did not start")?;
+    let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
     tell::tell(&settings, &broker, begun);
     let admin = match http::start(&broker, &settings) {
         Ok(admin) => admin,

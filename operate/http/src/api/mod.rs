@@ -3,6 +3,7 @@
 #![expect(unused_qualifications, reason = "in the code that utoipa generates")]
 
 mod access;
+mod backup;
 mod bans;
 mod bridges;
 mod clients;
@@ -36,6 +37,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
     let mut all = routes::Routes::new(app);
     for add in [
         access::add,
+        backup::add,
         bans::add,
         bridges::add,
         clients::add,

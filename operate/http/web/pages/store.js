@@ -3,7 +3,7 @@
 import { url, useGet } from '../api.js';
 import { about, bytes, count, span, sum } from '../format.js';
 import { frame, past } from '../live.js';
-import { asCommand, code, figures, findings, hint, html, table } from '../ui.js';
+import { action, asCommand, code, figures, findings, hint, html, table } from '../ui.js';
 
 /** Divides the written bytes among the stored flows: payloads by size, and the cost of commits by number. */
 function shares(frames) {
@@ -39,6 +39,11 @@ const CAUSES = {
 const byBytes = (causes) =>
   causes.filter((one) => one.written_bytes > 0).sort((a, b) => b.written_bytes - a.written_bytes);
 
+function downloadBackup() {
+  Object.assign(document.createElement('a'), { href: url('/backup'), download: '' }).click();
+  return 'Your browser shows the progress. `primer restore` takes the file.';
+}
+
 export function Store() {
   const [{ store: now, alarms, uptime_ms }, frames] = [frame(), past()];
   const store = useGet('/store', {}, Boolean(now)).data;
@@ -65,6 +70,7 @@ export function Store() {
         The store gathers messages to stay within its budget.
         <small>Sensors wait up to 150 ms longer for an acknowledgement. Publishers that wait for it do not.</small>
       </p>`}
+    <div class="row">${action('administrator', 'Download a backup', downloadBackup)}</div>
     <h2>What causes the writes</h2>
     ${table(byBytes(store?.causes ?? []), [
       ['Cause', ({ cause }) => html`${CAUSES[cause][0]}<small>${CAUSES[cause][1]}</small>`],

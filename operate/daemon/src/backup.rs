@@ -1,0 +1,127 @@
+//! `primer backup`: downloads a backup from a running broker.
+
+use std::{
+    io::{self, IsTerminal, Write},
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use clap::Args;
+use primer_dump::backup::{EndBackup, ReadBackup, StartBackup, Started};
+use serde::Serialize;
+
+use crate::{
+    control::{self, Control, Target},
+    dump::{INCOMPLETE, to_file},
+    units,
+};
+
+/// Options of `primer backup`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Backup {
+    /// Include the identity of the node, the secret of its cluster, and the passwords of bridges. Whoever has such a
+    /// backup can take the place of the node.
+    #[arg(long)]
+    with_secrets: bool,
+    /// Output file, such as primer.jsonl.gz; `-` for standard output. It is always compressed with gzip.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Result of a backup.
+#[derive(Debug, Serialize)]
+struct Outcome {
+    bytes: u64,
+    nodes: Vec<String>,
+    missing: Vec<String>,
+    left_out: u64,
+}
+
+pub(crate) fn run(Backup { with_secrets, file, target }: &Backup) -> anyhow::Result<ExitCode> {
+    let mut control = Control::open(target)?;
+    let mut write = |out: &mut dyn Write| download(&mut control, *with_secrets, out);
+    let is_to_stdout = file == Path::new("-");
+    let outcome = if is_to_stdout { write(&mut io::stdout().lock()) } else { to_file(file, write) };
+    let outcome = outcome.context("no backup was made")?;
+    // The file is complete, whatever becomes of the connection.
+    let _ = control.end();
+    if !is_to_stdout {
+        control::print(target, &outcome, |Outcome { bytes, nodes, .. }| {
+            format!("{}: {}, with the data of {}\n", file.display(), units::bytes(*bytes), nodes.join(", "))
+        })?;
+    }
+    if !outcome.missing.is_empty() {
+        eprintln!(
+            "primer: the backup lacks {}: not answering, without --data, or of an older version. Messages without a \
+             copy at another node are not in the file. See `primer cluster status`, and repeat the backup",
+            outcome.missing.join(", ")
+        );
+    }
+    if outcome.left_out > 0 {
+        eprintln!("primer: {} records are damaged, and not in the backup. Check the disk", outcome.left_out);
+    }
+    let is_complete = outcome.missing.is_empty() && outcome.left_out == 0;
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
+}
+
+fn download(control: &mut Control, with_secrets: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let Started { backup, nodes, missing } = control.call(&StartBackup { with_secrets })?;
+    let mut outcome = Outcome { bytes: 0, nodes, missing, left_out: 0 };
+    let mut bar = Bar::new();
+    let mut is_last = false;
+    while !is_last {
+        let chunk = control.call(&ReadBackup { backup: backup.clone() })?;
+        is_last = chunk.is_last;
+        outcome.left_out = chunk.left_out;
+        let share = if is_last { 1.0 } else { chunk.read_bytes as f64 / chunk.total_bytes.max(1) as f64 };
+        let data = chunk.into_data();
+        if let Err(error) = out.write_all(&data).and_then(|()| out.flush()) {
+            // Otherwise the broker ends the backup after a minute.
+            let _ = control.call(&EndBackup { backup });
+            return Err(error).context("cannot write");
+        }
+        outcome.bytes += data.len() as u64;
+        bar.show(share, outcome.bytes);
+    }
+    Ok(outcome)
+}
+
+/// Progress bar on a terminal. Prints nothing elsewhere.
+struct Bar {
+    begun: Instant,
+    shown_at: Option<Instant>,
+}
+
+impl Bar {
+    const WIDTH: usize = 30;
+    const PAUSE: Duration = Duration::from_millis(100);
+
+    fn new() -> Self {
+        Self { begun: Instant::now(), shown_at: None }
+    }
+
+    fn show(&mut self, share: f64, bytes: u64) {
+        let is_due = share >= 1.0 || self.shown_at.is_none_or(|at| at.elapsed() >= Self::PAUSE);
+        if !is_due || !io::stderr().is_terminal() {
+            return;
+        }
+        self.shown_at = Some(Instant::now());
+        let filled = "#".repeat((share * Self::WIDTH as f64) as usize);
+        let percent = (share * 100.0) as u8;
+        let rate = units::bytes((bytes as f64 / self.begun.elapsed().as_secs_f64().max(0.001)) as u64);
+        eprint!("\r[{filled:-<width$}] {percent:3} %  {}  {rate}/s\x1b[K", units::bytes(bytes), width = Self::WIDTH);
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        if self.shown_at.is_some() {
+            eprintln!();
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Backup at the node that was asked: takes the images of all nodes at one moment, and reads one part after the other.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use primer::face::CommandError;
+use primer_broker::console::Replies;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Chunk, Started,
+    limits::{KEEP_INTERVAL, NODE_PATIENCE, NODE_RETRY_PAUSE, PAUSE_ATTEMPTS},
+    part::{PartCall, Parts, Reply, Step},
+};
+use crate::format::PartHeader;
+
+/// Backup that is being read. Dropping the value frees the images of all nodes.
+#[derive(Debug)]
+pub(super) struct Download {
+    parts: Arc<Parts>,
+    backup: String,
+    with_secrets: bool,
+    /// Name of each node with an image, and the size of its store. The local node is the first.
+    nodes: Vec<(String, u64)>,
+    missing: Vec<String>,
+    /// Index of the node whose part is being read, and the offset in that part.
+    present: usize,
+    offset: u64,
+    left_out: u64,
+    kept_at: Instant,
+}
+
+impl Download {
+    pub(super) async fn start(parts: &Arc<Parts>, with_secrets: bool) -> Result<(Self, Started), CommandError> {
+        for _ in 0..PAUSE_ATTEMPTS {
+            let mut download = Self {
+                parts: Arc::clone(parts),
+                backup: format!("{:016x}", primer::system::random()),
+                with_secrets,
+                nodes: Vec::new(),
+                missing: Vec::new(),
+                present: 0,
+                offset: 0,
+                left_out: 0,
+                kept_at: Instant::now(),
+            };
+            download.take_images().await?;
+            if download.resume().await {
+                let nodes = download.nodes.iter().map(|(name, _)| name.clone()).collect();
+                let started = Started { backup: download.backup.clone(), nodes, missing: download.missing.clone() };
+                return Ok((download, started));
+            }
+        }
+        Err(CommandError::unavailable(
+            "the nodes did not pause for the backup within the same second: see `primer cluster status`, and try again",
+        ))
+    }
+
+    /// Returns the next chunk of the file.
+    pub(super) async fn read(&mut self) -> Result<Chunk, String> {
+        if self.kept_at.elapsed() >= KEEP_INTERVAL {
+            self.kept_at = Instant::now();
+            self.tell_all(Step::Keep);
+        }
+        let (node, _) = self.nodes.get(self.present).ok_or("the backup was read to its end")?;
+        let chunk = self.read_at(node).await.map_err(|why| format!("the backup has failed at {node}: {why}"));
+        let chunk = chunk.inspect_err(|why| tracing::warn!("No backup was made, because {why}"))?;
+        let bytes_of = |nodes: usize| self.nodes.iter().take(nodes).map(|(_, bytes)| bytes).sum::<u64>();
+        let total_bytes = bytes_of(usize::MAX);
+        let read_bytes = bytes_of(self.present) + chunk.read_bytes;
+        self.left_out += chunk.left_out;
+        self.offset += chunk.data.0.len() as u64;
+        if chunk.is_last {
+            self.present += 1;
+            self.offset = 0;
+        }
+        let is_last = self.present == self.nodes.len();
+        Ok(Chunk { data: chunk.data, is_last, read_bytes, total_bytes, left_out: self.left_out })
+    }
+
+    async fn take_images(&mut self) -> Result<(), CommandError> {
+        // A node whose disk hangs is left out here, before any store pauses for it.
+        let synced = ask_all(&self.parts, self.call(Step::Sync)).await.by_node;
+        let nodes = synced.into_iter().filter(|(_, reply)| reply.is_ok()).map(|(node, _)| node).collect();
+        let Replies { by_node, missing } = ask_all(&self.parts, self.call(Step::TakeImage { nodes })).await;
+        self.missing = missing;
+        let mut names = BTreeSet::new();
+        for (node, reply) in by_node {
+            if !names.insert(node.clone()) {
+                return Err(format!("two nodes have the name {node}: give each its own with --node").into());
+            }
+            match reply {
+                Ok(Reply::Image { total_bytes }) => self.nodes.push((node, total_bytes)),
+                Ok(_) => self.missing.push(node),
+                Err(why) => return Err(CommandError::unavailable(format!("no backup at {node}: {why}"))),
+            }
+        }
+        if self.nodes.is_empty() {
+            return Err("there is no store to back up: the broker runs without --data DIR, or its disk hangs".into());
+        }
+        Ok(())
+    }
+
+    /// Lets all stores go on. Returns true if their images show the same moment.
+    ///
+    /// A message that moves between nodes could otherwise leave one before its image, and reach the next one after.
+    async fn resume(&self) -> bool {
+        let Replies { by_node, .. } = ask_all(&self.parts, self.call(Step::Resume)).await;
+        let has_paused =
+            |name: &String| by_node.iter().any(|(node, reply)| node == name && matches!(reply, Ok(Reply::Done)));
+        self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| has_paused(name))
+    }
+
+    async fn read_at(&self, node: &str) -> Result<Chunk, String> {
+        let is_alone = self.nodes.len() == 1 && self.missing.is_empty();
+        let header = (!is_alone).then(|| PartHeader {
+            backup: self.backup.clone(),
+            node: node.to_owned(),
+            number: self.present + 1,
+            of: self.nodes.len(),
+            missing: self.missing.clone(),
+        });
+        let call = self.call(Step::Read { offset: self.offset, with_secrets: self.with_secrets, header });
+        let reply = if node == self.parts.console.node_name() {
+            Arc::clone(&self.parts).carry_out(call).await?
+        } else {
+            self.call_patiently(node, &call).await?
+        };
+        match reply {
+            Reply::Chunk(chunk) => Ok(chunk),
+            _ => Err("its answer is no chunk".to_owned()),
+        }
+    }
+
+    async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, String> {
+        let end = Instant::now() + NODE_PATIENCE;
+        while Instant::now() < end {
+            if let Some(reply) = self.parts.console.call_node(node, call).await {
+                return reply;
+            }
+            sleep(NODE_RETRY_PAUSE).await;
+        }
+        Err("it does not answer any more: see `primer cluster status`, and try again".to_owned())
+    }
+
+    /// Sends a step to all nodes, without waiting. A node that misses the step gives its image up in time.
+    fn tell_all(&self, step: Step) {
+        let parts = Arc::clone(&self.parts);
+        let call = self.call(step);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { drop(ask_all(&parts, call).await) });
+        }
+    }
+
+    fn call(&self, step: Step) -> PartCall {
+        PartCall { backup: self.backup.clone(), step }
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        self.tell_all(Step::End);
+    }
+}
+
+/// Asks all brokers at once. The reply of the local node comes first.
+async fn ask_all(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, String>> {
+    let (own, mut replies) = tokio::join!(Arc::clone(parts).carry_out(call.clone()), parts.console.call_others(&call));
+    replies.by_node.insert(0, (parts.console.node_name(), own));
+    replies
+}

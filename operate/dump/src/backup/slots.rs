@@ -1,0 +1,58 @@
+//! Running backups by identifier. A backup that nobody reads ends by itself.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::limits::{BACKUPS_MAX, READER_PATIENCE};
+
+/// Values with the times at which they end.
+type Map<T> = Mutex<BTreeMap<String, (Arc<T>, Instant)>>;
+
+#[derive(Debug)]
+pub(super) struct Slots<T>(Arc<Map<T>>);
+
+impl<T> Default for Slots<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T: Send + Sync + 'static> Slots<T> {
+    pub(super) fn insert(&self, id: &str, value: T) -> Result<(), String> {
+        let mut map = self.0.lock();
+        if map.len() >= BACKUPS_MAX {
+            return Err(format!("{BACKUPS_MAX} backups are running: try again in a minute, or when one has ended"));
+        }
+        map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_PATIENCE));
+        tokio::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
+        Ok(())
+    }
+
+    /// Returns a value, and postpones its end.
+    pub(super) fn get(&self, id: &str) -> Result<Arc<T>, String> {
+        let mut map = self.0.lock();
+        let (value, end) = map.get_mut(id).ok_or("the backup has ended, or was not read for a minute: begin anew")?;
+        *end = Instant::now() + READER_PATIENCE;
+        Ok(Arc::clone(value))
+    }
+
+    pub(super) fn remove(&self, id: &str) {
+        let removed = self.0.lock().remove(id);
+        drop(removed); // may close files, and so comes after the lock
+    }
+}
+
+async fn expire<T: Send + Sync + 'static>(map: Weak<Map<T>>, id: String) {
+    let end = || map.upgrade()?.lock().get(&id).map(|(_, end)| *end);
+    while let Some(end) = end().filter(|end| *end > Instant::now()) {
+        sleep_until(end).await;
+    }
+    if let Some(map) = map.upgrade() {
+        Slots(map).remove(&id);
+    }
+}

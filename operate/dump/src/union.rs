@@ -1,0 +1,288 @@
+//! Union of the parts in a backup of a cluster: the lines of one dump, with each replicated thing once.
+//!
+//! Each session and each queue is taken from one part, with the positions and the progress that it has there. Messages
+//! that only other parts have follow behind. The file is read three times, and memory holds no payloads.
+
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    io::BufRead,
+    path::Path,
+};
+
+use primer::journal::Intervals;
+
+use super::{
+    DumpError,
+    format::{Destination, Header, Line, Message},
+    lines::Lines,
+    pack::open_file,
+    queue_lines::Queue,
+};
+
+/// Function that takes a line with its number in the file.
+pub(super) type Take<'t> = &'t mut dyn FnMut(Line<'_>, u64) -> Result<(), DumpError>;
+
+type FileLines = Lines<Box<dyn BufRead>>;
+
+/// Choice among the parts of a backup, and the record of the lines that were taken.
+#[derive(Default)]
+pub(super) struct Union {
+    parts: usize,
+    /// Highest incarnation of all parts.
+    pub(super) incarnation: u64,
+    pub(super) left_out: u64,
+    sessions: HashMap<String, Replica>,
+    queues: HashMap<String, Replica>,
+    /// Stamp and part of the newest retained message of each topic.
+    retained: HashMap<String, (Option<(u64, u64)>, usize)>,
+    tables: HashSet<String>,
+    rows: HashSet<(String, String)>,
+    /// Next position for a retained or a delayed message.
+    own_next: u64,
+}
+
+/// A session or a queue as one part has it.
+#[derive(Default)]
+struct Replica {
+    part: usize,
+    /// Epoch and time of the last connection; zeros for a queue.
+    served: (u64, u64),
+    messages: u64,
+    /// Position behind all that the part uses.
+    next: u64,
+    /// Numbers of the messages that were taken, by actor.
+    taken: HashMap<u64, Intervals>,
+}
+
+/// Reader of the logs of one part.
+struct LogReader {
+    lines: FileLines,
+    /// Name of the present log, and the offset of the present record; `None` for the line of the log itself.
+    at: (String, Option<u64>),
+    next_offset: u64,
+}
+
+impl Union {
+    /// Checks all parts of a file, and chooses among their replicas.
+    pub(super) fn read(path: &Path) -> Result<Self, DumpError> {
+        let mut union = Self::default();
+        let mut next = Some(Lines::begin_part(open_file(path)?)?);
+        while let Some((mut lines, Header { incarnation, .. })) = next {
+            union.choose(&mut lines)?;
+            union.parts += 1;
+            union.incarnation = union.incarnation.max(incarnation);
+            union.left_out += lines.left_out;
+            next = lines.next_part()?;
+        }
+        Ok(union)
+    }
+
+    /// Passes the lines of the union to `take`.
+    pub(super) fn visit(mut self, path: &Path, take: Take<'_>) -> Result<(), DumpError> {
+        let mut next = Some(Lines::begin_part(open_file(path)?)?);
+        let mut part = 0;
+        while let Some((mut lines, _)) = next {
+            while let Some((mut line, number)) = lines.next_numbered()? {
+                if self.take_chosen(part, &mut line) {
+                    take(line, number)?;
+                }
+            }
+            part += 1;
+            next = lines.next_part()?;
+        }
+        let mut readers = Vec::new();
+        for part in 0..self.parts {
+            readers.extend(self.visit_rest(part, open_part(path, part)?, take)?);
+        }
+        visit_logs(readers, take)
+    }
+
+    fn choose(&mut self, lines: &mut FileLines) -> Result<(), DumpError> {
+        let part = self.parts;
+        let mut sessions: HashMap<String, Replica> = HashMap::new();
+        let mut queues: HashMap<String, Replica> = HashMap::new();
+        while let Some(line) = lines.next()? {
+            match line {
+                Line::Session(session) => {
+                    let served = session.served.unwrap_or_default();
+                    sessions.insert(session.client_id, Replica { part, served, ..Replica::default() });
+                }
+                Line::Queue(queue) => {
+                    let next = first_unused(&queue);
+                    queues.insert(queue.name, Replica { part, next, ..Replica::default() });
+                }
+                Line::Message(Message { topic, to, .. }) => to.into_iter().for_each(|to| match to {
+                    Destination::Session { client_id, position, .. } => count(sessions.get_mut(&client_id), position),
+                    Destination::Queue(place) => count(queues.get_mut(&place.name), place.position),
+                    Destination::Retained { stamp, .. } => {
+                        let newest = self.retained.entry(topic.to_string()).or_insert((stamp, part));
+                        if stamp > newest.0 {
+                            *newest = (stamp, part);
+                        }
+                    }
+                    Destination::Delayed { .. } => {}
+                }),
+                _ => {}
+            }
+        }
+        keep_better(&mut self.sessions, sessions);
+        keep_better(&mut self.queues, queues);
+        Ok(())
+    }
+
+    /// Reduces a line to the things for which its part was chosen. Returns false if nothing is left.
+    fn take_chosen(&mut self, part: usize, line: &mut Line<'_>) -> bool {
+        let is_chosen = |replica: Option<&Replica>| replica.is_some_and(|replica| replica.part == part);
+        match line {
+            Line::Session(session) => is_chosen(self.sessions.get(&session.client_id)),
+            Line::Queue(queue) => is_chosen(self.queues.get(&queue.name)),
+            // All nodes share most tables and rows. Of the others, those of the first node count.
+            Line::Table(table) => self.tables.insert(table.name.to_string()),
+            Line::Row(row) => self.rows.insert((row.table.to_string(), row.key.to_string())),
+            Line::Message(Message { topic, to, .. }) => {
+                to.retain_mut(|to| self.take_chosen_destination(part, topic, to));
+                !to.is_empty()
+            }
+            Line::Log(_) | Line::Record(_) | Line::PrimerDump(_) | Line::End(_) => false,
+        }
+    }
+
+    fn take_chosen_destination(&mut self, part: usize, topic: &str, to: &mut Destination) -> bool {
+        let (replica, dot) = match to {
+            Destination::Session { client_id, dot, .. } => (self.sessions.get_mut(client_id), *dot),
+            Destination::Queue(place) => (self.queues.get_mut(&place.name), place.dot),
+            Destination::Retained { .. } if self.retained.get(topic).is_none_or(|newest| newest.1 != part) => {
+                return false;
+            }
+            Destination::Retained { position, .. } | Destination::Delayed { position, .. } => {
+                *position = self.own_next;
+                self.own_next += 1;
+                return true;
+            }
+        };
+        let Some(replica) = replica.filter(|replica| replica.part == part) else { return false };
+        replica.take(dot);
+        true
+    }
+
+    /// Passes on the messages of a part that the chosen replicas lack. Returns the reader of the part's logs.
+    fn visit_rest(
+        &mut self,
+        part: usize,
+        mut lines: FileLines,
+        take: Take<'_>,
+    ) -> Result<Option<LogReader>, DumpError> {
+        while let Some((line, number)) = lines.next_numbered()? {
+            match line {
+                Line::Message(mut message) => {
+                    message.to.retain_mut(|to| self.take_if_missing(part, to));
+                    if !message.to.is_empty() {
+                        take(Line::Message(message), number)?;
+                    }
+                }
+                Line::Log(log) => {
+                    let next_offset = log.next_offset;
+                    let at = (log.name, None);
+                    return Ok(Some(LogReader { lines, at, next_offset }));
+                }
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Moves a destination behind the messages of the chosen replica. Returns false if the replica has the message.
+    fn take_if_missing(&mut self, part: usize, to: &mut Destination) -> bool {
+        let (replica, dot, position) = match to {
+            Destination::Session { client_id, dot, position, packet_id, .. } => {
+                *packet_id = None; // the chosen replica may use the identifier for another message
+                (self.sessions.get_mut(client_id), *dot, position)
+            }
+            Destination::Queue(place) => (self.queues.get_mut(&place.name), place.dot, &mut place.position),
+            Destination::Retained { .. } | Destination::Delayed { .. } => return false,
+        };
+        let Some(replica) = replica.filter(|replica| replica.part != part) else { return false };
+        let is_missing = replica.take(dot);
+        if is_missing {
+            *position = replica.next;
+            replica.next = replica.next.saturating_add(1);
+        }
+        is_missing
+    }
+}
+
+impl Replica {
+    /// Records a message. Returns false if it was taken before. A message without a dot has no copies.
+    fn take(&mut self, dot: Option<(u64, u64)>) -> bool {
+        let Some((actor, number)) = dot else { return true };
+        let numbers = self.taken.entry(actor).or_default();
+        let is_new = !numbers.contains(number);
+        numbers.insert(number, number);
+        is_new
+    }
+}
+
+impl LogReader {
+    /// Goes to the next line. Returns `None` at the end of the part.
+    fn advance(mut self) -> Result<Option<Self>, DumpError> {
+        match self.lines.next()? {
+            Some(Line::Log(log)) => {
+                self.next_offset = log.next_offset;
+                self.at = (log.name, None);
+            }
+            Some(Line::Record(record)) => self.at.1 = Some(record.offset),
+            _ => return Ok(None),
+        }
+        Ok(Some(self))
+    }
+}
+
+/// Merges the logs of all parts, which are sorted by name and offset. Of equal lines, the longest replica's counts.
+fn visit_logs(mut readers: Vec<LogReader>, take: Take<'_>) -> Result<(), DumpError> {
+    while let Some(first) = readers.iter().min_by_key(|reader| (&reader.at, Reverse(reader.next_offset))) {
+        take(first.lines.current()?, first.lines.number)?;
+        let at = first.at.clone();
+        let advanced = readers.into_iter().map(|one| if one.at == at { one.advance() } else { Ok(Some(one)) });
+        readers = advanced.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+    }
+    Ok(())
+}
+
+/// Returns the lines of a part, counted from 0.
+fn open_part(path: &Path, part: usize) -> Result<FileLines, DumpError> {
+    let (mut lines, _) = Lines::begin_part(open_file(path)?)?;
+    for _ in 0..part {
+        lines.check()?;
+        let cut_off = DumpError::CutOff { line: lines.number };
+        (lines, _) = lines.next_part()?.ok_or(cut_off)?;
+    }
+    Ok(lines)
+}
+
+fn count(replica: Option<&mut Replica>, position: u64) {
+    if let Some(replica) = replica {
+        replica.messages += 1;
+        replica.next = replica.next.max(position.saturating_add(1));
+    }
+}
+
+/// Prefers the node of the last connection, which knows the messages in flight, and then the longest backlog.
+fn keep_better(chosen: &mut HashMap<String, Replica>, others: HashMap<String, Replica>) {
+    let rank = |replica: &Replica| (replica.served, replica.messages);
+    for (name, other) in others {
+        if chosen.get(&name).is_none_or(|known| rank(&other) > rank(known)) {
+            chosen.insert(name, other);
+        }
+    }
+}
+
+/// Returns the first position that every group of a queue will receive as a new message.
+fn first_unused(queue: &Queue) -> u64 {
+    let of_groups = queue.groups.iter().flat_map(|group| {
+        let done = group.done.iter().map(|(_, last)| *last);
+        let delivered = group.deliveries.iter().map(|(position, _)| *position);
+        done.chain(delivered).map(|position| position.saturating_add(1)).chain([group.from])
+    });
+    of_groups.fold(queue.next, u64::max)
+}

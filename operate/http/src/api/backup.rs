@@ -1,0 +1,91 @@
+//! Backup of the running cluster, as a download.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::Query,
+    http::header::{CONTENT_DISPOSITION, CONTENT_TYPE},
+    response::IntoResponse,
+};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
+use primer::face::{self, CommandError};
+use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::routes::Routes;
+use crate::{
+    app::{App, AppState},
+    auth::caller::Caller,
+    error::ApiError,
+    limits::BODY_BYTES_MAX,
+    options::Role,
+};
+
+pub(super) fn add(all: &mut Routes<'_>) {
+    all.add(Role::Administrator, [routes!(download_backup)]);
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct BackupOptions {
+    /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
+    with_secrets: Option<bool>,
+}
+
+/// Returns a backup of all nodes for `primer restore`. The header `Primer-Missing-Nodes` names nodes that it lacks.
+#[utoipa::path(
+    get, path = "/api/v5/backup", params(BackupOptions),
+    responses((status = 200, body = String, content_type = "application/gzip"))
+)]
+async fn download_backup(
+    app: AppState,
+    caller: Extension<Caller>,
+    Query(options): Query<BackupOptions>,
+) -> Result<impl IntoResponse, ApiError> {
+    let with_secrets = options.with_secrets.unwrap_or(false);
+    let Json(started) = app.call(StartBackup { with_secrets }).await?;
+    let download = Download { app: Arc::clone(&app), backup: started.backup };
+    // The guard audits no GET, and this one hands out all messages.
+    app.console.note_change(&caller.actor, if with_secrets { "GET /backup with secrets" } else { "GET /backup" });
+    app.console.save_audit().await;
+    let time = jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S");
+    let lack = if started.missing.is_empty() { "" } else { "-incomplete" };
+    let disposition = format!("attachment; filename=\"primer-{time}{lack}.jsonl.gz\"");
+    let missing = utf8_percent_encode(&started.missing.join(", "), CONTROLS).to_string();
+    let missing = (!missing.is_empty()).then_some([("primer-missing-nodes", missing)]);
+    let headers = [(CONTENT_TYPE, "application/gzip".to_owned()), (CONTENT_DISPOSITION, disposition)];
+    let chunks = futures_util::stream::try_unfold(Some(download), Download::next_chunk);
+    Ok((headers, missing, Body::from_stream(chunks)))
+}
+
+/// Backup that is being sent. Dropping the value ends the backup, as when the caller hangs up.
+struct Download {
+    app: Arc<App>,
+    backup: String,
+}
+
+impl Download {
+    /// Returns the next bytes, and the download unless they are the last. An error cuts the connection.
+    async fn next_chunk(download: Option<Self>) -> Result<Option<(Vec<u8>, Option<Self>)>, CommandError> {
+        let Some(download) = download else { return Ok(None) };
+        let request = ReadBackup { backup: download.backup.clone() };
+        let chunk = face::call(download.app.console.node(), request, BODY_BYTES_MAX).await?;
+        let rest = (!chunk.is_last).then_some(download);
+        Ok(Some((chunk.into_data(), rest)))
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        let app = Arc::clone(&self.app);
+        let request = EndBackup { backup: std::mem::take(&mut self.backup) };
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move { drop(app.run(request).await) });
+        }
+    }
+}

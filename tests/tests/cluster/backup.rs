@@ -1,0 +1,103 @@
+//! One backup for a cluster in which no node has everything.
+
+use std::{
+    fs,
+    process::{Command, Output},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
+};
+
+use primer_harness::{Broker, ScratchDir, program, ran::against};
+
+use crate::cluster::fixture::{
+    Cluster, DATA, await_ready, eventually, expect_numbers, json, publish_numbers, queue_info, resume, status_of,
+    subscribe_and_leave, worker,
+};
+
+/// Topics, each with a session, a queue and a log.
+const TOPICS: usize = 6;
+
+fn start() -> Cluster {
+    let cluster = Cluster::start_with(3, DATA);
+    for at in 0..TOPICS {
+        let node = &cluster.nodes[at % 3];
+        let topic = format!("t{at}");
+        json(node, &["queue", "create", &topic, "--bind", &topic]);
+        json(node, &["log", "create", &topic, "--bind", &topic]);
+        subscribe_and_leave(node, &topic, &topic);
+    }
+    cluster
+}
+
+fn restore(place: &ScratchDir) -> Output {
+    let words = ["restore", "--data", &place.arg("restored"), &place.arg("backup")];
+    program::command().args(words).output().expect("the program runs")
+}
+
+/// Checks that the restored broker has all numbers below `count` in order. A second copy would come among them, or be
+/// counted in a queue.
+#[track_caller]
+fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
+    let restored = Broker::with_args(&["--data", &place.arg("restored")]);
+    for topic in (0..TOPICS).map(|at| format!("t{at}")) {
+        let messages = queue_info(&restored, &topic)["messages"].as_u64().expect("a queue");
+        assert!(messages <= u64::from(count_max), "{messages} in {topic}");
+        let mut session = resume(&restored, &topic);
+        expect_numbers(&mut session, 0..count);
+        if count == count_max {
+            session.expect_no_publish_before_ping();
+        }
+        expect_numbers(&mut worker(&restored, &format!("$queue/{topic}")), 0..count);
+        expect_numbers(&mut worker(&restored, &format!("$log/{topic}/from/earliest")), 0..count);
+    }
+    restored
+}
+
+#[test]
+fn a_backup_at_one_node_has_the_messages_of_all_nodes_once() {
+    let place = ScratchDir::new("backup");
+    let cluster = start();
+    let rounds = AtomicU32::new(0);
+    let is_over = AtomicBool::new(false);
+    let (before, ran) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut publishers = [1, 2].map(|node| cluster.client(node, ""));
+            for number in (0..900).take_while(|_| !is_over.load(SeqCst)) {
+                for at in 0..TOPICS {
+                    assert_eq!(publishers[at % 2].publish_retained(&format!("t{at}"), number.to_string(), 1), 0);
+                }
+                rounds.store(number + 1, SeqCst);
+            }
+        });
+        eventually("the load has begun", || rounds.load(SeqCst) > 10);
+        let before = rounds.load(SeqCst);
+        let ran = against(&cluster.nodes[0], &format!("backup {}", place.arg("backup")));
+        is_over.store(true, SeqCst);
+        (before, ran)
+    });
+    assert!(ran.code == Some(0) && ran.stdout.contains("node0, node"), "{}{}", ran.stdout, ran.stderr);
+    assert!(restore(&place).status.success());
+    let restored = expect_all(&place, before, rounds.load(SeqCst));
+    let retained: u32 = worker(&restored, "t0").recv().text().parse().expect("a number");
+    assert!(retained + 1 >= before, "{retained} of {before}");
+}
+
+#[test]
+fn a_backup_names_the_node_that_it_lacks_and_needs_all_of_its_parts() {
+    let place = ScratchDir::new("backup");
+    let file = place.arg("backup");
+    let mut cluster = start();
+    (0..TOPICS).for_each(|at| publish_numbers(&cluster.nodes[at % 3], &format!("t{at}"), 0..20));
+    await_ready(&cluster.nodes[2]);
+    cluster.nodes[2].kill9();
+    eventually("the node is lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
+    let ran = against(&cluster.nodes[0], &format!("backup {file}"));
+    assert!(ran.code == Some(2) && ran.stderr.contains("lacks node2"), "{}", ran.stderr);
+    let whole = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
+    let whole = String::from_utf8(whole).expect("lines");
+    fs::write(&file, &whole[..whole.rfind("{\"primer_dump\"").expect("a part")]).expect("a file");
+    assert!(String::from_utf8_lossy(&restore(&place).stderr).contains("cut off"));
+    fs::write(&file, whole).expect("a file");
+    let restored = restore(&place);
+    assert!(restored.status.success() && String::from_utf8_lossy(&restored.stderr).contains("without node2"));
+    expect_all(&place, 20, 20);
+}
