@@ -36,7 +36,7 @@ pub(crate) struct App {
     pub(crate) policy: RwLock<Policy>,
     pub(crate) links: Tokens,
     pub(crate) sessions: Tokens,
-    pub(crate) monitor: Monitor,
+    pub(crate) monitor: Arc<Monitor>,
     /// Answers by the first digit of the status, from 2 to 5.
     pub(crate) answers: [AtomicU64; 4],
     pub(crate) is_crowded: AtomicBool,
@@ -63,7 +63,7 @@ impl App {
             policy: RwLock::new(policy),
             links: Tokens::new(LINK_TIME),
             sessions: Tokens::new(IDLE_TIME),
-            monitor: Monitor::default(),
+            monitor: Arc::default(),
             answers: Default::default(),
             is_crowded: false.into(),
             publishes,

@@ -21,13 +21,17 @@ mod web;
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use futures_util::future::OptionFuture;
 use primer_broker::{
     console::{Console, WebEntrance},
     transport::TlsError,
 };
-use tokio::task::JoinSet;
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::timeout,
+};
 
-use crate::app::App;
+use crate::{app::App, limits::LAST_SAVE_TIME, monitor::archive::Archive};
 pub use crate::{
     auth::{
         commands,
@@ -53,6 +57,9 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Admin {
     app: Arc<App>,
+    archive: Option<Archive>,
+    /// Task that makes the censuses, and saves the history.
+    recording: AbortHandle,
     _tasks: JoinSet<()>,
 }
 
@@ -66,6 +73,7 @@ impl Admin {
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
         let app = Arc::new(App::new(console, entrance, address, policy));
+        let archive = Archive::open(&app.console, &app.monitor);
         let mut tasks = JoinSet::new();
         api::serve_other_nodes(&app);
         app.console.node().backend().set_commands(commands::HANDLER, Arc::new(commands::router(Arc::downgrade(&app))));
@@ -73,10 +81,27 @@ impl Admin {
         let _ = app.console.node().backend().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));
         let shared = Arc::clone(&app);
-        tasks.spawn(async move {
-            tokio::join!(shared.monitor.run(&shared.console), shared.entrance.watch_certificates());
+        tasks.spawn(async move { shared.entrance.watch_certificates().await });
+        let shared = Arc::clone(&app);
+        let saving = OptionFuture::from(archive.clone().map(Archive::run));
+        let recording = tasks.spawn(async move {
+            tokio::join!(shared.monitor.run(&shared.console), saving);
         });
-        Ok(Self { app, _tasks: tasks })
+        Ok(Self { app, archive, recording, _tasks: tasks })
+    }
+
+    /// Saves charts, alarms and incidents in the data directory, and ends their recording. Call this at a stop, in the
+    /// last step of [`Broker::shutdown_with`](primer_broker::Broker::shutdown_with). Takes 3 seconds at most.
+    pub async fn save_history(&self) {
+        let Some(archive) = &self.archive else { return };
+        self.recording.abort();
+        let save = async {
+            self.app.monitor.run_once(&self.app.console).await;
+            archive.save_all().await;
+        };
+        if timeout(LAST_SAVE_TIME, save).await.is_err() {
+            tracing::warn!("The disk is slow, so the charts and incidents of the last minutes may be lost");
+        }
     }
 
     /// Returns a link that signs in as an administrator, once and within 15 minutes.

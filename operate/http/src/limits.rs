@@ -43,6 +43,18 @@ pub(crate) const AUDITED_NAMES_MAX: usize = 10;
 pub(crate) const FRAME_BYTES_MAX: usize = 16_000;
 /// Queues, and rules, with series of their own.
 pub(crate) const LABELS_MAX: usize = 100;
+/// Queues, logs, bridges and rules, each, that have a point of their charts for an interval. The busiest ones win.
+pub(crate) const CHARTS_MAX: usize = 100;
+/// Bytes that the saves of charts, alarms and incidents may cost a card in a day.
+pub(crate) const HISTORY_DAILY_BYTES_MAX: u64 = 4_800_000;
+/// Bytes that are read of the saved history, and of one record after decompression.
+pub(crate) const HISTORY_READ_BYTES_MAX: u64 = 64 << 20;
+/// Incidents of each kind in one save, so that a flood does not delay the next save for long. The newest ones win.
+pub(crate) const INCIDENTS_APPENDED_MAX: usize = 50;
+/// Incidents of each kind that stay in the file when a running broker rewrites it. A stop saves all.
+pub(crate) const INCIDENTS_REWRITTEN_MAX: usize = 250;
+/// Time for which a stop waits for the last save.
+pub(crate) const LAST_SAVE_TIME: Duration = Duration::from_secs(3);
 /// Life of a sign-in link.
 pub(crate) const LINK_TIME: Duration = Duration::from_secs(15 * 60);
 /// Life of an unused session.

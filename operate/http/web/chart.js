@@ -2,9 +2,10 @@
 
 import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
+import { useGet } from './api.js';
 import { about, clock } from './format.js';
 import { frame } from './live.js';
-import { html } from './ui.js';
+import { html, place, switches } from './ui.js';
 
 const HEIGHT = 200;
 const TREND_POINTS_MAX = 900;
@@ -62,6 +63,53 @@ export function Chart({ times, lines, isMeasurement }) {
   }, []);
   useEffect(() => plot.current?.setData([times.map((ms) => ms / 1e3), ...Object.values(lines)]));
   return html`<div class="chart card" ref=${element} role="img" aria-label="${labels.join(', ')} over time" />`;
+}
+
+/** Draws points of the broker's history. `lines` has a function for each line. A time without points is a gap. */
+export function timeline(points, lines) {
+  const isAfterGap = (one, before) => before && one.time_stamp - one.interval_ms > before.time_stamp + 5_000;
+  const gap = (one) => ({ time_stamp: one.time_stamp - one.interval_ms, isGap: true });
+  const all = points.flatMap((one, at) => (isAfterGap(one, points[at - 1]) ? [gap(one), one] : [one]));
+  const line = ([name, figure], nth) => {
+    const values = all.map((one) => (one.isGap ? null : figure(one)));
+    // The third line is red, and so shows only around losses.
+    return [name, nth < 2 ? values : values.map((one, at) => (one || values[at - 1] || values[at + 1] ? one : null))];
+  };
+  const drawn = Object.fromEntries(Object.entries(lines).map(line));
+  return html`<${Chart} times=${all.map((one) => one.time_stamp)} lines=${drawn} />`;
+}
+
+export const perSecond = (count, point) => (count * 1e3) / Math.max(point.interval_ms, 1e3);
+
+const rate = (name) => (point) => perSecond(point.counts[name], point);
+const level = (name) => (point) => point.levels[name];
+
+/** Lines by title, for each kind of thing with a history. */
+const HISTORIES = {
+  queue: {
+    Backlog: { waiting: level('messages'), 'at consumers': level('leased') },
+    'Messages a second': { in: rate('in'), out: rate('out'), dropped: rate('dropped') },
+    'Age of the oldest message': { seconds: level('oldest_s') },
+  },
+  log: {
+    'Size and lag': { records: level('messages'), 'largest lag': level('lag') },
+    'Records a second': { appended: rate('in') },
+  },
+  bridge: {
+    Backlog: { waiting: level('backlog'), 'in flight': level('in_flight') },
+    'Messages a second': { sent: rate('sent'), received: rate('received'), refused: rate('refused') },
+  },
+  rule: { 'Calls a second': { calls: rate('calls'), outputs: rate('outputs'), failed: rate('failed') } },
+};
+
+/** Draws the charts of a queue, a log, a bridge or a rule. */
+export function History({ kind, name }) {
+  const latest = place().query.range ? 86_400 : 3_600;
+  const points = useGet('/charts/{kind}/{name}', { kind, name, latest }, true, 10_000).data ?? [];
+  const chart = ([title, lines]) => html`<section><h2>${title}</h2>${timeline(points, lines)}</section>`;
+  return html`
+    <div class="columns">${Object.entries(HISTORIES[kind]).map(chart)}</div>
+    <div class="row">${switches('range', { '': '1 h', day: '24 h' })}</div>`;
 }
 
 /** Draws the course of some figures since the page was opened. */

@@ -13,6 +13,7 @@ mod fixture;
 mod groups;
 mod hostile;
 mod http;
+mod lists;
 mod load;
 mod logs;
 mod members;

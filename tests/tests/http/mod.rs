@@ -7,6 +7,7 @@ mod clients;
 mod devices;
 mod fixture;
 mod greedy;
+pub(crate) mod history;
 mod messages;
 mod metrics;
 mod starting;

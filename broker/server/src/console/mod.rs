@@ -10,6 +10,7 @@ mod sessions;
 
 use std::{
     net::SocketAddr,
+    ops::Range,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -24,7 +25,9 @@ use crate::{
     inspect::{
         alarms,
         inspector::Inspector,
-        model::{AuditEntry, AuditKind, Finding, ListenerRow, LiveTopics, Overview, Selection},
+        model::{
+            AuditKind, AuditPage, AuditSelection, Finding, Incident, ListenerRow, LiveTopics, Overview, Selection,
+        },
         overview,
     },
 };
@@ -166,9 +169,34 @@ impl Console {
     /// Returns the topics in use that contain `filter`, and samples publishes for the next 10 seconds.
     ///
     /// # Errors
-    /// The broker is stopping.
-    pub async fn live_topics(&self, filter: String, limit: usize) -> Result<LiveTopics, CommandError> {
-        self.inspector.topics(filter, limit).await
+    /// `node` is unknown, or does not answer.
+    pub async fn live_topics(
+        &self,
+        filter: String,
+        limit: usize,
+        node: Option<&str>,
+    ) -> Result<LiveTopics, CommandError> {
+        self.inspector.topics(filter, limit, node).await
+    }
+
+    /// Returns the names of all brokers of the cluster, in order.
+    #[must_use]
+    pub fn node_names(&self) -> Vec<String> {
+        self.inspector.node_names()
+    }
+
+    /// Calls all brokers, or the one named `node`, and waits for 3 seconds at most. `own` makes the reply of this node,
+    /// which comes first.
+    ///
+    /// # Errors
+    /// `node` is unknown, or does not answer.
+    pub async fn gather<C: Call>(
+        &self,
+        call: &C,
+        node: Option<&str>,
+        own: impl Future<Output = Option<C::Reply>>,
+    ) -> Result<Replies<C::Reply>, CommandError> {
+        self.inspector.gather(call, node, own).await
     }
 
     /// Calls all other brokers of the cluster, and waits for 3 seconds at most.
@@ -210,8 +238,23 @@ impl Console {
         self.hub.audit.save(&self.hub.plane.node).await;
     }
 
-    /// Returns the entries of the audit trail for which `is_wanted` returns true, newest first. Blocks.
-    pub fn audit_entries(&self, is_wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
-        self.hub.audit.entries(&self.hub.plane.node, is_wanted)
+    /// Returns a page of the audit trail of the cluster.
+    ///
+    /// # Errors
+    /// The selected node is unknown, or does not answer.
+    pub async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
+        self.inspector.audit(selection).await
+    }
+
+    /// Returns the last incidents of each kind at this node, newest first. The period is in milliseconds since the
+    /// start of the node. One that begins with `None` includes [restored](Self::restore_incidents) incidents.
+    #[must_use]
+    pub fn incidents_during(&self, period: &Range<Option<u64>>, each_max: usize) -> Vec<Incident> {
+        self.hub.incidents.during(period, each_max)
+    }
+
+    /// Adds incidents of earlier processes, given newest first. These raise no alarm.
+    pub fn restore_incidents(&self, incidents: impl Iterator<Item = Incident>) {
+        self.hub.incidents.restore(incidents);
     }
 }

@@ -130,11 +130,11 @@ impl Console {
         self.in_order().into_iter().map(|session| self.info(&session))
     }
 
-    /// Calls `visit` for each subscription of a client, or of all clients. Blocks.
-    pub fn visit_subscriptions(&self, client: Option<&str>, mut visit: impl FnMut(SubscriptionInfo<'_>)) {
-        for session in
-            client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect())
-        {
+    /// Calls `visit` for each subscription of a client, or of all clients, whose session has the node `home`. Blocks.
+    pub fn visit_subscriptions(&self, home: &str, client: Option<&str>, mut visit: impl FnMut(SubscriptionInfo<'_>)) {
+        let own = self.node_name();
+        let all = client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect());
+        for session in all.into_iter().filter(|session| self.info(session).home.as_deref().unwrap_or(&own) == home) {
             let mut some = session.lock().subscriptions.after("");
             while let Some(last) = some.last() {
                 for filter in &some {

@@ -138,11 +138,11 @@ impl Audit {
         let _ = timeout(AUDIT_PATIENCE, save).await;
     }
 
-    /// Returns the entries for which `is_wanted` returns true, newest first.
-    pub(crate) fn entries(&self, node: &Node, is_wanted: impl Fn(&AuditEntry) -> bool) -> Vec<AuditEntry> {
+    /// Returns the entries for which `is_wanted` returns true, newest first. Each has its key.
+    pub(crate) fn entries(&self, node: &Node, is_wanted: impl Fn(&AuditEntry) -> bool) -> Vec<(String, AuditEntry)> {
         let mut all: BTreeMap<String, AuditEntry> = tables(node).iter().flat_map(rows).collect();
         all.extend(self.state.lock().series.values().cloned());
-        all.into_values().rev().filter(is_wanted).collect()
+        all.into_iter().rev().filter(|(_, entry)| is_wanted(entry)).collect()
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
         (0..2 * AUDIT_ENTRIES_MAX).for_each(|_| audit.note(&node, "", entry(AuditKind::Change, "x", 2)));
         audit.tidy(&node);
         let entries = audit.entries(&node, |_| true);
-        assert_eq!((entries.len(), entries.last().unwrap().user.as_deref()), (AUDIT_ENTRIES_KEPT, Some("alice")));
+        assert_eq!((entries.len(), entries.last().unwrap().1.user.as_deref()), (AUDIT_ENTRIES_KEPT, Some("alice")));
     }
 
     #[tokio::test]
@@ -248,7 +248,7 @@ mod tests {
         audit.note(&node, "login", entry(AuditKind::Refusal, "bob", 1));
         audit.end_series(&node);
         let entries = audit.entries(&node, |_| true);
-        assert_eq!((entries.len(), entries[0].user.as_deref()), (AUDIT_SERIES_OF_ADDRESS_MAX + 2, Some("bob")));
-        assert_eq!(entries.iter().map(|entry| entry.count).sum::<u64>(), 10_001);
+        assert_eq!((entries.len(), entries[0].1.user.as_deref()), (AUDIT_SERIES_OF_ADDRESS_MAX + 2, Some("bob")));
+        assert_eq!(entries.iter().map(|(_, entry)| entry.count).sum::<u64>(), 10_001);
     }
 }

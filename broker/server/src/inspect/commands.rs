@@ -9,21 +9,18 @@
 //! {"command":"disconnect","client":"ID"}
 //! ```
 
-use std::sync::Arc;
-
 use primer::{
     face::{Carrying, CommandError, Commands, Fields},
-    system::{random, spawn_blocking},
+    system::random,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::{
     inspector::Inspector,
-    model::{AuditEntry, Selection, cut},
+    model::{AuditSelection, Selection, cut},
     questions::{AskWhy, ListIncidents, Trace},
 };
-use crate::hub::Hub;
 
 const COMMANDS: &str = "getOverview, why, listIncidents, listAudit, trace, disconnect";
 /// Default and maximum number of rows of a list.
@@ -71,11 +68,12 @@ impl Commands for BrokerCommands {
                         client: fields.text_if_any("client")?,
                         limit: fields.count("limit", ROWS.0, ROWS.1)?,
                     };
+                    let node = fields.text_if_any("node")?;
                     fields.finish()?;
-                    let (incidents, missing) = inspector.incidents(question).await?;
+                    let (incidents, missing) = inspector.incidents(question, node.as_deref()).await?;
                     Ok(json!({"incidents": incidents, "missing": missing}))
                 }
-                "listAudit" => list_audit(inspector.hub()?, fields).await,
+                "listAudit" => list_audit(inspector, fields).await,
                 "disconnect" => {
                     let client = fields.text("client")?;
                     fields.finish()?;
@@ -88,18 +86,16 @@ impl Commands for BrokerCommands {
     }
 }
 
-async fn list_audit(hub: Arc<Hub>, mut fields: Fields) -> Result<Value, CommandError> {
-    let kind = choice(&mut fields, "kind")?;
-    let user = fields.text_if_any("user")?;
-    let skip = fields.number_if_any("skip", &(0..=u32::MAX.into()))?.unwrap_or(0);
-    let limit = fields.count("limit", ROWS.0, ROWS.1)?;
-    fields.finish()?;
-    let list = move || {
-        let all = hub.audit.entries(&hub.plane.node, |entry| entry.matches(kind, user.as_deref()));
-        let page: Vec<&AuditEntry> = all.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX)).take(limit).collect();
-        json!({"entries": page, "count": all.len()})
+async fn list_audit(inspector: &Inspector, mut fields: Fields) -> Result<Value, CommandError> {
+    let selection = AuditSelection {
+        kind: choice(&mut fields, "kind")?,
+        user: fields.text_if_any("user")?,
+        node: fields.text_if_any("node")?,
+        skip: fields.number_if_any("skip", &(0..=u32::MAX.into()))?.unwrap_or(0) as usize,
+        limit: fields.count("limit", ROWS.0, ROWS.1)?,
     };
-    spawn_blocking(list).await.map_err(|_| CommandError::stopping())
+    fields.finish()?;
+    Ok(json!(inspector.audit(&selection).await?))
 }
 
 fn topic(fields: &mut Fields) -> Result<Option<String>, String> {

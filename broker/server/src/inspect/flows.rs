@@ -51,7 +51,7 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let (samples, window_ms) = hub.watch.samples(now_ms);
     let is_loss =
         |one: &Incident| one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE].contains(&&*one.reason);
-    let losses = hub.incidents.last(usize::MAX, |one| now_ms < one.at_ms + LOSS_WINDOW_MS && is_loss(&one.incident));
+    let losses = hub.incidents.last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
         losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
     let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();

@@ -5,10 +5,11 @@ use std::{
     fmt::Display,
     hash::BuildHasher,
     net::SocketAddr,
+    ops::Range,
 };
 
 use parking_lot::Mutex;
-use primer::drops::Reason;
+use primer::{drops::Reason, face::Clock};
 
 use super::model::{Incident, Kind, Severity, cut};
 use crate::{
@@ -51,10 +52,24 @@ impl<'e> Event<'e> {
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(super) incident: Incident,
-    /// Time by the node's clock, which no operator sets.
-    pub(super) at_ms: u64,
+    /// Time by the node's clock, which no operator sets; `None` for an incident of an earlier process.
+    at_ms: Option<u64>,
     /// Client and action of a denial, to find the rule later.
     pub(super) denied: Option<Box<(Identity, Action)>>,
+}
+
+impl Entry {
+    /// Returns true if this process has had the incident within the last `span_ms`.
+    pub(super) fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
+        self.at_ms.is_some_and(|at_ms| now_ms < at_ms + span_ms)
+    }
+
+    pub(super) fn age_ms(&self, clock: &Clock) -> u64 {
+        match self.at_ms {
+            Some(at_ms) => clock.now_ms().saturating_sub(at_ms),
+            None => clock.unix_ms().saturating_sub(self.incident.unix_ms),
+        }
+    }
 }
 
 impl Incident {
@@ -125,12 +140,39 @@ impl Incidents {
         let user = identity.and_then(|one| Some(cut(one.username.as_deref()?).to_owned()));
         let [client, topic, reason, detail] =
             [client, topic, reason, &detail.to_string()].map(|text| cut(text).to_owned());
-        let incident = Incident { unix_ms: unix_ms(), kind, client, user, from, topic, reason, detail, count };
+        let incident = Incident {
+            unix_ms: unix_ms(),
+            node: String::new(),
+            kind,
+            client,
+            user,
+            from,
+            topic,
+            reason,
+            detail,
+            count,
+        };
         ring.entries.push_back(Entry {
             incident,
-            at_ms: now_ms,
+            at_ms: Some(now_ms),
             denied: denied.map(|(action, one)| Box::new((one.clone(), action))),
         });
+    }
+
+    /// Adds incidents of earlier processes, given newest first, as far as there is room.
+    pub(crate) fn restore(&self, incidents: impl Iterator<Item = Incident>) {
+        for incident in incidents {
+            let mut ring = self.rings[incident.kind as usize].lock();
+            if ring.entries.len() < INCIDENTS_MAX {
+                ring.entries.push_front(Entry { incident, at_ms: None, denied: None });
+            }
+        }
+    }
+
+    /// Returns the last incidents of each kind within a period of the node's clock, newest first. A period that begins
+    /// with `None` includes earlier processes.
+    pub(crate) fn during(&self, period: &Range<Option<u64>>, each_max: usize) -> Vec<Incident> {
+        self.last(each_max, |one| period.contains(&one.at_ms)).into_iter().map(|one| one.incident).collect()
     }
 
     /// Returns the last entries of each kind for which `is_wanted` returns true, newest first.
@@ -139,7 +181,7 @@ impl Incidents {
         for ring in &self.rings {
             all.extend(ring.lock().entries.iter().rev().filter(|one| is_wanted(one)).take(each_max).cloned());
         }
-        all.sort_by_key(|one| std::cmp::Reverse(one.at_ms));
+        all.sort_by_key(|one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
         all
     }
 }

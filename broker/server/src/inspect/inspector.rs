@@ -2,22 +2,24 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeSet,
     sync::{Arc, Weak},
 };
 
 use futures_util::future::{join, join_all};
 use primer::{
-    cluster::{Call, Calls, Peer},
+    cluster::{Call, Calls, Cluster, Peer},
     face::CommandError,
 };
 
 use super::{
     flows::rejoined,
     merge,
-    model::{Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut},
+    model::{AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut},
     overview::Observer,
     questions::{
-        self, AskWhy, Disconnect, GetOverview, ListIncidents, ListSubscribers, ListTopics, Question, Trace, WhyReply,
+        self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Question,
+        Trace, WhyReply,
     },
 };
 use crate::{
@@ -51,32 +53,32 @@ impl Inspector {
     }
 
     pub(crate) async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
-        let is_wanted = |node: &str| selection.node.as_ref().is_none_or(|only| only == node);
-        let Replies { mut by_node, missing } = self.ask(GetOverview(selection.clone()), is_wanted).await?;
+        let Replies { mut by_node, missing } =
+            self.ask(GetOverview(selection.clone()), selection.node.as_deref()).await?;
         if self.hub()?.plane.node.cluster().is_none() && !by_node.is_empty() {
             return Ok(by_node.remove(0).1);
         }
         self.add_subscribers(&mut by_node, &missing).await?;
-        let Some(all) = merge::overviews(by_node.into_iter().map(|(_, part)| part).collect()) else {
-            let node = cut(selection.node.as_deref().unwrap_or_default());
-            return Err(match missing.is_empty() {
-                true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
-                false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
-            });
-        };
+        let parts = by_node.into_iter().map(|(_, part)| part).collect();
+        let all = merge::overviews(parts).ok_or_else(CommandError::stopping)?;
         // Each node has applied the filter, and joined names need not contain it any more.
         Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
     }
 
-    pub(crate) async fn topics(&self, filter: String, limit: usize) -> Result<LiveTopics, CommandError> {
-        let Replies { by_node, missing } = self.ask(ListTopics { filter, limit }, |_| true).await?;
+    pub(crate) async fn topics(
+        &self,
+        filter: String,
+        limit: usize,
+        node: Option<&str>,
+    ) -> Result<LiveTopics, CommandError> {
+        let Replies { by_node, missing } = self.ask(ListTopics { filter, limit }, node).await?;
         let unix_ms = self.hub()?.plane.clock.unix_ms();
         Ok(LiveTopics { unix_ms, missing, ..merge::topics(by_node.into_iter().map(|(_, part)| part), limit) })
     }
 
     /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
     pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
-        let Replies { mut by_node, missing } = self.ask(question.clone(), |_| true).await?;
+        let Replies { mut by_node, missing } = self.ask(question.clone(), None).await?;
         by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
             let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
             Reverse((*has_session, last.map(|last| last.unix_ms)))
@@ -92,17 +94,37 @@ impl Inspector {
     pub(super) async fn incidents(
         &self,
         question: ListIncidents,
+        node: Option<&str>,
     ) -> Result<(Vec<Incident>, Vec<String>), CommandError> {
         let limit = question.limit;
-        let Replies { by_node, missing } = self.ask(question, |_| true).await?;
-        let mut all: Vec<Incident> = by_node.into_iter().flat_map(|(_, part)| part).collect();
-        all.sort_by_key(|one| Reverse(one.unix_ms));
+        let Replies { by_node, missing } = self.ask(question, node).await?;
+        // A single node knows the order of its incidents better than its wall clock does.
+        let needs_sorting = by_node.len() > 1;
+        let mut all = Vec::new();
+        for (node, part) in by_node {
+            all.extend(part.into_iter().map(|one| Incident { node: node.clone(), ..one }));
+        }
+        if needs_sorting {
+            all.sort_by_key(|one| Reverse(one.unix_ms));
+        }
         all.truncate(limit);
         Ok((all, missing))
     }
 
+    pub(crate) async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
+        let own = self.hub()?.node_name().into_owned();
+        let changes_from = selection.node.clone().unwrap_or(own);
+        let question = ListAuditEntries { selection: selection.clone(), changes_from };
+        let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
+        let count = by_node.iter().map(|(_, part)| part.count).fold(0, usize::saturating_add);
+        let mut all: Vec<_> = by_node.into_iter().flat_map(|(_, part)| part.entries).collect();
+        all.sort_by(|(a, _), (b, _)| b.cmp(a));
+        let entries = all.into_iter().skip(selection.skip).take(selection.limit).map(|(_, entry)| entry).collect();
+        Ok(AuditPage { entries, count, missing })
+    }
+
     pub(super) async fn trace(&self, question: Trace) -> Result<Traced, CommandError> {
-        let mut parts = self.ask(question, |_| true).await?.by_node.into_iter().map(|(_, part)| part);
+        let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
         let mut all =
             parts.next().ok_or_else(|| format!("{TRACES_MAX} traces are running: end one, and wait 10 seconds"))?;
         for part in parts {
@@ -114,7 +136,7 @@ impl Inspector {
     }
 
     pub(super) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
-        let replies = self.ask(Disconnect { client: client.to_owned() }, |_| true).await?;
+        let replies = self.ask(Disconnect { client: client.to_owned() }, None).await?;
         if replies.by_node.iter().any(|(_, was_connected)| *was_connected) {
             return Ok(());
         }
@@ -129,9 +151,9 @@ impl Inspector {
     pub(crate) async fn call_others<C: Call>(&self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
         let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
         let cluster = self.hub.upgrade().and_then(|hub| hub.plane.node.cluster().cloned());
-        let Some(cluster) = cluster.as_ref().filter(|cluster| !cluster.has_ended()) else { return replies };
-        let mut peers = cluster.brokers();
-        peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&peer.member.name));
+        let Some(cluster) = cluster.as_ref() else { return replies };
+        let mut peers = other_brokers(cluster);
+        peers.retain(|peer| is_wanted(&peer.member.name));
         let call_one = |peer: Peer| async move {
             // On a link that is too thin, the replies would hold up the messages of devices.
             if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
@@ -153,18 +175,50 @@ impl Inspector {
         self.hub.upgrade().ok_or_else(CommandError::stopping)
     }
 
-    /// Asks the brokers that are wanted. The reply of the local node comes first.
-    async fn ask<Q: Question>(
+    /// Returns the names of all brokers, in order.
+    pub(crate) fn node_names(&self) -> Vec<String> {
+        let Some(hub) = self.hub.upgrade() else { return Vec::new() };
+        let others = hub.plane.node.cluster().into_iter().flat_map(other_brokers).map(|peer| peer.member.name);
+        let names: BTreeSet<String> = others.chain([hub.node_name().into_owned()]).collect();
+        names.into_iter().collect()
+    }
+
+    /// Calls all brokers, or the one named `node`, which then has to reply. `own` makes the reply of the local node.
+    pub(crate) async fn gather<C: Call>(
         &self,
-        question: Q,
+        call: &C,
+        node: Option<&str>,
+        own: impl Future<Output = Option<C::Reply>>,
+    ) -> Result<Replies<C::Reply>, CommandError> {
+        let replies = self.call_all(call, |name| node.is_none_or(|only| only == name), own).await?;
+        let Some(node) = node.filter(|_| replies.by_node.is_empty()).map(cut) else { return Ok(replies) };
+        Err(match replies.missing.is_empty() {
+            true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
+            false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
+        })
+    }
+
+    /// Asks all brokers, or the one named `node`.
+    async fn ask<Q: Question>(&self, question: Q, node: Option<&str>) -> Result<Replies<Q::Reply>, CommandError> {
+        let own = question.clone().answer(self.hub()?, self.observer.clone());
+        self.gather(&question, node, own).await
+    }
+
+    /// Calls the brokers that are wanted. The reply of the local node comes first.
+    async fn call_all<C: Call>(
+        &self,
+        call: &C,
         is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Replies<Q::Reply>, CommandError> {
-        let hub = self.hub()?;
-        let own = hub.node_name().into_owned();
-        let answering = is_wanted(&own).then(|| question.clone().answer(hub, self.observer.clone()));
-        let (reply, mut replies) = join(async { answering?.await }, self.call_others(&question, is_wanted)).await;
-        if let Some(reply) = reply {
-            replies.by_node.insert(0, (own, reply));
+        own: impl Future<Output = Option<C::Reply>>,
+    ) -> Result<Replies<C::Reply>, CommandError> {
+        let name = self.hub()?.node_name().into_owned();
+        if !is_wanted(&name) {
+            return Ok(self.call_others(call, is_wanted).await);
+        }
+        let (reply, mut replies) = join(own, self.call_others(call, is_wanted)).await;
+        match reply {
+            Some(reply) => replies.by_node.insert(0, (name, reply)),
+            None => replies.missing.push(name),
         }
         Ok(replies)
     }
@@ -175,7 +229,9 @@ impl Inspector {
         if topics.is_empty() {
             return Ok(());
         }
-        let replies = self.ask(ListSubscribers(topics), |node| missing.iter().all(|one| one != node)).await?;
+        let question = ListSubscribers(topics);
+        let own = question.clone().answer(self.hub()?, self.observer.clone());
+        let replies = self.call_all(&question, |node| missing.iter().all(|one| one != node), own).await?;
         for (node, lists) in replies.by_node {
             let mut lists = lists.iter();
             for (origin, part) in &mut *parts {
@@ -188,6 +244,13 @@ impl Inspector {
         }
         Ok(())
     }
+}
+
+/// Returns the other members that have clients.
+fn other_brokers(cluster: &Cluster) -> Vec<Peer> {
+    let mut peers = if cluster.has_ended() { Vec::new() } else { cluster.brokers() };
+    peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness);
+    peers
 }
 
 /// Returns topics that stand for a flow. One that has only losses has no samples.

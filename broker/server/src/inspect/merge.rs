@@ -8,10 +8,10 @@ use std::{
 use super::{
     alarms,
     flows::{self, SAMPLES_MAX, counted, kind, rejoined},
-    model::{Finding, Flow, LiveTopics, Overview, QueueRow, TopicRow},
+    model::{Finding, Flow, LiveTopics, Overview, QueueRow, StoreRow, TopicRow},
 };
 
-/// Joins the overviews of nodes. Time and store are those of the first one.
+/// Joins the overviews of nodes. The time is that of the first one.
 pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     for part in &mut parts {
         part.alarms.iter_mut().for_each(|alarm| alarm.nodes = vec![part.node.clone()]);
@@ -55,12 +55,26 @@ fn append(mut all: Overview, part: Overview) -> Overview {
     all.flow_count = all.flow_count.saturating_add(part.flow_count);
     all.in_rate += part.in_rate;
     all.out_rate += part.out_rate;
+    all.store = all.store.into_iter().chain(part.store).reduce(add_store);
     all.nodes.extend(part.nodes);
     all.alarms.extend(part.alarms);
     all.clients.extend(part.clients);
     all.flows.extend(part.flows);
     all.queues.extend(part.queues);
     all
+}
+
+fn add_store(all: StoreRow, part: StoreRow) -> StoreRow {
+    StoreRow {
+        written_today_bytes: all.written_today_bytes.saturating_add(part.written_today_bytes),
+        daily_budget_bytes: all.daily_budget_bytes.saturating_add(part.daily_budget_bytes),
+        write_rate: all.write_rate + part.write_rate,
+        payload_rate: all.payload_rate + part.payload_rate,
+        commit_rate: all.commit_rate + part.commit_rate,
+        live_bytes: all.live_bytes.saturating_add(part.live_bytes),
+        file_bytes: all.file_bytes.saturating_add(part.file_bytes),
+        limit_bytes: all.limit_bytes.saturating_add(part.limit_bytes),
+    }
 }
 
 /// Adds each row to the first one with the same key.

@@ -45,7 +45,7 @@ pub struct Overview {
     pub flows: Vec<Flow>,
     /// Longest queues.
     pub queues: Vec<QueueRow>,
-    /// Store of the node that was asked; missing for a broker in memory.
+    /// Sums over the stores of the nodes; missing for brokers in memory.
     pub store: Option<StoreRow>,
     /// Time of the figures, in milliseconds since 1970.
     pub unix_ms: u64,
@@ -392,6 +392,10 @@ pub enum Kind {
 pub struct Incident {
     /// Time of the first event, in milliseconds since 1970.
     pub unix_ms: u64,
+    /// Name of the node at which it happened.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub node: String,
     /// Kind.
     pub kind: Kind,
     /// Client identifier.
@@ -445,6 +449,33 @@ pub struct AuditEntry {
     pub what: String,
     /// Number of events. Repeated sign-ins and refusals share an entry for an hour.
     pub count: u64,
+}
+
+/// Part of the audit trail that a viewer wants.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct AuditSelection {
+    /// Kind of the entries.
+    pub kind: Option<AuditKind>,
+    /// User or API key.
+    pub user: Option<String>,
+    /// Name of one node; `None` for the cluster.
+    pub node: Option<String>,
+    /// Number of newer entries to leave out.
+    pub skip: usize,
+    /// Maximum number of entries.
+    pub limit: usize,
+}
+
+/// Page of the audit trail.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct AuditPage {
+    /// Entries, newest first.
+    pub entries: Vec<AuditEntry>,
+    /// Number of entries on all pages.
+    pub count: usize,
+    /// Nodes that have not answered in time. Their sign-ins and refusals are missing.
+    #[serde(default)]
+    pub missing: Vec<String>,
 }
 
 impl AuditEntry {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     flows, merge,
-    model::{Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut},
+    model::{AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut},
     overview::Observer,
     why,
 };
@@ -33,6 +33,7 @@ pub(super) fn serve_all(hub: &Arc<Hub>, observer: &Observer) {
     serve::<ListTopics>(hub, observer.clone());
     serve::<AskWhy>(hub, observer.clone());
     serve::<ListIncidents>(hub, observer.clone());
+    serve::<ListAuditEntries>(hub, observer.clone());
     serve::<Trace>(hub, observer.clone());
     serve::<Disconnect>(hub, observer.clone());
 }
@@ -141,6 +142,42 @@ impl Question for ListIncidents {
                 && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
         });
         Some(last.into_iter().take(limit).map(|one| one.incident).collect())
+    }
+}
+
+/// Asks for the newest entries of the audit trail, up to the end of a page.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListAuditEntries {
+    pub(super) selection: AuditSelection,
+    /// The one node that lists changes, because all nodes have all of them.
+    pub(super) changes_from: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct AuditReply {
+    /// Entries with their keys, which order the entries of all nodes.
+    pub(super) entries: Vec<(String, AuditEntry)>,
+    pub(super) count: usize,
+}
+
+impl Call for ListAuditEntries {
+    const CHANNEL: &'static str = "$cluster/inspect/audit";
+    type Reply = AuditReply;
+}
+
+impl Question for ListAuditEntries {
+    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+        let AuditSelection { kind, user, node, skip, limit } = self.selection;
+        let lists_changes = hub.node_name() == self.changes_from;
+        let is_wanted = move |entry: &AuditEntry| {
+            let is_of_node = node.as_ref().is_none_or(|node| *node == entry.node);
+            let is_listed_here = entry.kind != AuditKind::Change || lists_changes && is_of_node;
+            is_listed_here && entry.matches(kind, user.as_deref())
+        };
+        let mut entries = spawn_blocking(move || hub.audit.entries(&hub.plane.node, is_wanted)).await.ok()?;
+        let count = entries.len();
+        entries.truncate(skip.saturating_add(limit));
+        Some(AuditReply { entries, count })
     }
 }
 

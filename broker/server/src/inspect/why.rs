@@ -70,7 +70,7 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
 
 /// Returns an incident with the rule behind its denial, as the rules are now.
 fn explained(hub: &Hub, entry: &Entry) -> Incident {
-    let mut incident = entry.incident.clone();
+    let mut incident = Incident { node: hub.node_name().into_owned(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| {
             let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());
@@ -149,8 +149,8 @@ impl Inquiry<'_> {
         self.incidents.iter().filter(|one| one.incident.client == self.client)
     }
 
-    const fn is_recent(&self, entry: &Entry) -> bool {
-        self.now_ms < entry.at_ms + RECENT_MS
+    fn is_recent(&self, entry: &Entry) -> bool {
+        entry.is_within(RECENT_MS, self.now_ms)
     }
 
     /// Returns the last ending or refused CONNECT, as the rest of a sentence.
@@ -160,7 +160,7 @@ impl Inquiry<'_> {
         let what = if last.incident.kind == Kind::Ending { "ended" } else { "was refused" };
         Some(format!(
             "; its last connection {what} {} ago: {}",
-            span(self.now_ms.saturating_sub(last.at_ms)),
+            span(last.age_ms(&self.hub.plane.clock)),
             last.incident.detail
         ))
     }
@@ -379,7 +379,7 @@ impl Inquiry<'_> {
                 .is_none_or(|(identity, action)| denial(self.hub, identity, topic, *action).is_some());
             let text = format!(
                 "the publisher {client} was refused {} ago: {detail}",
-                span(self.now_ms.saturating_sub(entry.at_ms))
+                span(entry.age_ms(&self.hub.plane.clock))
             );
             self.add(
                 if still_holds && self.is_recent(entry) { Fault } else { Warning },

@@ -82,6 +82,19 @@ impl Filters {
         }
     }
 
+    /// Returns the number of shared subscriptions.
+    pub(crate) fn shared_len(&self) -> usize {
+        const PREFIX: &str = "$share/";
+        match self {
+            Self::None => 0,
+            Self::One(filter, _) => filter.starts_with(PREFIX).into(),
+            Self::Many(filters) => filters
+                .range::<str, _>((Bound::Included(PREFIX), Bound::Unbounded))
+                .take_while(|(filter, _)| filter.starts_with(PREFIX))
+                .count(),
+        }
+    }
+
     /// Returns the first filters, cut for people.
     pub(crate) fn first(&self, count: usize) -> Vec<String> {
         let mut first = Vec::new();

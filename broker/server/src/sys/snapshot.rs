@@ -105,6 +105,15 @@ pub struct Snapshot {
     pub unsubscribes: u64,
     /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2. Every 64th read is measured.
     pub ack_times: [Histogram; 2],
+    served: Served,
+}
+
+/// Figures of the sessions that the node serves. Other sessions are copies from other nodes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Served {
+    sessions: u64,
+    subscriptions: u64,
+    shared_subscriptions: u64,
 }
 
 impl Snapshot {
@@ -114,11 +123,17 @@ impl Snapshot {
         let mut connected = 0;
         let mut queued = 0;
         let mut queued_bytes = 0;
+        let mut served = Served::default();
         for session in &sessions {
             let state = session.lock();
             connected += u64::from(state.is_connected());
             queued += state.queue.len() as u64;
             queued_bytes += state.queue.bytes() as u64;
+            if state.is_served_here() {
+                served.sessions += 1;
+                served.subscriptions += state.subscriptions.len() as u64;
+                served.shared_subscriptions += state.subscriptions.shared_len() as u64;
+            }
         }
         let node = &hub.plane.node;
         Self {
@@ -126,6 +141,7 @@ impl Snapshot {
             connected,
             queued,
             queued_bytes,
+            served,
             delayed: hub.delayed() as u64,
             session_drops: hub.session_drops.all(),
             queues: node.infos(),
@@ -191,6 +207,13 @@ impl Snapshot {
             ack_times: *c.ack_times.lock(),
             ..*walked
         }
+    }
+
+    /// Leaves out the sessions and subscriptions of other nodes, so that a sum over all nodes counts each of them once.
+    #[must_use]
+    pub fn without_copies(self) -> Self {
+        let Served { sessions, subscriptions, shared_subscriptions } = self.served;
+        Self { sessions, subscriptions, shared_subscriptions, ..self }
     }
 
     /// Returns the number of messages that were not delivered.

@@ -1,10 +1,9 @@
 //! `primer audit`: the audit trail of a running broker.
 
-use std::process::ExitCode;
+use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
-use primer_broker::inspect::model::AuditEntry;
-use serde::Deserialize;
+use primer_broker::inspect::model::{AuditEntry, AuditPage};
 use serde_json::json;
 
 use super::{CHANNEL, ask};
@@ -26,6 +25,9 @@ pub(crate) struct Audit {
     /// Show only the entries of this user or API key.
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
+    /// Show one node in place of the whole cluster.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
     /// Number of entries, from the newest.
     #[arg(long, default_value_t = 50)]
     limit: usize,
@@ -33,24 +35,24 @@ pub(crate) struct Audit {
     target: Target,
 }
 
-#[derive(Debug, Deserialize)]
-struct Page {
-    entries: Vec<AuditEntry>,
-}
-
 pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
     let mut control = Control::connect(&audit.target, &CHANNEL)?;
     let mut entries = Vec::new();
+    let mut missing = BTreeSet::new();
     for skip in (0..audit.limit).step_by(PAGE) {
         let limit = PAGE.min(audit.limit - skip);
-        let fields = json!({"kind": audit.kind, "user": audit.by, "skip": skip, "limit": limit});
-        let page: Page = ask(&mut control, "listAudit", fields)?;
+        let fields = json!({"kind": audit.kind, "user": audit.by, "node": audit.node, "skip": skip, "limit": limit});
+        let page: AuditPage = ask(&mut control, "listAudit", fields)?;
+        missing.extend(page.missing);
         if page.entries.is_empty() {
             break;
         }
         entries.extend(page.entries);
     }
-    print(&audit.target, &json!({"entries": entries}), |_| text(&entries))?;
+    print(&audit.target, &json!({"entries": entries, "missing": missing}), |_| text(&entries))?;
+    for node in &missing {
+        eprintln!("primer: no answer from {}, so its sign-ins and refusals are missing", plain(node));
+    }
     control.end()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,7 @@
 //! Pages of `primer top`, as text.
 
 use clap::ValueEnum;
-use primer_broker::inspect::model::{Finding, Flow, Overview};
+use primer_broker::inspect::model::{Finding, Flow, NodeShare, Overview};
 use serde_json::Value;
 
 use crate::{
@@ -142,20 +142,25 @@ fn rules(stats: &Value) -> String {
 }
 
 fn store(all: &Overview) -> String {
-    let Some(store) = &all.store else {
+    if all.store.is_none() {
         return "Messages are in memory only: `primer serve --data DIR` stores them\n".to_owned();
+    }
+    let row = |node: &NodeShare| {
+        let store = node.store.as_ref()?;
+        let budget = if store.daily_budget_bytes == 0 { "-".to_owned() } else { bytes(store.daily_budget_bytes) };
+        Some([
+            node.name.clone(),
+            bytes(store.write_rate as u64),
+            bytes(store.payload_rate as u64),
+            rate(store.commit_rate),
+            bytes(store.written_today_bytes),
+            budget,
+            bytes(store.live_bytes),
+            bytes(store.file_bytes),
+            bytes(store.limit_bytes),
+        ])
     };
-    let budget = if store.daily_budget_bytes == 0 { "-".to_owned() } else { bytes(store.daily_budget_bytes) };
-    let row = [
-        bytes(store.write_rate as u64),
-        bytes(store.payload_rate as u64),
-        rate(store.commit_rate),
-        bytes(store.written_today_bytes),
-        budget,
-        bytes(store.live_bytes),
-        bytes(store.file_bytes),
-        bytes(store.limit_bytes),
-    ];
-    let figures = table("WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT", [row].into_iter());
+    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT";
+    let figures = table(header, all.nodes.iter().filter_map(row));
     format!("{figures}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
 }

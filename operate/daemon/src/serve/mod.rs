@@ -17,6 +17,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use primer_admin::Admin;
 use primer_bridge::Bridges;
 use primer_broker::{Broker, access::Guard, bridging::Bridging};
 use primer_config::{Flags, Settings};
@@ -130,7 +131,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
                     }
                 }
     }
-    let cut = stop(broker, fleet, bridges, settings.drain_timeout).await;
+    let cut = stop(broker, fleet, bridges, admin.as_ref(), settings.drain_timeout).await;
     drop(mapping);
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
@@ -138,7 +139,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
 }
 
 /// Stops the broker. Returns the number of connections that were cut.
-async fn stop(broker: Broker, fleet: Option<Fleet>, bridges: Bridges, drain: Duration) -> u64 {
+async fn stop(broker: Broker, fleet: Option<Fleet>, bridges: Bridges, admin: Option<&Admin>, drain: Duration) -> u64 {
     systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
     tracing::info!("Stopping: clients have up to {} s to receive pending messages", drain.as_secs());
     let last = async {
@@ -146,6 +147,9 @@ async fn stop(broker: Broker, fleet: Option<Fleet>, bridges: Bridges, drain: Dur
             fleet.stop().await;
         }
         bridges.stop(drain).await;
+        if let Some(admin) = admin {
+            admin.save_history().await;
+        }
     };
     broker.shutdown_with(drain, last).await
 }

@@ -1,6 +1,6 @@
-//! Clients of this node, and persistent sessions of all nodes.
+//! Clients and sessions of all nodes.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
 use axum::{
     Extension, Json,
@@ -10,6 +10,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::future::join_all;
+use primer::cluster::Call;
 use primer_broker::console::{Console, SessionError, SessionInfo, SessionMessage};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,6 +19,7 @@ use utoipa_axum::routes;
 
 use super::{
     elsewhere::{ClientRequest, at_its_node},
+    gather::{ClusterAnswer, Gathered, NodeRequest, Rows, Scope, SessionList, missing_header},
     page::{Page, Paging, check_bulk, cut, read_time, time},
     routes::Routes,
 };
@@ -96,14 +98,14 @@ impl Client {
     }
 }
 
-#[derive(PartialEq, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ConnState {
     Connected,
     Disconnected,
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Filter {
     clientid: Option<String>,
@@ -112,7 +114,6 @@ struct Filter {
     like_clientid: Option<String>,
     /// Part of the user name.
     like_username: Option<String>,
-    node: Option<String>,
     #[param(value_type = Option<String>)]
     ip_address: Option<IpAddr>,
     #[param(inline)]
@@ -125,63 +126,106 @@ struct Filter {
     /// Names of fields with commas between, or `all`.
     fields: Option<String>,
     /// `meta.cursor` of the page before.
-    cursor: Option<u64>,
+    cursor: Option<String>,
 }
 
 impl Filter {
-    fn admits(&self, node: &str, one: &SessionInfo) -> bool {
+    fn admits(&self, one: &SessionInfo) -> bool {
         let user = one.identity.as_ref().and_then(|identity| identity.username.as_deref()).unwrap_or_default();
-        self.cursor.is_none_or(|last| one.number > last)
-            && self.clientid.as_deref().is_none_or(|id| *id == *one.id)
+        self.clientid.as_deref().is_none_or(|id| *id == *one.id)
             && self.username.as_deref().is_none_or(|name| name == user)
             && self.like_clientid.as_deref().is_none_or(|part| one.id.contains(part))
             && self.like_username.as_deref().is_none_or(|part| user.contains(part))
-            && self.node.as_deref().is_none_or(|name| name == one.home.as_deref().unwrap_or(node))
             && self.ip_address.is_none_or(|ip| one.identity.as_ref().is_some_and(|identity| identity.peer.ip() == ip))
             && self.conn_state.as_ref().is_none_or(|state| (*state == ConnState::Connected) == one.is_connected)
             && self.proto_ver.is_none_or(|level| Some(level) == one.level)
             && self.clean_start.is_none_or(|is| is == one.clean_start)
     }
+}
 
-    fn page(&self, console: &Console, paging: Paging) -> Answer<Page<Value>> {
+/// List of clients. Each row has the number of its session.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Clients {
+    filter: Filter,
+    connected_unix_ms: RangeInclusive<u64>,
+    /// Node and number of the last session of the page before.
+    after: Option<(String, u64)>,
+}
+
+impl Clients {
+    fn of(filter: Filter) -> Result<Self, ApiError> {
         let bound = |name, text: &Option<String>| text.as_ref().map(|text| read_time(name, text, 1)).transpose();
-        let times = bound("gte_connected_at", &self.gte_connected_at)?.unwrap_or(0)
-            ..=bound("lte_connected_at", &self.lte_connected_at)?.unwrap_or(u64::MAX);
-        let fields: Option<BTreeSet<&str>> =
-            self.fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
-        let node = console.node_name();
-        let mut last = 0;
-        let wanted = console
-            .sessions()
-            .filter(|one| self.admits(&node, one) && times.contains(&one.connected_unix_ms.unwrap_or(0)));
-        let mut page = paging.of(wanted, |one| {
-            last = one.number;
-            let mut row = json!(Client::of(console, one));
-            if let Some((row, fields)) = row.as_object_mut().zip(fields.as_ref()) {
-                row.retain(|name, _| fields.contains(&**name));
-            }
-            row
-        });
-        page.meta.cursor = page.meta.hasnext.then(|| last.to_string());
-        Ok(Json(page))
+        let earliest = bound("gte_connected_at", &filter.gte_connected_at)?.unwrap_or(0);
+        let latest = bound("lte_connected_at", &filter.lte_connected_at)?.unwrap_or(u64::MAX);
+        let read_cursor = |text: &str| {
+            let place = text.split_once('-').and_then(|(number, node)| Some((node.to_owned(), number.parse().ok()?)));
+            place.ok_or_else(|| ApiError::bad("`cursor` is to be `meta.cursor` of an answer"))
+        };
+        let after = filter.cursor.as_deref().map(read_cursor).transpose()?;
+        Ok(Self { filter, connected_unix_ms: earliest..=latest, after })
     }
 }
 
-/// Lists the clients, oldest session first.
-#[utoipa::path(get, path = "/api/v5/clients", params(Paging, Filter), responses((status = 200, body = Page<Client>)))]
-async fn list_clients(app: AppState, paging: Query<Paging>, filter: Query<Filter>) -> Answer<Page<Value>> {
-    app.walk(move |console| filter.page(console, *paging)).await?
+impl SessionList for Clients {
+    const CHANNEL: &'static str = "$cluster/http/clients";
+    type Row = (u64, Client);
+
+    fn offer_rows(&self, console: &Console, home: &str, rows: &mut Rows<Self::Row>) {
+        let own = console.node_name();
+        let is_wanted = |one: &SessionInfo| {
+            one.home.as_deref().unwrap_or(&own) == home
+                && self.after.as_ref().is_none_or(|(node, number)| (home, one.number) > (node.as_str(), *number))
+                && self.connected_unix_ms.contains(&one.connected_unix_ms.unwrap_or(0))
+                && self.filter.admits(one)
+        };
+        for one in console.sessions().filter(is_wanted) {
+            rows.offer(|| (one.number, Client::of(console, one)));
+        }
+    }
+}
+
+/// Lists the clients, node by node, and oldest session first.
+#[utoipa::path(
+    get,
+    path = "/api/v5/clients",
+    params(Paging, Filter, Scope),
+    responses((status = 200, body = Page<Client>))
+)]
+async fn list_clients(
+    app: AppState,
+    paging: Query<Paging>,
+    filter: Query<Filter>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Value>> {
+    let Gathered { body, missing } = scope.page(&app, *paging, Clients::of(filter.0.clone())?).await?;
+    let Page { data, mut meta } = body;
+    meta.cursor = data.last().filter(|_| meta.hasnext).map(|(number, last)| format!("{number}-{}", last.node));
+    let fields: Option<BTreeSet<&str>> =
+        filter.fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
+    let row = |(_, client): (u64, Client)| {
+        let mut row = json!(client);
+        if let Some((row, fields)) = row.as_object_mut().zip(fields.as_ref()) {
+            row.retain(|name, _| fields.contains(&**name));
+        }
+        row
+    };
+    Ok(Gathered { body: Page { data: data.into_iter().map(row).collect(), meta }, missing })
 }
 
 /// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
 #[utoipa::path(
     get,
     path = "/api/v5/clients_v2",
-    params(Paging, Filter),
+    params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Client>))
 )]
-async fn scroll_clients(app: AppState, paging: Query<Paging>, filter: Query<Filter>) -> Answer<Page<Value>> {
-    list_clients(app, paging, filter).await
+async fn scroll_clients(
+    app: AppState,
+    paging: Query<Paging>,
+    filter: Query<Filter>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Value>> {
+    list_clients(app, paging, filter, scope).await
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -231,15 +275,30 @@ async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> R
     Ok((discards.then(|| Extension(Audit::Detail("with its session".to_owned()))), StatusCode::NO_CONTENT))
 }
 
-/// Disconnects those of the listed clients that are at this node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct DisconnectAll(Vec<String>);
+
+impl Call for DisconnectAll {
+    const CHANNEL: &'static str = "$cluster/http/disconnect-all";
+    type Reply = ();
+}
+
+impl NodeRequest for DisconnectAll {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        join_all(self.0.iter().map(|id| app.console.disconnect(id, false))).await;
+        Some(())
+    }
+}
+
+/// Disconnects the listed clients, at any node.
 #[utoipa::path(post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204)))]
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
     check_bulk(&ids)?;
-    join_all(ids.iter().map(|id| app.console.disconnect(id, false))).await;
-    Ok((Extension(Audit::Detail(ids.join(", "))), StatusCode::NO_CONTENT))
+    let replies = Scope { node: None }.ask(&app, DisconnectAll(ids.to_vec())).await?;
+    Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&replies.missing), StatusCode::NO_CONTENT))
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Encoding {
     Base64,
@@ -247,7 +306,7 @@ enum Encoding {
     None,
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Peek {
     /// `meta.position` of the page before.
@@ -257,7 +316,7 @@ struct Peek {
     payload: Option<Encoding>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 struct Held {
     msgid: String,
     topic: String,
@@ -266,20 +325,36 @@ struct Held {
     payload: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 struct HeldMeta {
     count: usize,
     /// Beginning of the next page, or `end_of_data`.
     position: String,
 }
 
-#[derive(Serialize, ToSchema)]
-struct HeldPage {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct HeldPage {
     data: Vec<Held>,
     meta: HeldMeta,
 }
 
-async fn held(app: &App, id: &str, is_sent: bool, paging: Paging, query: &Peek) -> Answer<HeldPage> {
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListHeld {
+    is_sent: bool,
+    limit: usize,
+    query: Peek,
+}
+
+impl ClientRequest for ListHeld {
+    const CHANNEL: &'static str = "$cluster/http/held";
+    type Reply = HeldPage;
+
+    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+        held(app, &client, self).await
+    }
+}
+
+async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld) -> Result<HeldPage, ApiError> {
     const END: &str = "end_of_data";
     let from = match query.position.as_deref() {
         None | Some("none") => 0,
@@ -288,7 +363,7 @@ async fn held(app: &App, id: &str, is_sent: bool, paging: Paging, query: &Peek) 
     };
     let ((messages, next), session) = app
         .console
-        .session_messages(id, is_sent, from, paging.limit())
+        .session_messages(id, is_sent, from, limit)
         .await
         .zip(app.console.session(id))
         .ok_or(SessionError::Unknown)?;
@@ -306,7 +381,7 @@ async fn held(app: &App, id: &str, is_sent: bool, paging: Paging, query: &Peek) 
         count: if is_sent { session.in_flight } else { session.waiting },
         position: next.map_or_else(|| END.to_owned(), |next| next.to_string()),
     };
-    Ok(Json(HeldPage { data: messages.into_iter().map(row).collect(), meta }))
+    Ok(HeldPage { data: messages.into_iter().map(row).collect(), meta })
 }
 
 /// Lists the unsent messages of a session.
@@ -317,7 +392,7 @@ async fn held(app: &App, id: &str, is_sent: bool, paging: Paging, query: &Peek) 
     responses((status = 200, body = HeldPage))
 )]
 async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, query: Query<Peek>) -> Answer<HeldPage> {
-    held(&app, &id, false, *paging, &query).await
+    at_its_node(&app, id.0, ListHeld { is_sent: false, limit: paging.limit(), query: query.0 }).await.map(Json)
 }
 
 /// Lists the unacknowledged messages of a session.
@@ -333,5 +408,5 @@ async fn list_in_flight(
     paging: Query<Paging>,
     query: Query<Peek>,
 ) -> Answer<HeldPage> {
-    held(&app, &id, true, *paging, &query).await
+    at_its_node(&app, id.0, ListHeld { is_sent: true, limit: paging.limit(), query: query.0 }).await.map(Json)
 }

@@ -1,14 +1,14 @@
-//! Nodes, counters, listeners and alarms, as EMQX shows them. Each node has only its own figures.
+//! Nodes, counters, listeners and alarms, as EMQX shows them.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::{
     Json,
     extract::{Path, Query},
 };
-use primer::cluster::Cluster;
+use primer::cluster::{Call, Cluster};
 use primer_broker::{
-    Snapshot,
+    console::Replies,
     inspect::model::{Finding, ListenerRow},
 };
 use serde::{Deserialize, Serialize};
@@ -17,14 +17,15 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
     page::{Page, Paging, time},
     routes::Routes,
 };
 use crate::{
     app::{App, AppState},
     error::{Answer, ApiError},
-    metrics::emqx::{self, Named},
-    monitor::history::{Point, Raised},
+    metrics::emqx,
+    monitor::history::Raised,
     options::Role,
 };
 
@@ -39,7 +40,6 @@ pub(super) fn add(all: &mut Routes<'_>) {
             routes!(get_node_stats),
             routes!(get_node_metrics),
             routes!(get_current),
-            routes!(get_history),
             routes!(list_listeners),
             routes!(list_alarms),
             routes!(list_authenticators),
@@ -48,15 +48,15 @@ pub(super) fn add(all: &mut Routes<'_>) {
     );
 }
 
-#[derive(Default, Serialize, ToSchema)]
-struct NodeRow {
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub(super) struct NodeRow {
     node: String,
     version: String,
-    edition: &'static str,
-    role: &'static str,
+    edition: String,
+    role: String,
     /// `running` or `stopped`.
-    node_status: &'static str,
-    /// Milliseconds. Only the asked node has this figure and the next figures.
+    node_status: String,
+    /// Milliseconds. A node that does not answer lacks this figure and the next figures.
     #[serde(skip_serializing_if = "Option::is_none")]
     uptime: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -77,50 +77,66 @@ struct NodeRow {
     load15: Option<f64>,
 }
 
-/// Lists the nodes.
-#[utoipa::path(get, path = "/api/v5/nodes", responses((status = 200, body = Vec<NodeRow>)))]
-async fn list_nodes(app: AppState) -> Json<Vec<NodeRow>> {
-    let (now, census) = app.monitor.read(&app.console).await;
-    let row = |node, version, is_running| NodeRow {
-        node,
-        version,
-        edition: "Opensource",
-        role: "core",
-        node_status: if is_running { "running" } else { "stopped" },
-        ..NodeRow::default()
-    };
-    let [load1, load5, load15] = census.process.load;
-    let own = NodeRow {
-        uptime: Some(now.uptime.as_millis() as u64),
-        connections: Some(now.sessions),
-        live_connections: Some(now.connected),
-        max_fds: census.process.files_max.map(|max| max as u64),
-        memory_used: Some(now.memory_bytes),
-        memory_total: Some(app.console.options().node.memory_bytes_max as u64),
-        load1,
-        load5,
-        load15,
-        ..row(app.console.node_name(), env!("CARGO_PKG_VERSION").to_owned(), true)
-    };
-    let others = app.console.node().cluster().into_iter().flat_map(Cluster::peers).filter(|peer| peer.link.is_some());
-    Json(
-        [own]
-            .into_iter()
-            .chain(others.map(|peer| row(peer.member.name.clone(), peer.member.version.clone(), peer.is_steady())))
-            .collect(),
-    )
+impl NodeRow {
+    fn new(node: String, version: String, is_running: bool) -> Self {
+        Self {
+            node,
+            version,
+            edition: "Opensource".to_owned(),
+            role: "core".to_owned(),
+            node_status: if is_running { "running" } else { "stopped" }.to_owned(),
+            ..Self::default()
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetNode;
+
+impl Call for GetNode {
+    const CHANNEL: &'static str = "$cluster/http/node";
+    type Reply = NodeRow;
+}
+
+impl NodeRequest for GetNode {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        let (now, census) = app.monitor.read(&app.console).await;
+        let now = now.without_copies();
+        let [load1, load5, load15] = census.process.load;
+        Some(NodeRow {
+            uptime: Some(now.uptime.as_millis() as u64),
+            connections: Some(now.sessions),
+            live_connections: Some(now.connected),
+            max_fds: census.process.files_max.map(|max| max as u64),
+            memory_used: Some(now.memory_bytes),
+            memory_total: Some(app.console.options().node.memory_bytes_max as u64),
+            load1,
+            load5,
+            load15,
+            ..NodeRow::new(app.console.node_name(), env!("CARGO_PKG_VERSION").to_owned(), true)
+        })
+    }
+}
+
+/// Lists the nodes. The node that is asked comes first.
+#[utoipa::path(get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>)))]
+async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<NodeRow>> {
+    let Replies { by_node, missing } = scope.ask(&app, GetNode).await?;
+    let mut rows: Vec<NodeRow> = by_node.into_iter().map(|(_, row)| row).collect();
+    for peer in app.console.node().cluster().into_iter().flat_map(Cluster::peers) {
+        let has_answered = rows.iter().any(|row| row.node == peer.member.name);
+        if scope.node.is_none() && peer.link.is_some() && !has_answered {
+            rows.push(NodeRow::new(peer.member.name.clone(), peer.member.version.clone(), peer.is_steady()));
+        }
+    }
+    Ok(Gathered { body: rows, missing })
 }
 
 /// Returns a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
-    list_nodes(app)
-        .await
-        .0
-        .into_iter()
-        .find(|row| row.node == *node)
-        .map(Json)
-        .ok_or_else(|| ApiError::missing("there is no such node"))
+    let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
+    rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
 }
 
 /// Numbers by name.
@@ -129,7 +145,7 @@ struct Numbers {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
     #[serde(flatten)]
-    all: BTreeMap<&'static str, u64>,
+    all: BTreeMap<String, u64>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -146,92 +162,87 @@ struct Aggregate {
     aggregate: Option<bool>,
 }
 
-async fn per_node(app: &App, query: &Aggregate, of: fn(&Snapshot) -> Named) -> Json<PerNode> {
-    let all = of(&app.monitor.read(&app.console).await.0);
-    Json(match query.aggregate {
-        Some(true) => PerNode::Sum(Numbers { node: None, all }),
-        _ => PerNode::Each(vec![Numbers { node: Some(app.console.node_name()), all }]),
-    })
+/// Gauges that have the same value at all nodes.
+const REPLICATED: [&str; 3] = ["retained.count", "retained_msg_count", "delayed.count"];
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum GetNumbers {
+    Gauges,
+    Counters,
+    Current,
 }
 
-async fn of_node(app: &App, node: &str, of: fn(&Snapshot) -> Named) -> Answer<Numbers> {
-    let own = app.console.node_name();
-    if node != own {
-        return Err(ApiError::missing(format!("this node is {own}: ask each node for its own figures")));
+impl Call for GetNumbers {
+    const CHANNEL: &'static str = "$cluster/http/numbers";
+    type Reply = BTreeMap<String, u64>;
+}
+
+impl NodeRequest for GetNumbers {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        let now = app.monitor.read(&app.console).await.0.without_copies();
+        let all = match self {
+            Self::Gauges => emqx::stats(&now),
+            Self::Counters => emqx::metrics(&now),
+            Self::Current => emqx::current(&now, app.monitor.history.lock().rates(&now)),
+        };
+        Some(all.into_iter().map(|(name, number)| (name.to_owned(), number)).collect())
     }
-    Ok(Json(Numbers { node: None, all: of(&app.monitor.read(&app.console).await.0) }))
 }
 
-/// Returns the gauges.
-#[utoipa::path(get, path = "/api/v5/stats", params(Aggregate), responses((status = 200, body = PerNode)))]
-async fn get_stats(app: AppState, query: Query<Aggregate>) -> Json<PerNode> {
-    per_node(&app, &query, emqx::stats).await
+async fn sum(app: &App, scope: &Scope, request: GetNumbers) -> ClusterAnswer<Numbers> {
+    let Replies { by_node, missing } = scope.ask(app, request).await?;
+    let mut all = BTreeMap::new();
+    for (name, number) in by_node.into_iter().flat_map(|(_, part)| part) {
+        let add = if REPLICATED.contains(&name.as_str()) { u64::max } else { u64::saturating_add };
+        let known = all.entry(name).or_insert(0);
+        *known = add(*known, number);
+    }
+    Ok(Gathered { body: Numbers { node: None, all }, missing })
+}
+
+async fn per_node(app: &App, query: &Aggregate, scope: &Scope, request: GetNumbers) -> ClusterAnswer<PerNode> {
+    if query.aggregate == Some(true) {
+        let Gathered { body, missing } = sum(app, scope, request).await?;
+        return Ok(Gathered { body: PerNode::Sum(body), missing });
+    }
+    let Replies { by_node, missing } = scope.ask(app, request).await?;
+    let each = by_node.into_iter().map(|(node, all)| Numbers { node: Some(node), all }).collect();
+    Ok(Gathered { body: PerNode::Each(each), missing })
+}
+
+/// Returns the gauges. A session and its subscriptions count at the node that serves the session.
+#[utoipa::path(get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode)))]
+async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
+    per_node(&app, &query, &scope, GetNumbers::Gauges).await
 }
 
 /// Returns the counters.
-#[utoipa::path(get, path = "/api/v5/metrics", params(Aggregate), responses((status = 200, body = PerNode)))]
-async fn get_metrics(app: AppState, query: Query<Aggregate>) -> Json<PerNode> {
-    per_node(&app, &query, emqx::metrics).await
+#[utoipa::path(get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode)))]
+async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
+    per_node(&app, &query, &scope, GetNumbers::Counters).await
 }
 
 /// Returns the gauges of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))]
-async fn get_node_stats(app: AppState, node: Path<String>) -> Answer<Numbers> {
-    of_node(&app, &node, emqx::stats).await
+async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
+    sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
 }
 
 /// Returns the counters of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))]
-async fn get_node_metrics(app: AppState, node: Path<String>) -> Answer<Numbers> {
-    of_node(&app, &node, emqx::metrics).await
+async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
+    sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
 
-#[derive(Serialize, ToSchema)]
-struct Current {
-    connections: u64,
-    live_connections: u64,
-    subscriptions: u64,
-    shared_subscriptions: u64,
-    retained_msg_count: u64,
-    received_msg_rate: u64,
-    sent_msg_rate: u64,
-    dropped_msg_rate: u64,
+/// Returns some gauges, and the messages per second over the last 10 to 20 seconds.
+#[utoipa::path(get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers)))]
+async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
+    sum(&app, &scope, GetNumbers::Current).await
 }
 
-/// Returns the gauges, and the messages per second over the last 10 to 20 seconds.
-#[utoipa::path(get, path = "/api/v5/monitor_current", responses((status = 200, body = Current)))]
-async fn get_current(app: AppState) -> Json<Current> {
-    let now = app.monitor.read(&app.console).await.0;
-    let last = app.monitor.history.lock().current(&now);
-    let [received_msg_rate, sent_msg_rate, dropped_msg_rate] = [last.received, last.sent, last.dropped]
-        .map(|count| (count as f64 * 1e3 / last.interval_ms.max(1_000) as f64).round() as u64);
-    Json(Current {
-        connections: now.sessions,
-        live_connections: now.connected,
-        subscriptions: now.subscriptions,
-        shared_subscriptions: now.shared_subscriptions,
-        retained_msg_count: now.retained,
-        received_msg_rate,
-        sent_msg_rate,
-        dropped_msg_rate,
-    })
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct Latest {
-    /// Seconds: an hour by default, and up to a day.
-    latest: Option<u64>,
-}
-
-/// Returns the history of the messages.
-#[utoipa::path(get, path = "/api/v5/monitor", params(Latest), responses((status = 200, body = Vec<Point>)))]
-async fn get_history(app: AppState, query: Query<Latest>) -> Json<Vec<Point>> {
-    Json(app.monitor.history.lock().latest(query.latest.unwrap_or(3_600)))
-}
-
-#[derive(Serialize, ToSchema)]
-struct Listener {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Listener {
+    node: String,
     id: String,
     r#type: String,
     name: String,
@@ -241,20 +252,40 @@ struct Listener {
     certificate_expires_at: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 struct ListenerStatus {
     running: bool,
     current_connections: u64,
     max_connections: u64,
 }
 
-/// Lists the listeners, with a row for each address.
-#[utoipa::path(get, path = "/api/v5/listeners", responses((status = 200, body = Vec<Listener>)))]
-async fn list_listeners(app: AppState) -> Json<Vec<Listener>> {
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListListeners;
+
+impl Call for ListListeners {
+    const CHANNEL: &'static str = "$cluster/http/listeners";
+    type Reply = Vec<Listener>;
+}
+
+impl NodeRequest for ListListeners {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        Some(own_listeners(app))
+    }
+}
+
+/// Lists the listeners, with a row for each address of each node.
+#[utoipa::path(get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>)))]
+async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
+    let Replies { by_node, missing } = scope.ask(&app, ListListeners).await?;
+    Ok(Gathered { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
+}
+
+fn own_listeners(app: &App) -> Vec<Listener> {
     let row = |one: ListenerRow| {
         let (kind, name) = one.name.split_once(':').unwrap_or(("tcp", &one.name));
         let max_connections = one.connections_max.min(app.console.options().connections_max as u64);
         Listener {
+            node: app.console.node_name(),
             r#type: kind.to_owned(),
             name: name.to_owned(),
             id: one.name,
@@ -264,11 +295,12 @@ async fn list_listeners(app: AppState) -> Json<Vec<Listener>> {
             certificate_expires_at: one.certificate_ends_unix_s.map(|at| time(at.max(0).cast_unsigned() * 1_000)),
         }
     };
-    Json(app.console.listeners().into_iter().map(row).collect())
+    app.console.listeners().into_iter().map(row).collect()
 }
 
 #[derive(Serialize, ToSchema)]
 struct Alarm {
+    /// First of the nodes that raise the alarm. `details.nodes` has all of them.
     node: String,
     name: String,
     message: String,
@@ -280,28 +312,73 @@ struct Alarm {
     duration: u64,
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Activated {
-    /// `false` gives the last 100 ended alarms.
+pub(super) struct ListAlarms {
+    /// `false` gives the last 100 ended alarms of each node.
     activated: Option<bool>,
 }
 
+impl Call for ListAlarms {
+    const CHANNEL: &'static str = "$cluster/http/alarms";
+    type Reply = Vec<Raised>;
+}
+
+impl NodeRequest for ListAlarms {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        app.monitor.read(&app.console).await; // brings the alarms up to date
+        let history = app.monitor.history.lock();
+        Some(if self.activated == Some(false) { history.ended.clone().into() } else { history.alarms.clone() })
+    }
+}
+
+/// Joins the alarms that several nodes have raised about the same thing at the same time.
+fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
+    let mut all: Vec<Raised> = Vec::new();
+    for (node, alarms) in by_node {
+        for mut alarm in alarms {
+            match all.iter_mut().find(|known| known.overlaps(&alarm) && !known.finding.nodes.contains(&node)) {
+                Some(known) => {
+                    known.since_unix_ms = known.since_unix_ms.min(alarm.since_unix_ms);
+                    known.until_unix_ms = known.until_unix_ms.max(alarm.until_unix_ms);
+                    known.finding.nodes.push(node.clone());
+                }
+                None => {
+                    alarm.finding.nodes = vec![node.clone()];
+                    all.push(alarm);
+                }
+            }
+        }
+    }
+    all.sort_by_key(|one| Reverse((one.until_unix_ms, one.finding.severity)));
+    all
+}
+
 /// Lists the alarms.
-#[utoipa::path(get, path = "/api/v5/alarms", params(Paging, Activated), responses((status = 200, body = Page<Alarm>)))]
-async fn list_alarms(app: AppState, paging: Query<Paging>, query: Query<Activated>) -> Json<Page<Alarm>> {
-    let now = app.monitor.read(&app.console).await.0;
-    let row = |Raised { finding, since_unix_ms, until_unix_ms }: &Raised| Alarm {
-        node: app.console.node_name(),
+#[utoipa::path(
+    get,
+    path = "/api/v5/alarms",
+    params(Paging, ListAlarms, Scope),
+    responses((status = 200, body = Page<Alarm>))
+)]
+async fn list_alarms(
+    app: AppState,
+    paging: Query<Paging>,
+    query: Query<ListAlarms>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Alarm>> {
+    let Replies { by_node, missing } = scope.ask(&app, query.0).await?;
+    let now_unix_ms = app.console.node().backend().clock().unix_ms();
+    let row = |Raised { finding, since_unix_ms, until_unix_ms, .. }: Raised| Alarm {
+        node: finding.nodes.first().cloned().unwrap_or_default(),
         name: finding.name.clone(),
         message: finding.text.clone(),
-        details: finding.clone(),
-        activate_at: time(*since_unix_ms),
+        details: finding,
+        activate_at: time(since_unix_ms),
         deactivate_at: until_unix_ms.map(time),
-        duration: until_unix_ms.unwrap_or(now.unix_ms).saturating_sub(*since_unix_ms),
+        duration: until_unix_ms.unwrap_or(now_unix_ms).saturating_sub(since_unix_ms),
     };
-    let history = app.monitor.history.lock();
-    Json(if query.activated == Some(false) { paging.of(&history.ended, row) } else { paging.of(&history.alarms, row) })
+    Ok(Gathered { body: paging.of(join_alarms(by_node), row), missing })
 }
 
 /// Lists the authenticators of EMQX: none.

@@ -1,9 +1,16 @@
 //! Answers of `primer top` and `primer why`, incidents, the audit trail, and the store.
 
-use axum::{Extension, Json, extract::Query};
-use primer::journal::{Cause, Figures, Wear};
-use primer_broker::inspect::model::{
-    AuditEntry, AuditKind, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort, Why,
+use axum::{Extension, extract::Query};
+use primer::{
+    cluster::Call,
+    journal::{Cause, Figures, Wear},
+};
+use primer_broker::{
+    console::Replies,
+    inspect::model::{
+        AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort,
+        Why,
+    },
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -11,13 +18,14 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
     page::{Page, Paging},
     routes::Routes,
 };
 use crate::{
-    app::AppState,
+    app::{App, AppState},
     auth::caller::Caller,
-    error::{Answer, ApiError},
+    error::ApiError,
     limits::ROWS_MAX,
     monitor::process::flash_wear,
     options::Role,
@@ -38,26 +46,26 @@ struct View {
     sort: Option<Sort>,
     /// Part of a name.
     filter: Option<String>,
-    /// Name of one node, in place of the whole cluster.
-    node: Option<String>,
 }
 
 /// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
-#[utoipa::path(get, path = "/api/v5/overview", params(Paging, View), responses((status = 200, body = Overview)))]
+#[utoipa::path(get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview)))]
 async fn get_overview(
     app: AppState,
     caller: Extension<Caller>,
     paging: Query<Paging>,
     view: Query<View>,
-) -> Answer<Overview> {
-    let View { sort, filter, node } = view.0;
+    scope: Query<Scope>,
+) -> ClusterAnswer<Overview> {
+    let View { sort, filter } = view.0;
+    let node = scope.0.node;
     let selection =
         Selection { sort: sort.unwrap_or_default(), filter: filter.unwrap_or_default(), limit: paging.limit(), node };
     let mut page = app.console.overview(&selection).await?;
     if !caller.sees_payloads() {
         hide_payloads(&mut page.flows);
     }
-    Ok(Json(page))
+    Ok(Gathered { missing: page.missing.clone(), body: page })
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -73,7 +81,7 @@ struct TopicSearch {
 #[utoipa::path(
     get,
     path = "/api/v5/live/topics",
-    params(Paging, TopicSearch),
+    params(Paging, TopicSearch, Scope),
     responses((status = 200, body = LiveTopics))
 )]
 async fn list_live_topics(
@@ -81,12 +89,14 @@ async fn list_live_topics(
     caller: Extension<Caller>,
     paging: Query<Paging>,
     search: Query<TopicSearch>,
-) -> Answer<LiveTopics> {
-    let mut all = app.console.live_topics(search.0.filter.unwrap_or_default(), paging.limit()).await?;
+    scope: Query<Scope>,
+) -> ClusterAnswer<LiveTopics> {
+    let mut all =
+        app.console.live_topics(search.0.filter.unwrap_or_default(), paging.limit(), scope.node.as_deref()).await?;
     if !caller.sees_payloads() {
         all.topics.iter_mut().for_each(|topic| topic.last.text = None);
     }
-    Ok(Json(all))
+    Ok(Gathered { missing: all.missing.clone(), body: all })
 }
 
 pub(super) fn hide_payloads(flows: &mut [Flow]) {
@@ -102,8 +112,8 @@ struct Question {
 
 /// Follows a message to a client, up to the first step at which the message would stop.
 #[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
-async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> Answer<Why> {
-    let mut why = app.ask::<Why>("broker", "why", json!(*question)).await?;
+async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
+    let mut why = app.ask::<Why>("broker", "why", json!(*question)).await?.0;
     // After these words, a step quotes the rule, which can quote a payload.
     const LAST_WORDS: &str = "the last such message";
     for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.sees_payloads()) {
@@ -111,7 +121,7 @@ async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>
             step.text.truncate(at + LAST_WORDS.len());
         }
     }
-    Ok(why)
+    Ok(Gathered { missing: why.missing.clone(), body: why })
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -125,6 +135,7 @@ struct Whose {
 #[derive(Deserialize)]
 struct Incidents {
     incidents: Vec<Incident>,
+    missing: Vec<String>,
 }
 
 /// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
@@ -133,16 +144,25 @@ struct Incidents {
 #[utoipa::path(
     get,
     path = "/api/v5/incidents",
-    params(Paging, Whose),
+    params(Paging, Whose, Scope),
     responses((status = 200, body = Page<Incident>))
 )]
-async fn list_incidents(app: AppState, paging: Query<Paging>, query: Query<Whose>) -> Answer<Page<Incident>> {
+async fn list_incidents(
+    app: AppState,
+    paging: Query<Paging>,
+    query: Query<Whose>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Incident>> {
     let limit = paging.rows_needed().min(ROWS_MAX as u64);
     let all: Incidents = app
-        .ask("broker", "listIncidents", json!({"client": query.client, "kind": query.kind, "limit": limit}))
+        .ask(
+            "broker",
+            "listIncidents",
+            json!({"client": query.client, "kind": query.kind, "limit": limit, "node": scope.node}),
+        )
         .await?
         .0;
-    Ok(Json(paging.of(all.incidents, |one| one)))
+    Ok(Gathered { body: paging.of(all.incidents, |one| one), missing: all.missing })
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -153,30 +173,41 @@ struct AuditQuery {
     user: Option<String>,
 }
 
-/// Lists the audit trail, newest first: the changes at all nodes, and the sign-ins and refusals at this one.
+/// Lists the audit trail, newest first.
 #[utoipa::path(
     get,
     path = "/api/v5/audit",
-    params(Paging, AuditQuery),
+    params(Paging, AuditQuery, Scope),
     responses((status = 200, body = Page<AuditEntry>))
 )]
-async fn list_audit(app: AppState, paging: Query<Paging>, query: Query<AuditQuery>) -> Answer<Page<AuditEntry>> {
-    let console = app.console.clone();
-    let list = move || console.audit_entries(|entry| entry.matches(query.kind, query.user.as_deref()));
-    Ok(Json(paging.of(tokio::task::spawn_blocking(list).await?, |entry| entry)))
+async fn list_audit(
+    app: AppState,
+    paging: Query<Paging>,
+    query: Query<AuditQuery>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<AuditEntry>> {
+    let AuditQuery { kind, user } = query.0;
+    let mut page = paging.begin();
+    let (skip, limit) = page.room();
+    let skip = usize::try_from(skip).unwrap_or(usize::MAX);
+    let selection = AuditSelection { kind, user, node: scope.0.node, skip, limit };
+    let AuditPage { entries, count, missing } = app.console.audit(&selection).await?;
+    page.append(entries, count as u64);
+    Ok(Gathered { body: page, missing })
 }
 
 /// Bytes written for a cause.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
-    cause: &'static str,
+    cause: String,
     written_bytes: u64,
 }
 
-/// Figures since the start.
-#[derive(Serialize, ToSchema)]
-struct Store {
+/// Figures since the start. Those of several nodes are sums, and for times and wear the highest.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Store {
+    /// Data directory of the first node.
     directory: String,
     written_bytes: u64,
     written_today_bytes: u64,
@@ -196,16 +227,62 @@ struct Store {
     flash_wear_percent: Option<u32>,
 }
 
-/// Returns the figures of the store.
-#[utoipa::path(get, path = "/api/v5/store", responses((status = 200, body = Store)))]
-async fn get_store(app: AppState) -> Answer<Store> {
-    let (journal, data) = app
-        .console
-        .node()
-        .backend()
-        .journal()
-        .zip(app.console.options().data.as_ref())
-        .ok_or_else(|| ApiError::missing("messages are in memory only: --data DIR stores them"))?;
+impl Store {
+    fn joined(mut self, other: Self) -> Self {
+        for more in other.causes {
+            match self.causes.iter_mut().find(|known| known.cause == more.cause) {
+                Some(known) => known.written_bytes = known.written_bytes.saturating_add(more.written_bytes),
+                None => self.causes.push(more),
+            }
+        }
+        Self {
+            written_bytes: self.written_bytes.saturating_add(other.written_bytes),
+            written_today_bytes: self.written_today_bytes.saturating_add(other.written_today_bytes),
+            daily_budget_bytes: self.daily_budget_bytes.saturating_add(other.daily_budget_bytes),
+            payload_bytes: self.payload_bytes.saturating_add(other.payload_bytes),
+            commits: self.commits.saturating_add(other.commits),
+            commit_p50_us: self.commit_p50_us.max(other.commit_p50_us),
+            commit_p99_us: self.commit_p99_us.max(other.commit_p99_us),
+            live_bytes: self.live_bytes.saturating_add(other.live_bytes),
+            file_bytes: self.file_bytes.saturating_add(other.file_bytes),
+            limit_bytes: self.limit_bytes.saturating_add(other.limit_bytes),
+            gather_ms: self.gather_ms.max(other.gather_ms),
+            is_gathering: self.is_gathering || other.is_gathering,
+            flash_wear_percent: self.flash_wear_percent.max(other.flash_wear_percent),
+            ..self
+        }
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetStore;
+
+impl Call for GetStore {
+    const CHANNEL: &'static str = "$cluster/http/store";
+
+    /// `None` from a broker in memory.
+    type Reply = Option<Store>;
+}
+
+impl NodeRequest for GetStore {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        let flash_wear_percent = app.walk(|_| flash_wear()).await.ok()?;
+        Some(own_store(app, flash_wear_percent))
+    }
+}
+
+/// Returns the figures of the stores.
+#[utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))]
+async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
+    let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
+    let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);
+    let body = all.ok_or_else(|| ApiError::missing("messages are in memory only: --data DIR stores them"))?;
+    Ok(Gathered { body, missing })
+}
+
+fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {
+    let journal = app.console.node().backend().journal()?;
+    let data = app.console.options().data.as_ref()?;
     let all = journal.store().figures();
     let Figures {
         written_bytes,
@@ -218,8 +295,8 @@ async fn get_store(app: AppState) -> Answer<Store> {
         file_bytes,
         ..
     } = all;
-    let of_cause = |(cause, written_bytes): (Cause, u64)| WriteCause { cause: cause.name(), written_bytes };
-    Ok(Json(Store {
+    let of_cause = |(cause, written_bytes): (Cause, u64)| WriteCause { cause: cause.name().to_owned(), written_bytes };
+    Some(Store {
         directory: data.directory.display().to_string(),
         written_bytes,
         written_today_bytes,
@@ -234,6 +311,6 @@ async fn get_store(app: AppState) -> Answer<Store> {
         gather_ms: data.store.gather.as_millis() as u64,
         is_gathering: all.wear >= Wear::Gathering,
         causes: Cause::ALL.into_iter().zip(all.written_by_cause).map(of_cause).collect(),
-        flash_wear_percent: app.walk(|_| flash_wear()).await?,
-    }))
+        flash_wear_percent,
+    })
 }

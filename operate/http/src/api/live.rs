@@ -1,8 +1,9 @@
 //! Server-sent events. Each viewer pulls the latest frame, so a slow viewer misses frames and holds nothing up.
 
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -23,7 +24,7 @@ use tokio::{
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{inspect::hide_payloads, routes::Routes};
+use super::{gather::Scope, inspect::hide_payloads, routes::Routes};
 use crate::{
     app::{App, AppState},
     auth::caller::Caller,
@@ -42,9 +43,15 @@ const LANES_MAX: usize = 12;
 /// Time for which a new frame serves all viewers.
 const FRESH: Duration = Duration::from_millis(200);
 
-/// Last frame, made once for all viewers.
+/// Last frames, each made once for all of its viewers: of the cluster under `None`, and of single nodes.
 #[derive(Default)]
-pub(super) struct Frames(Mutex<Arc<Frame>>);
+pub(super) struct Frames(parking_lot::Mutex<BTreeMap<Option<String>, Weak<LastFrame>>>);
+
+#[derive(Default)]
+struct LastFrame {
+    node: Option<String>,
+    frame: Mutex<Arc<Frame>>,
+}
 
 #[derive(Default)]
 struct Frame {
@@ -57,14 +64,34 @@ struct Frame {
 }
 
 impl Frames {
+    fn of(&self, node: Option<String>) -> Arc<LastFrame> {
+        let mut all = self.0.lock();
+        all.retain(|_, last| last.strong_count() > 0);
+        let known = all.get(&node).and_then(Weak::upgrade);
+        let last = known.unwrap_or_else(|| Arc::new(LastFrame { node: node.clone(), ..LastFrame::default() }));
+        all.insert(node, Arc::downgrade(&last));
+        last
+    }
+}
+
+impl LastFrame {
     async fn latest(&self, app: &App) -> Arc<Frame> {
-        let mut last = self.0.lock().await;
+        let mut last = self.frame.lock().await;
         // A late node holds a frame up for seconds. The viewers that have waited for it must not ask again.
-        let is_fresh = last.made.is_some_and(|made| made.elapsed() < FRESH);
-        if !is_fresh
-            && app.console.overview_ms().await != last.uptime_ms
-            && let Ok(page) = app.console.overview(&Selection { limit: LANES_MAX, ..Selection::default() }).await
-        {
+        if last.made.is_some_and(|made| made.elapsed() < FRESH) {
+            return Arc::clone(&last);
+        }
+        let uptime_ms = app.console.overview_ms().await;
+        if uptime_ms != last.uptime_ms {
+            let selection = Selection { limit: LANES_MAX, node: self.node.clone(), ..Selection::default() };
+            // The stream goes on while its one node is silent, and says so.
+            let page = app.console.overview(&selection).await.unwrap_or_else(|_| Overview {
+                missing: Vec::from_iter(self.node.clone()),
+                unix_ms: app.console.node().backend().clock().unix_ms(),
+                ..Overview::default()
+            });
+            // Viewers order the frames by the uptime, which therefore is always that of this node.
+            let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
             *last = spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
         }
         Arc::clone(&last)
@@ -113,7 +140,7 @@ struct Watch {
 
 struct View {
     app: Arc<App>,
-    frames: Arc<Frames>,
+    last: Arc<LastFrame>,
     caller: Caller,
     wants_figures: bool,
     wants_flows: bool,
@@ -131,7 +158,7 @@ impl View {
         let mut events = Vec::new();
         let event = |name, data: &str| Event::default().event(name).data(data);
         if (self.wants_figures || self.wants_flows)
-            && let frame = self.frames.latest(&self.app).await
+            && let frame = self.last.latest(&self.app).await
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms
         {
             events.extend(self.wants_figures.then(|| event("figures", &frame.figures)));
@@ -162,7 +189,7 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
 #[utoipa::path(
     get,
     path = "/api/v5/live",
-    params(Watch),
+    params(Watch, Scope),
     responses((status = 200, content_type = "text/event-stream"))
 )]
 async fn live(
@@ -171,18 +198,22 @@ async fn live(
 
     caller: Extension<Caller>,
     query: Query<Watch>,
+    scope: Query<Scope>,
 ) -> Result<Response, ApiError> {
     let watch = query.watch.as_deref().unwrap_or("figures");
     let (names, client) = watch.split_once("trace:").map_or((watch, None), |(names, client)| (names, Some(client)));
     if watch.is_empty() || !names.split_terminator(',').all(|name| ["figures", "flows"].contains(&name)) {
         return Err(ApiError::bad("`watch` has figures, flows, and last trace:CLIENT, with commas between"));
     }
+    if scope.node.as_ref().is_some_and(|node| !app.console.node_names().contains(node)) {
+        return Err(ApiError::missing("there is no such node: see `primer cluster status`"));
+    }
     let permit = Arc::clone(&app.views)
         .try_acquire_owned()
         .map_err(|_| ApiError::busy(format!("{LIVE_VIEWS_MAX} live views are open: close one")))?;
     let mut view = View {
         app: app.0,
-        frames: frames.0,
+        last: frames.of(scope.0.node),
         caller: caller.0,
         wants_figures: names.contains("figures"),
         wants_flows: names.contains("flows"),

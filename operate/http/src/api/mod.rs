@@ -6,11 +6,13 @@ mod access;
 mod backup;
 mod bans;
 mod bridges;
+mod charts;
 mod clients;
 mod cluster;
 mod devices;
 mod elsewhere;
 mod figures;
+mod gather;
 mod health;
 mod inspect;
 mod live;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 
 use axum::{Extension, Router, body::Bytes, http::header::CONTENT_TYPE, middleware, routing::get};
 
+use self::gather::ListRange;
 use crate::{app::App, guard, options::Role, web};
 
 pub(crate) fn router(app: &Arc<App>) -> Router {
@@ -40,6 +43,7 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         backup::add,
         bans::add,
         bridges::add,
+        charts::add,
         clients::add,
         cluster::add,
         devices::add,
@@ -78,9 +82,21 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         .with_state(Arc::clone(app))
 }
 
-/// Lets the other nodes of a cluster pass on their requests about the clients of this one.
+/// Lets the other nodes of a cluster pass on their requests about this one, and about its clients.
 pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     elsewhere::serve::<clients::GetClient>(app);
     elsewhere::serve::<clients::Discard>(app);
+    elsewhere::serve::<clients::ListHeld>(app);
     elsewhere::serve::<subscriptions::ListSubscriptions>(app);
+    elsewhere::serve::<subscriptions::SetSubscription>(app);
+    gather::serve::<charts::GetChart>(app);
+    gather::serve::<clients::DisconnectAll>(app);
+    gather::serve::<figures::GetNode>(app);
+    gather::serve::<figures::GetNumbers>(app);
+    gather::serve::<figures::ListAlarms>(app);
+    gather::serve::<figures::ListListeners>(app);
+    gather::serve::<inspect::GetStore>(app);
+    gather::serve::<ListRange<clients::Clients>>(app);
+    gather::serve::<ListRange<subscriptions::Filter>>(app);
+    gather::serve::<ListRange<subscriptions::Exact>>(app);
 }

@@ -78,6 +78,19 @@ impl<T> Page<T> {
         self.meta.hasnext = page > self.meta.page;
         self.meta.count += 1;
     }
+
+    /// Returns the number of further rows that come before the page, and the number of rows that the page lacks.
+    pub(super) fn room(&self) -> (u64, usize) {
+        let before = (self.meta.page - 1).saturating_mul(self.meta.limit as u64);
+        (before.saturating_sub(self.meta.count), self.meta.limit.saturating_sub(self.data.len()))
+    }
+
+    /// Counts further rows, and adds those of them that fill the [room](Self::room).
+    pub(super) fn append(&mut self, rows: Vec<T>, count: u64) {
+        self.data.extend(rows);
+        self.meta.count = self.meta.count.saturating_add(count);
+        self.meta.hasnext = self.meta.count > self.meta.page.saturating_mul(self.meta.limit as u64);
+    }
 }
 
 /// Formats a time by RFC 3339.

@@ -17,7 +17,10 @@ use crate::{
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Primer", description = "REST API of one node. `x-role` names the role that an operation needs."),
+    info(
+        title = "Primer",
+        description = "REST API of a broker, and of its cluster. `x-role` names the role that an operation needs."
+    ),
     components(schemas(ApiError))
 )]
 struct Document;

@@ -20,6 +20,7 @@ use utoipa_axum::routes;
 
 use super::{
     elsewhere::{ClientRequest, at_its_node},
+    gather::{ClusterAnswer, Gathered, Rows, Scope, SessionList},
     page::{Page, Paging, cut},
     publish::read_qos,
     routes::Routes,
@@ -55,9 +56,9 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    fn of(console: &Console, SubscriptionInfo { client, filter, options }: SubscriptionInfo<'_>) -> Self {
+    fn of(node: &str, SubscriptionInfo { client, filter, options }: SubscriptionInfo<'_>) -> Self {
         Self {
-            node: home(console, client),
+            node: node.to_owned(),
             clientid: cut(client),
             topic: cut(filter),
             qos: options.qos as u8,
@@ -72,9 +73,9 @@ fn home(console: &Console, client: &str) -> String {
     console.session(client).and_then(|session| session.home).unwrap_or_else(|| console.node_name())
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Filter {
+pub(super) struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
     share_group: Option<String>,
@@ -94,24 +95,33 @@ impl Filter {
     }
 }
 
-/// Lists the subscriptions.
+impl SessionList for Filter {
+    const CHANNEL: &'static str = "$cluster/http/all-subscriptions";
+    type Row = Subscription;
+
+    fn offer_rows(&self, console: &Console, home: &str, rows: &mut Rows<Self::Row>) {
+        console.visit_subscriptions(home, self.clientid.as_deref(), |one| {
+            if self.admits(one) {
+                rows.offer(|| Subscription::of(home, one));
+            }
+        });
+    }
+}
+
+/// Lists the subscriptions, node by node.
 #[utoipa::path(
     get,
     path = "/api/v5/subscriptions",
-    params(Paging, Filter),
+    params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Subscription>))
 )]
-async fn list_subscriptions(app: AppState, paging: Query<Paging>, filter: Query<Filter>) -> Answer<Page<Subscription>> {
-    app.walk(move |console| {
-        let mut page = paging.begin();
-        console.visit_subscriptions(filter.clientid.as_deref(), |one| {
-            if filter.admits(one) {
-                page.offer(|| Subscription::of(console, one));
-            }
-        });
-        Json(page)
-    })
-    .await
+async fn list_subscriptions(
+    app: AppState,
+    paging: Query<Paging>,
+    filter: Query<Filter>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Subscription>> {
+    scope.page(&app, *paging, filter.0).await
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -124,8 +134,9 @@ impl ClientRequest for ListSubscriptions {
     async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
         app.walk(move |console| {
             let mut all = Vec::new();
-            console.visit_subscriptions(Some(&client), |one| {
-                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(console, one)));
+            let home = home(console, &client);
+            console.visit_subscriptions(&home, Some(&client), |one| {
+                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(&home, one)));
             });
             all
         })
@@ -143,7 +154,7 @@ async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Ve
     at_its_node(&app, id.0, ListSubscriptions).await.map(Json)
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 struct Subscribe {
     topic: String,
     #[serde(default)]
@@ -160,6 +171,40 @@ struct Subscribe {
     rh: u8,
 }
 
+impl Subscribe {
+    fn options(&self, console: &Console) -> Result<SubscribeOptions, ApiError> {
+        let handling = [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never].get(usize::from(self.rh));
+        let retain_handling = *handling
+            .filter(|_| self.nl.max(self.rap) <= 1)
+            .ok_or_else(|| ApiError::bad("`nl` and `rap` are 0 or 1, and `rh` is 0 to 2"))?;
+        Ok(SubscribeOptions {
+            qos: read_qos(self.qos)?.min(console.options().protocol.qos_max),
+            no_local: self.nl == 1,
+            retain_as_published: self.rap == 1,
+            retain_handling,
+        })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct SetSubscription {
+    subscription: Subscribe,
+    is_wanted: bool,
+}
+
+impl ClientRequest for SetSubscription {
+    const CHANNEL: &'static str = "$cluster/http/subscribe";
+    type Reply = Subscription;
+
+    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+        let filter = &self.subscription.topic;
+        let options = self.subscription.options(&app.console)?;
+        app.console.set_subscription(&client, filter, self.is_wanted.then_some(options)).await?;
+        app.synced().await?;
+        Ok(Subscription::of(&app.console.node_name(), SubscriptionInfo { client: &client, filter, options }))
+    }
+}
+
 /// Subscribes on behalf of a client, within the rights of the client.
 #[utoipa::path(
     post,
@@ -172,19 +217,7 @@ async fn subscribe(
     id: Path<String>,
     Json(body): Json<Subscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let handling = [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never].get(usize::from(body.rh));
-    let retain_handling = *handling
-        .filter(|_| body.nl.max(body.rap) <= 1)
-        .ok_or_else(|| ApiError::bad("`nl` and `rap` are 0 or 1, and `rh` is 0 to 2"))?;
-    let options = SubscribeOptions {
-        qos: read_qos(body.qos)?.min(app.console.options().protocol.qos_max),
-        no_local: body.nl == 1,
-        retain_as_published: body.rap == 1,
-        retain_handling,
-    };
-    app.console.set_subscription(&id, &body.topic, Some(options)).await?;
-    app.synced().await?;
-    let row = Subscription::of(&app.console, SubscriptionInfo { client: &id, filter: &body.topic, options });
+    let row = at_its_node(&app, id.0, SetSubscription { subscription: body.clone(), is_wanted: true }).await?;
     Ok((Extension(Audit::Detail(body.topic)), Json(row)))
 }
 
@@ -205,45 +238,64 @@ async fn unsubscribe(
     id: Path<String>,
     Json(body): Json<Unsubscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
-    app.console.set_subscription(&id, &body.topic, None).await?;
-    Ok((Extension(Audit::Detail(body.topic)), app.synced().await?))
+    let subscription = Subscribe { topic: body.topic.clone(), ..Subscribe::default() };
+    at_its_node(&app, id.0, SetSubscription { subscription, is_wanted: false }).await?;
+    Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
-#[derive(Serialize, ToSchema)]
-struct Route {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Route {
     topic: String,
     node: String,
 }
 
-#[derive(Deserialize, IntoParams)]
+#[derive(Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Exact {
+pub(super) struct Exact {
     topic: Option<String>,
 }
 
-fn routes_of(console: &Console, paging: Paging, exact: Option<&str>) -> Page<Route> {
-    let mut page = paging.begin();
-    let mut seen = HashSet::new();
-    let hasher = RandomState::new();
-    console.visit_subscriptions(None, |one| {
-        if exact.is_none_or(|exact| exact == one.filter) && seen.insert(hasher.hash_one(one.filter)) {
-            page.offer(|| Route { topic: cut(one.filter), node: home(console, one.client) });
-        }
-    });
-    page
+impl SessionList for Exact {
+    const CHANNEL: &'static str = "$cluster/http/routes";
+    type Row = Route;
+
+    fn offer_rows(&self, console: &Console, home: &str, rows: &mut Rows<Self::Row>) {
+        let mut seen = HashSet::new();
+        let hasher = RandomState::new();
+        console.visit_subscriptions(home, None, |one| {
+            let is_wanted = self.topic.as_deref().is_none_or(|exact| exact == one.filter);
+            if is_wanted && seen.insert(hasher.hash_one(one.filter)) {
+                rows.offer(|| Route { topic: cut(one.filter), node: home.to_owned() });
+            }
+        });
+    }
 }
 
-/// Lists the filters with subscribers.
-#[utoipa::path(get, path = "/api/v5/topics", params(Paging, Exact), responses((status = 200, body = Page<Route>)))]
-async fn list_topics(app: AppState, paging: Query<Paging>, query: Query<Exact>) -> Answer<Page<Route>> {
-    app.walk(move |console| Json(routes_of(console, *paging, query.topic.as_deref()))).await
+/// Lists the filters with subscribers, with a row for each node of these.
+#[utoipa::path(
+    get,
+    path = "/api/v5/topics",
+    params(Paging, Exact, Scope),
+    responses((status = 200, body = Page<Route>))
+)]
+async fn list_topics(
+    app: AppState,
+    paging: Query<Paging>,
+    query: Query<Exact>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Route>> {
+    scope.page(&app, *paging, query.0).await
 }
 
 /// Looks up a filter.
-#[utoipa::path(get, path = "/api/v5/topics/{topic}", responses((status = 200, body = Vec<Route>)))]
-async fn get_topic(app: AppState, topic: Path<String>) -> Answer<Vec<Route>> {
-    let page = app.walk(move |console| routes_of(console, Paging::default(), Some(&topic))).await?;
-    Some(Json(page.data))
-        .filter(|all| !all.is_empty())
-        .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND", "nobody subscribes to this filter"))
+#[utoipa::path(get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>)))]
+async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
+    let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.0) }).await?;
+    if body.data.is_empty() {
+        let silent =
+            if missing.is_empty() { String::new() } else { format!("; no answer from {}", missing.join(", ")) };
+        let message = format!("nobody subscribes to this filter{silent}");
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND", message));
+    }
+    Ok(Gathered { body: body.data, missing })
 }

@@ -40,6 +40,20 @@ pub(crate) fn stats(now: &Snapshot) -> Named {
     ])
 }
 
+/// Returns some gauges, and the rates of the messages received, sent and dropped.
+pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Named {
+    Named::from([
+        ("connections", now.sessions),
+        ("live_connections", now.connected),
+        ("subscriptions", now.subscriptions),
+        ("shared_subscriptions", now.shared_subscriptions),
+        ("retained_msg_count", now.retained),
+        ("received_msg_rate", received),
+        ("sent_msg_rate", sent),
+        ("dropped_msg_rate", dropped),
+    ])
+}
+
 /// Returns the counters.
 pub(crate) fn metrics(now: &Snapshot) -> Named {
     let attempts = now.connects + now.connects_refused;

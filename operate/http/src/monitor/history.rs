@@ -1,41 +1,21 @@
-//! Figures of the last day, and past alarms, in rings of about 100 KB.
+//! Present and past alarms, and the rates of the last seconds.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use primer_broker::{Snapshot, inspect::model::Finding};
-use serde::Serialize;
-use utoipa::ToSchema;
+use serde::{Deserialize, Serialize};
 
-/// Points of 10 seconds in an hour.
-const FINE_MAX: usize = 360;
-/// Points of 10 seconds in a coarse point.
-const STEP: usize = 12;
-/// Points of two minutes in a day.
-const COARSE_MAX: usize = 720;
 /// Maximum number of ended alarms.
 const ENDED_MAX: usize = 100;
 
-/// Messages during an interval, and the state at the end.
-#[derive(Debug, Clone, Copy, Default, Serialize, ToSchema)]
-pub(crate) struct Point {
-    /// End in milliseconds since 1970.
-    pub(crate) time_stamp: u64,
-    pub(crate) interval_ms: u64,
-    pub(crate) received: u64,
-    pub(crate) sent: u64,
-    pub(crate) dropped: u64,
-    /// Sessions.
-    pub(crate) connections: u64,
-    /// Connected clients.
-    pub(crate) live_connections: u64,
-    pub(crate) subscriptions: u64,
-}
-
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Raised {
     pub(crate) finding: Finding,
     pub(crate) since_unix_ms: u64,
     pub(crate) until_unix_ms: Option<u64>,
+    /// True if the alarm has begun or ended since the last save.
+    #[serde(skip)]
+    is_news: bool,
 }
 
 /// Calls of a rule per second.
@@ -50,11 +30,9 @@ pub(crate) struct CallRate {
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Uptime and messages received, sent and dropped, at the last point.
-    totals: [u64; 4],
-    points: usize,
-    fine: VecDeque<Point>,
-    coarse: VecDeque<Point>,
+    /// Uptime and messages received, sent and dropped, 10 to 20 seconds ago and 10 seconds later.
+    older: [u64; 4],
+    newer: [u64; 4],
     pub(crate) rules: BTreeMap<String, CallRate>,
     pub(crate) alarms: Vec<Raised>,
     pub(crate) ended: VecDeque<Raised>,
@@ -64,33 +42,19 @@ fn totals(now: &Snapshot) -> [u64; 4] {
     [now.uptime.as_millis() as u64, now.publishes_received, now.publishes_sent, now.dropped()]
 }
 
-impl Point {
-    fn since(self, earlier: &Self) -> Self {
-        Self {
-            interval_ms: self.interval_ms + earlier.interval_ms,
-            received: self.received + earlier.received,
-            sent: self.sent + earlier.sent,
-            dropped: self.dropped + earlier.dropped,
-            ..self
-        }
+impl Raised {
+    /// Returns true if both alarms are about the same thing, and have lasted at the same time.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        let is_same = self.finding.subject() == other.finding.subject() && self.finding.client == other.finding.client;
+        let end = |one: &Self| one.until_unix_ms.unwrap_or(u64::MAX);
+        is_same && self.since_unix_ms.max(other.since_unix_ms) <= end(self).min(end(other))
     }
 }
 
 impl History {
     pub(super) fn add(&mut self, now: &Snapshot, calls: impl Iterator<Item = (String, u64)>) {
-        let point = self.open(now);
-        self.totals = totals(now);
-        self.points += 1;
-        self.fine.truncate(FINE_MAX - 1);
-        self.fine.push_front(point);
-        match self.coarse.front_mut().filter(|_| self.points % STEP != 1) {
-            Some(open) => *open = point.since(open),
-            None => {
-                self.coarse.truncate(COARSE_MAX - 1);
-                self.coarse.push_front(point);
-            }
-        }
-        let seconds = point.interval_ms.max(1_000) as f64 / 1_000.0;
+        self.older = std::mem::replace(&mut self.newer, totals(now));
+        let seconds = self.newer[0].saturating_sub(self.older[0]).max(1_000) as f64 / 1_000.0;
         let rate = |(id, calls): (String, u64)| {
             let known = self.rules.get(&id).copied().unwrap_or_default();
             let last = calls.saturating_sub(known.calls) as f64 / seconds;
@@ -111,40 +75,56 @@ impl History {
         let mut over = std::mem::take(&mut self.alarms);
         for finding in findings {
             let known = over.iter().position(|one| one.finding.subject() == finding.subject());
-            self.alarms.push(Raised {
-                finding,
-                since_unix_ms: known.map_or(unix_ms, |at| over.remove(at).since_unix_ms),
-                until_unix_ms: None,
-            });
+            let (since_unix_ms, is_news) =
+                known.map(|at| over.remove(at)).map_or((unix_ms, true), |known| (known.since_unix_ms, known.is_news));
+            self.alarms.push(Raised { finding, since_unix_ms, until_unix_ms: None, is_news });
         }
-        over.into_iter().for_each(|one| self.ended.push_front(Raised { until_unix_ms: Some(unix_ms), ..one }));
+        for one in over {
+            self.ended.push_front(Raised { until_unix_ms: Some(unix_ms), is_news: true, ..one });
+        }
         self.ended.truncate(ENDED_MAX);
     }
 
-    /// Returns the points of the last seconds, oldest first.
-    pub(crate) fn latest(&self, seconds: u64) -> Vec<Point> {
-        let (ring, each) = if seconds <= 3_600 { (&self.fine, 10) } else { (&self.coarse, 120) };
-        ring.iter().take(seconds.div_ceil(each).min(COARSE_MAX as u64) as usize).rev().copied().collect()
-    }
-
-    /// Returns one point for the last 10 to 20 seconds.
-    pub(crate) fn current(&self, now: &Snapshot) -> Point {
-        self.fine.iter().take(1).fold(self.open(now), Point::since)
-    }
-
-    fn open(&self, now: &Snapshot) -> Point {
-        let all = totals(now);
-        let [interval_ms, received, sent, dropped] = std::array::from_fn(|at| all[at].saturating_sub(self.totals[at]));
-        Point {
-            time_stamp: now.unix_ms,
-            interval_ms,
-            received,
-            sent,
-            dropped,
-            connections: now.sessions,
-            live_connections: now.connected,
-            subscriptions: now.subscriptions,
+    /// Adds saved alarms, oldest first. A later save of an alarm replaces the earlier one.
+    pub(super) fn restore(&mut self, alarms: Vec<Raised>) {
+        for one in alarms {
+            let is_same = |known: &Raised| {
+                known.since_unix_ms == one.since_unix_ms && known.finding.subject() == one.finding.subject()
+            };
+            self.ended.retain(|known| !is_same(known));
+            self.ended.push_front(one);
+            self.ended.truncate(ENDED_MAX);
         }
+    }
+
+    /// Returns the alarms that have ended since the last save, and the present ones.
+    pub(super) fn take_unsaved(&mut self, unix_ms: u64) -> Vec<Raised> {
+        self.take(unix_ms, |one| one.is_news || one.until_unix_ms.is_none())
+    }
+
+    pub(super) fn take_all(&mut self, unix_ms: u64) -> Vec<Raised> {
+        self.take(unix_ms, |_| true)
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        self.alarms.iter().chain(&self.ended).any(|one| one.is_news)
+    }
+
+    /// Returns the messages received, sent and dropped per second, over the last 10 to 20 seconds.
+    pub(crate) fn rates(&self, now: &Snapshot) -> [u64; 3] {
+        let all = totals(now);
+        let [interval_ms, received, sent, dropped] = std::array::from_fn(|at| all[at].saturating_sub(self.older[at]));
+        [received, sent, dropped].map(|count| (count as f64 * 1e3 / interval_ms.max(1_000) as f64).round() as u64)
+    }
+
+    /// Returns alarms for a save, oldest first. The next process takes the present ones as ended at the last save.
+    fn take(&mut self, unix_ms: u64, is_wanted: impl Fn(&Raised) -> bool) -> Vec<Raised> {
+        let mut taken = Vec::new();
+        for one in self.ended.iter_mut().rev().chain(&mut self.alarms).filter(|one| is_wanted(one)) {
+            one.is_news = false;
+            taken.push(Raised { until_unix_ms: one.until_unix_ms.or(Some(unix_ms)), ..one.clone() });
+        }
+        taken
     }
 }
 
@@ -166,19 +146,5 @@ mod tests {
         history.set_alarms(2, vec![down("a", 20), down("b", 10)]);
         history.set_alarms(3, vec![down("b", 20)]);
         assert_eq!((history.alarms[0].since_unix_ms, &history.ended[0].finding.text), (2, &down("a", 20).text));
-    }
-
-    #[test]
-    fn after_two_days_the_rings_have_an_hour_and_a_day() {
-        let mut history = History::default();
-        let mut now = Snapshot::default();
-        for _ in 0..2 * 8_640 {
-            now.uptime += std::time::Duration::from_secs(10);
-            now.publishes_received += 10;
-            history.add(&now, std::iter::empty());
-        }
-        let received = |seconds| history.latest(seconds).iter().map(|point| point.received).sum::<u64>();
-        assert_eq!([60, 3_600, u64::MAX].map(received), [60, 3_600, 86_400]);
-        assert!((history.fine.capacity() + history.coarse.capacity()) * size_of::<Point>() < 100_000);
     }
 }

@@ -1,7 +1,11 @@
-//! Census of sessions, queues and rules every 10 seconds, so that a scrape locks none of them. Nothing goes to a disk.
+//! Census of sessions, queues and rules every 10 seconds, so that a scrape locks none of them.
 
+pub(crate) mod archive;
+pub(crate) mod charts;
 pub(crate) mod history;
 pub(crate) mod process;
+pub(crate) mod readings;
+mod record;
 pub(crate) mod series;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -20,8 +24,10 @@ use tokio::{
 };
 
 use self::{
+    charts::Charts,
     history::History,
     process::Process,
+    readings::Reading,
     series::{RuleStats, Series},
 };
 use crate::{command, error::ApiError};
@@ -54,6 +60,7 @@ pub(crate) struct Monitor {
     census: watch::Sender<Arc<Census>>,
     wanted: Notify,
     pub(crate) history: Mutex<History>,
+    pub(crate) charts: Mutex<Charts>,
 }
 
 #[derive(Deserialize)]
@@ -97,6 +104,16 @@ impl Monitor {
         (console.recount(&census.sums), census)
     }
 
+    /// Makes one census, with a frame of the charts. For a stop, when [`run`](Self::run) has ended.
+    pub(crate) async fn run_once(&self, console: &Console) {
+        let mut census = self.census.subscribe();
+        tokio::select! {
+            biased;
+            _ = census.changed() => {}
+            () = self.run(console) => {}
+        }
+    }
+
     pub(crate) async fn run(&self, console: &Console) {
         // The growth of queues is measured from the older snapshot, and so over 10 to 20 seconds.
         let mut older = Snapshot::default();
@@ -110,7 +127,8 @@ impl Monitor {
             let AllRules { rules } =
                 command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
-            let logs = last.logs.next(console.node().log_infos().iter().map(|log| (&*log.name, series::log_row(log))));
+            let log_infos = console.node().log_infos();
+            let logs = last.logs.next(log_infos.iter().map(|log| (&*log.name, series::log_row(log))));
             let bridges = AllBridges::read(console.node()).await.unwrap_or_default();
             let devices = command::ask(console.node(), "device", "statDevices", json!({})).await.ok();
             let walk = move || {
@@ -128,6 +146,13 @@ impl Monitor {
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if begun >= due {
                 due = begun + INTERVAL;
+                let readings = [Reading::of_node(&sums.clone().without_copies())]
+                    .into_iter()
+                    .chain(now.queues.iter().map(|queue| Reading::of_queue(console, now.unix_ms, queue)))
+                    .chain(log_infos.iter().filter_map(Reading::of_log))
+                    .chain(bridges.bridges.iter().map(|bridge| Reading::of_bridge(console, bridge)))
+                    .chain(rules.iter().map(|(id, rule)| Reading::of_rule(id, rule_totals(&rule.stats))));
+                self.charts.lock().add(now.unix_ms, now.uptime.as_millis() as u64, readings);
                 self.history.lock().add(&now, rules.into_iter().map(|(id, rule)| (id, rule.stats.calls)));
                 now.queues.retain(|queue| queue.messages > 0);
                 now.queues.shrink_to_fit();
@@ -150,4 +175,8 @@ impl Monitor {
             let _ = timeout_at(due, self.wanted.notified()).await;
         }
     }
+}
+
+fn rule_totals(stats: &RuleStats) -> [u64; 3] {
+    [stats.calls, stats.outputs, stats.failures.values().sum()]
 }

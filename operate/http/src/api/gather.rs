@@ -1,0 +1,152 @@
+//! Answers about the whole cluster (docs/decisions/0082). The parameter `node` narrows an answer to one node, and the
+//! header `x-missing-nodes` names the nodes that have not answered.
+
+use std::sync::Arc;
+
+use axum::{
+    Json,
+    response::{IntoResponse, Response},
+};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use primer::cluster::{Call, Calls};
+use primer_broker::console::{Console, Replies};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use utoipa::IntoParams;
+
+use super::page::{Page, Paging};
+use crate::{app::App, error::ApiError};
+
+/// Characters of a node's name that are percent-encoded in the header, beside those outside of ASCII.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
+
+/// Nodes that an answer is about.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Scope {
+    /// Name of one node, in place of the whole cluster. The header `x-missing-nodes` of an answer about the cluster
+    /// names the nodes that have not answered.
+    pub(super) node: Option<String>,
+}
+
+/// Answer from several nodes.
+pub(super) struct Gathered<T> {
+    pub(super) body: T,
+    pub(super) missing: Vec<String>,
+}
+
+pub(super) type ClusterAnswer<T> = Result<Gathered<T>, ApiError>;
+
+/// Request that each node answers for itself.
+pub(super) trait NodeRequest: Call {
+    /// Returns the reply of the local node; `None` if it cannot reply now.
+    fn answer(self, app: &App) -> impl Future<Output = Option<Self::Reply>> + Send;
+}
+
+/// List of sessions, or of their parts. Such a list can be long, so a node sends only its rows of one page.
+pub(super) trait SessionList: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
+    /// Name of the channel between the nodes.
+    const CHANNEL: &'static str;
+
+    type Row: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Offers all rows of the sessions that the node `home` serves. Blocks.
+    fn offer_rows(&self, console: &Console, home: &str, rows: &mut Rows<Self::Row>);
+}
+
+/// Request for a range of the rows of one node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListRange<L> {
+    list: L,
+    home: String,
+    skip: u64,
+    take: usize,
+}
+
+/// Range of the rows of one node, and the number of all.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Rows<T> {
+    skip: u64,
+    take: usize,
+    taken: Vec<T>,
+    count: u64,
+}
+
+impl Scope {
+    /// Returns the replies of the nodes. Fails if a single node is wanted, and is unknown or silent.
+    pub(super) async fn ask<R: NodeRequest>(&self, app: &App, request: R) -> Result<Replies<R::Reply>, ApiError> {
+        Ok(app.console.gather(&request, self.node.as_deref(), request.clone().answer(app)).await?)
+    }
+
+    /// Returns a page of a list that has the rows of one node after another, in the order of their names.
+    pub(super) async fn page<L: SessionList>(&self, app: &App, paging: Paging, list: L) -> ClusterAnswer<Page<L::Row>> {
+        let mut page = paging.begin();
+        let mut missing = Vec::new();
+        for home in self.node.clone().map_or_else(|| app.console.node_names(), |node| vec![node]) {
+            let (skip, take) = page.room();
+            let range = ListRange { list: list.clone(), home: home.clone(), skip, take };
+            let of_home = Self { node: Some(home.clone()) };
+            let rows = match of_home.ask(app, range.clone()).await {
+                Ok(mut replies) => replies.by_node.pop().map(|(_, rows)| rows),
+                Err(error) if self.node.is_some() => return Err(error),
+                Err(_) => {
+                    missing.push(home);
+                    range.answer(app).await // the local copies of its persistent sessions
+                }
+            };
+            if let Some(Rows { taken, count, .. }) = rows {
+                page.append(taken, count);
+            }
+        }
+        Ok(Gathered { body: page, missing })
+    }
+}
+
+impl<T> Rows<T> {
+    /// Counts a row, and makes the row only if the row is in the range.
+    pub(super) fn offer(&mut self, row: impl FnOnce() -> T) {
+        if self.count >= self.skip && self.taken.len() < self.take {
+            self.taken.push(row());
+        }
+        self.count += 1;
+    }
+}
+
+impl<L: SessionList> Call for ListRange<L> {
+    const CHANNEL: &'static str = L::CHANNEL;
+    type Reply = Rows<L::Row>;
+}
+
+impl<L: SessionList> NodeRequest for ListRange<L> {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        let Self { list, home, skip, take } = self;
+        let walk = move |console: &Console| {
+            let mut rows = Rows { skip, take, taken: Vec::new(), count: 0 };
+            list.offer_rows(console, &home, &mut rows);
+            rows
+        };
+        app.walk(walk).await.ok()
+    }
+}
+
+impl<T: Serialize> IntoResponse for Gathered<T> {
+    fn into_response(self) -> Response {
+        (missing_header(&self.missing), Json(self.body)).into_response()
+    }
+}
+
+pub(super) fn missing_header(missing: &[String]) -> Option<[(&'static str, String); 1]> {
+    let names: Vec<_> = missing.iter().map(|name| utf8_percent_encode(name, ESCAPED).to_string()).collect();
+    (!names.is_empty()).then(|| [("x-missing-nodes", names.join(", "))])
+}
+
+/// Answers the requests of other nodes. These have checked the role of their caller.
+pub(super) fn serve<R: NodeRequest>(app: &Arc<App>) {
+    let weak = Arc::downgrade(app);
+    Calls::serve(app.console.node().backend().channels(), move |request: R| {
+        let app = weak.upgrade();
+        async move {
+            let app = app?;
+            request.answer(&app).await
+        }
+    });
+}

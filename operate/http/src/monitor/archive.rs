@@ -1,0 +1,188 @@
+//! The file `HISTORY` in the data directory, which keeps charts, past alarms and incidents over a restart
+//! (docs/decisions/0082). Each save is followed by a pause in proportion to its cost for the card.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use primer_broker::console::Console;
+use primer_core::row::Reader;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{
+    Monitor,
+    record::{HEAD, Record},
+};
+use crate::limits::{HISTORY_DAILY_BYTES_MAX, HISTORY_READ_BYTES_MAX, INCIDENTS_APPENDED_MAX, INCIDENTS_REWRITTEN_MAX};
+
+const NAME: &str = "HISTORY";
+
+const PAGE_BYTES: u64 = 4 << 10;
+/// Bytes that ext4 writes for an append within a page: the page, the inode, and its own journal.
+const APPEND_BYTES: u64 = 20 << 10;
+/// Further bytes that ext4 writes when a file gets new pages.
+const GROWTH_BYTES: u64 = 16 << 10;
+/// Bytes that ext4 writes to replace a file, beyond the content.
+const REPLACE_BYTES: u64 = 92 << 10;
+/// Appended bytes below which the file is never rewritten.
+const SLACK_BYTES: u64 = 128 << 10;
+
+/// Writer of the file. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Archive(Arc<Mutex<HistoryFile>>);
+
+#[derive(Debug)]
+struct HistoryFile {
+    console: Console,
+    monitor: Arc<Monitor>,
+    path: PathBuf,
+    /// Length up to the end of the first record; 0 without a file, and `None` if the file cannot be appended to.
+    base_bytes: Option<u64>,
+    appended_bytes: u64,
+    /// Time of the node's clock from which on incidents are unsaved.
+    unsaved_since_ms: u64,
+}
+
+impl Archive {
+    /// Restores what the file has. Returns `None` for a broker in memory.
+    pub(crate) fn open(console: &Console, monitor: &Arc<Monitor>) -> Option<Self> {
+        let mut file = HistoryFile {
+            path: console.options().data.as_ref()?.directory.join(NAME),
+            console: console.clone(),
+            monitor: Arc::clone(monitor),
+            base_bytes: None,
+            appended_bytes: 0,
+            unsaved_since_ms: 0,
+        };
+        match file.restore() {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => file.base_bytes = Some(0),
+            Err(error) => {
+                tracing::warn!("Earlier charts and incidents may be missing: {}: {error}", file.path.display())
+            }
+        }
+        Some(Self(Arc::new(Mutex::new(file))))
+    }
+
+    /// Saves the news, as often as the daily limit allows.
+    pub(crate) async fn run(self) {
+        let mut cost = APPEND_BYTES;
+        loop {
+            sleep(Duration::from_secs(cost * 86_400 / HISTORY_DAILY_BYTES_MAX + 1)).await;
+            let file = Arc::clone(&self.0);
+            cost = spawn_blocking(move || file.lock().save_news()).await.unwrap_or(0).max(APPEND_BYTES);
+        }
+    }
+
+    /// Saves everything, for a stop.
+    pub(crate) async fn save_all(&self) {
+        let file = Arc::clone(&self.0);
+        // The file logs its failures.
+        let _ = spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
+    }
+}
+
+impl HistoryFile {
+    /// Restores the records up to the first one that is damaged.
+    fn restore(&mut self) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        File::open(&self.path)?.take(HISTORY_READ_BYTES_MAX).read_to_end(&mut bytes)?;
+        let mut rest = Reader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("the format is unknown"))?);
+        let mut incidents = Vec::new();
+        let mut base_bytes = None;
+        let mut sound_bytes = HEAD.len();
+        while let Some(record) = Record::decode(&mut rest) {
+            record.frames.into_iter().for_each(|frame| self.monitor.charts.lock().push(frame));
+            self.monitor.history.lock().restore(record.alarms);
+            incidents.push(record.incidents);
+            sound_bytes = bytes.len() - rest.0.len();
+            base_bytes.get_or_insert(sound_bytes as u64);
+        }
+        self.console.restore_incidents(incidents.into_iter().rev().flatten());
+        if sound_bytes < bytes.len() {
+            return Err(io::Error::other("the end is damaged, as after a power cut"));
+        }
+        self.base_bytes = base_bytes;
+        self.appended_bytes = sound_bytes as u64 - base_bytes.unwrap_or(0);
+        Ok(())
+    }
+
+    /// Saves what has happened since the last save, if anything has. Returns the cost in bytes.
+    fn save_news(&mut self) -> u64 {
+        let clock = self.console.node().backend().clock().clone();
+        let now_ms = clock.now_ms();
+        let unsaved = Some(self.unsaved_since_ms)..Some(now_ms);
+        let incidents = self.console.incidents_during(&unsaved, INCIDENTS_APPENDED_MAX);
+        let has_figures = self.monitor.charts.lock().has_news();
+        let has_news = has_figures || !incidents.is_empty() || self.monitor.history.lock().has_news();
+        if !has_news || !self.may_write() {
+            return 0;
+        }
+        // Appends pay half of their size in advance for the next rewrite, and are twice as large as the last one.
+        let Some(base_bytes) = self.base_bytes.filter(|base| self.appended_bytes < 2 * base + SLACK_BYTES) else {
+            let paid = self.appended_bytes / 2;
+            return (self.rewrite(INCIDENTS_REWRITTEN_MAX) + REPLACE_BYTES).saturating_sub(paid);
+        };
+        self.unsaved_since_ms = now_ms;
+        let alarms = self.monitor.history.lock().take_unsaved(clock.unix_ms());
+        let frames = self.monitor.charts.lock().take_unsaved();
+        let before = base_bytes + self.appended_bytes;
+        let append = |bytes: Vec<u8>| {
+            let bytes = if before == 0 { [HEAD, &bytes].concat() } else { bytes };
+            OpenOptions::new().append(true).create(before == 0).mode(0o600).open(&self.path)?.write_all(&bytes)?;
+            Ok(bytes.len() as u64)
+        };
+        let appended = Record { incidents, alarms, frames }.encode().and_then(append);
+        let len = appended.unwrap_or_else(|error| self.handle_failure(&error));
+        let new_pages = (before + len).div_ceil(PAGE_BYTES) - before.div_ceil(PAGE_BYTES);
+        self.appended_bytes += len;
+        APPEND_BYTES + new_pages.min(1) * GROWTH_BYTES + new_pages * PAGE_BYTES + len / 2
+    }
+
+    /// Replaces the file with one record, which has up to `incidents_max` incidents of each kind. Returns the length.
+    fn rewrite(&mut self, incidents_max: usize) -> u64 {
+        if !self.may_write() {
+            return 0;
+        }
+        let clock = self.console.node().backend().clock().clone();
+        self.unsaved_since_ms = clock.now_ms() + 1;
+        let incidents = self.console.incidents_during(&(None..Some(self.unsaved_since_ms)), incidents_max);
+        let alarms = self.monitor.history.lock().take_all(clock.unix_ms());
+        let frames = self.monitor.charts.lock().take_all();
+        let draft = self.path.with_extension("new");
+        let replace = |bytes: Vec<u8>| {
+            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+            file.write_all(HEAD)?;
+            file.write_all(&bytes)?;
+            file.sync_all()?;
+            fs::rename(&draft, &self.path)?;
+            Ok((HEAD.len() + bytes.len()) as u64)
+        };
+        let replaced = Record { incidents, alarms, frames }.encode().and_then(replace);
+        self.appended_bytes = 0;
+        self.base_bytes = replaced.as_ref().ok().copied();
+        replaced.unwrap_or_else(|error| {
+            // The draft may not exist.
+            let _ = fs::remove_file(&draft);
+            self.handle_failure(&error)
+        })
+    }
+
+    /// Logs a failed write, after which the next save replaces the file. Returns 0, as the length of the write.
+    fn handle_failure(&mut self, error: &io::Error) -> u64 {
+        tracing::warn!("Charts and incidents are not saved: {}: {error}", self.path.display());
+        self.base_bytes = None;
+        0
+    }
+
+    /// Returns false while the disk is full or has failed. Its last room is for the store.
+    fn may_write(&self) -> bool {
+        self.console.node().backend().journal().is_some_and(|journal| journal.takes_writes().is_ok())
+    }
+}

@@ -1,0 +1,127 @@
+//! Figures that the charts show of the node, and of each queue, log, bridge and rule.
+
+use primer::{face::unix_ms_of, info::QueueInfo, log::LogInfo};
+use primer_bridge::status::BridgeStatus;
+use primer_broker::{Snapshot, console::Console};
+use serde::{Deserialize, Serialize};
+
+/// Kind of thing that has a chart. The numbers are on the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Subject {
+    Node = 0,
+    Queue = 1,
+    Log = 2,
+    Bridge = 3,
+    Rule = 4,
+}
+
+/// Identifier of a chart: the number of its [`Subject`], and below it the CRC-32 of the name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChartKey(pub(super) u64);
+
+/// Figures of one chart for an interval. [`Subject::names`] has their meanings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Values {
+    /// Events during the interval.
+    pub(crate) counts: [u64; 3],
+    /// State at the end.
+    pub(crate) levels: [u64; 3],
+}
+
+/// Figures of one thing at one moment.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub(super) key: ChartKey,
+    /// Counters that only grow within an epoch.
+    pub(super) totals: [u64; 3],
+    /// 0 for counters that begin at zero in this process.
+    pub(super) epoch: u64,
+    pub(super) levels: [u64; 3],
+    /// False if another node reports the thing. The counters are followed all the same, because that can change.
+    pub(super) is_reported: bool,
+}
+
+impl Subject {
+    pub(crate) fn key(self, name: &str) -> ChartKey {
+        let mut crc = flate2::Crc::new();
+        crc.update(name.as_bytes());
+        ChartKey((self as u64) << 32 | u64::from(crc.sum()))
+    }
+
+    /// Returns the names of the counts, and of the levels.
+    pub(crate) const fn names(self) -> (&'static [&'static str], &'static [&'static str]) {
+        match self {
+            Self::Node => (&["received", "sent", "dropped"], &["connections", "live_connections", "subscriptions"]),
+            Self::Queue => (&["in", "out", "dropped"], &["messages", "leased", "oldest_s"]),
+            Self::Log => (&["in"], &["messages", "lag"]),
+            Self::Bridge => (&["sent", "received", "refused"], &["backlog", "in_flight", "oldest_s"]),
+            Self::Rule => (&["calls", "outputs", "failed"], &[]),
+        }
+    }
+
+    /// Joins the values of two nodes for the same interval.
+    pub(crate) fn join(self, one: Values, other: Values) -> Values {
+        // Each replica of a log reports the whole log.
+        let add = if self == Self::Log { u64::max } else { u64::saturating_add };
+        let counts = std::array::from_fn(|at| add(one.counts[at], other.counts[at]));
+        let mut levels = std::array::from_fn(|at| add(one.levels[at], other.levels[at]));
+        if matches!(self, Self::Queue | Self::Bridge) {
+            levels[2] = one.levels[2].max(other.levels[2]); // an age
+        }
+        Values { counts, levels }
+    }
+}
+
+impl ChartKey {
+    /// Returns a bit that stands for the subject.
+    pub(super) const fn subject_bit(self) -> u64 {
+        1 << ((self.0 >> 32) % 64)
+    }
+}
+
+impl Reading {
+    fn new(subject: Subject, name: &str, totals: [u64; 3], levels: [u64; 3]) -> Self {
+        Self { key: subject.key(name), totals, epoch: 0, levels, is_reported: true }
+    }
+
+    pub(super) fn of_node(now: &Snapshot) -> Self {
+        let totals = [now.publishes_received, now.publishes_sent, now.dropped()];
+        Self::new(Subject::Node, "", totals, [now.sessions, now.connected, now.subscriptions])
+    }
+
+    pub(super) fn of_queue(console: &Console, unix_ms: u64, queue: &QueueInfo) -> Self {
+        let counts = &queue.counts;
+        let dropped = counts.refused + counts.expired + counts.trimmed + counts.evicted + counts.lost;
+        let leased = queue.groups.iter().map(|group| group.figures.leased as u64).sum();
+        let oldest_s = queue.oldest.map_or(0, |at| unix_ms.saturating_sub(unix_ms_of(at)) / 1_000);
+        let levels = [queue.messages as u64, leased, oldest_s];
+        // Only the home sees all of the traffic.
+        let is_reported = queue.home.zip(console.node().cluster()).is_none_or(|(home, cluster)| home == cluster.node());
+        Self { is_reported, ..Self::new(Subject::Queue, &queue.name, [counts.pushed, counts.acked, dropped], levels) }
+    }
+
+    /// Returns `None` unless the node is a current replica.
+    pub(super) fn of_log(log: &LogInfo) -> Option<Self> {
+        let lag = log.groups.iter().map(|group| group.lag).max().unwrap_or(0);
+        let reading = Self::new(Subject::Log, &log.name, [log.next_offset, 0, 0], [log.messages, lag, 0]);
+        // Offsets go on over a restart, and can leap between two epochs of the log.
+        log.is_current.then(|| Self { epoch: log.epoch.saturating_add(1), ..reading })
+    }
+
+    pub(super) fn of_bridge(console: &Console, bridge: &BridgeStatus) -> Self {
+        let counters = &bridge.counters;
+        let refused = counters.refused.values().chain(counters.refused_here.values()).sum();
+        // All nodes see the outbox.
+        let levels = match bridge.node.as_ref().is_none_or(|node| *node == console.node_name()) {
+            true => [bridge.backlog as u64, bridge.in_flight as u64, bridge.oldest_ms.unwrap_or(0) / 1_000],
+            false => [0; 3],
+        };
+        Self::new(Subject::Bridge, &bridge.name, [counters.acknowledged, counters.received, refused], levels)
+    }
+
+    /// `totals` are the calls, the outputs and the failed calls.
+    pub(super) fn of_rule(id: &str, totals: [u64; 3]) -> Self {
+        Self::new(Subject::Rule, id, totals, [0; 3])
+    }
+}

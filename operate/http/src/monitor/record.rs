@@ -1,0 +1,123 @@
+//! Records of the file `HISTORY`. Numbers are LEB128, and *bytes* have their length in front.
+//!
+//! ```text
+//! file    "PrimerHi", u8 version (1), records
+//! record  bytes: a zlib stream, with its checksum, of the body
+//! body    bytes: JSON with `incidents` (newest first) and `alarms` (oldest first); frames (oldest first)
+//! frame   end in milliseconds since 1970, length in milliseconds, bits of the subjects with rows left out, bytes: rows
+//! row     key of the chart, three counts, three levels
+//! ```
+
+use std::io::{self, Read, Write};
+
+use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
+use primer_broker::inspect::model::Incident;
+use primer_core::row::{Reader, Writer};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    history::Raised,
+    readings::{ChartKey, Values},
+};
+use crate::limits::HISTORY_READ_BYTES_MAX;
+
+/// Beginning of the file.
+pub(super) const HEAD: &[u8] = b"PrimerHi\x01";
+
+/// Content of one save.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) incidents: Vec<Incident>,
+    pub(super) alarms: Vec<Raised>,
+    #[serde(skip)]
+    pub(super) frames: Vec<Frame>,
+}
+
+/// Values of all charts for one interval. The rows stay encoded in memory, where each takes about 12 bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Frame {
+    pub(super) end_unix_ms: u64,
+    /// At least 1.
+    pub(super) interval_ms: u64,
+    /// Bits of the subjects that had too many rows.
+    pub(super) cut_subjects: u64,
+    rows: Box<[u8]>,
+}
+
+impl Record {
+    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
+        let mut body = Writer::default();
+        body.bytes(&serde_json::to_vec(self)?);
+        for frame in &self.frames {
+            body.number(frame.end_unix_ms).number(frame.interval_ms).number(frame.cut_subjects).bytes(&frame.rows);
+        }
+        let mut encoder = ZlibEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(&body.0)?;
+        let mut record = Writer::default();
+        record.bytes(&encoder.finish()?);
+        Ok(record.0)
+    }
+
+    /// Reads the next record. Returns `None` if the record is torn or damaged.
+    pub(super) fn decode(file: &mut Reader<'_>) -> Option<Self> {
+        let mut body = Vec::new();
+        ZlibDecoder::new(file.bytes()?).take(HISTORY_READ_BYTES_MAX).read_to_end(&mut body).ok()?;
+        let mut body = Reader(&body);
+        let mut record: Self = serde_json::from_slice(body.bytes()?).ok()?;
+        while !body.0.is_empty() {
+            record.frames.push(Frame {
+                end_unix_ms: body.number()?,
+                interval_ms: body.number()?.max(1),
+                cut_subjects: body.number()?,
+                rows: body.bytes()?.into(),
+            });
+        }
+        Some(record)
+    }
+}
+
+impl Frame {
+    pub(super) fn new(end_unix_ms: u64, interval_ms: u64, cut_subjects: u64, rows: &[(ChartKey, Values)]) -> Self {
+        let mut bytes = Writer::default();
+        for (key, values) in rows {
+            for number in [key.0].into_iter().chain(values.counts).chain(values.levels) {
+                bytes.number(number);
+            }
+        }
+        Self { end_unix_ms, interval_ms: interval_ms.max(1), cut_subjects, rows: bytes.0.into() }
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = (ChartKey, Values)> {
+        let mut bytes = Reader(&self.rows);
+        std::iter::from_fn(move || {
+            let key = ChartKey(bytes.number()?);
+            let counts = [bytes.number()?, bytes.number()?, bytes.number()?];
+            let levels = [bytes.number()?, bytes.number()?, bytes.number()?];
+            Some((key, Values { counts, levels }))
+        })
+    }
+
+    /// Returns the values of a chart; `None` if its row may have been left out.
+    pub(super) fn values(&self, key: ChartKey) -> Option<Values> {
+        let row = self.rows().find(|(known, _)| *known == key).map(|(_, values)| values);
+        row.or((self.cut_subjects & key.subject_bit() == 0).then(Values::default))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_goes_there_and_back_and_no_cut_of_it_is_taken() {
+        let row = (ChartKey(1 << 32), Values { counts: [1, 2, u64::MAX], levels: [4, 5, 6] });
+        let frames = vec![Frame::new(7, 8, 2, &[row])];
+        let bytes = Record { frames: frames.clone(), ..Record::default() }.encode().unwrap();
+        assert_eq!(Record::decode(&mut Reader(&bytes)).unwrap().frames, frames);
+        assert_eq!(
+            [1 << 32, 5, 5 + (1 << 32)].map(|key| frames[0].values(ChartKey(key)).is_some()),
+            [true, true, false]
+        );
+        assert!((0..bytes.len()).all(|len| Record::decode(&mut Reader(&bytes[..len])).is_none()));
+    }
+}

@@ -1,0 +1,126 @@
+//! Lists and figures of three nodes, asked at the one without clients, also after another one has stopped.
+
+use primer_harness::{Client, TIMEOUT, http::Http, ran::against};
+use serde_json::{Value, json};
+
+use crate::{
+    cluster::fixture::{Cluster, DATA, eventually, json, publish_numbers, subscribe_and_leave},
+    http::history::await_sum,
+};
+
+/// Paths that answer for the cluster, each ready for a further parameter.
+const PATHS: &str = "clients? clients_v2? subscriptions? topics? stats? stats?aggregate=true& metrics? monitor? \
+    monitor_current? charts/queue/jobs? alarms? alarms?activated=false& listeners? nodes? audit? incidents? store? \
+    overview? live/topics? rules? bridges?";
+
+/// Returns one field of all rows.
+fn column(rows: &Value, field: &str) -> Value {
+    rows.as_array().expect("rows").iter().map(|row| row[field].clone()).collect()
+}
+
+/// Starts three nodes. The second one has two clients, and the third one has a client and a session that is away.
+fn site() -> (Cluster, Http, [Client; 3]) {
+    let cluster = Cluster::start_with(3, DATA);
+    let http = Http::as_role(&cluster.nodes[0], "administrator");
+    let clients = [(1, "plc-1"), (1, "plc-2"), (2, "plc-3")].map(|(at, id)| {
+        let mut client = cluster.client(at, id);
+        client.subscribe("orders", 1);
+        client
+    });
+    subscribe_and_leave(&cluster.nodes[2], "plc-van", "orders");
+    eventually("all nodes answer", || !http.send("GET nodes").head.contains("x-missing-nodes"));
+    (cluster, http, clients)
+}
+
+#[test]
+fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
+    let (_cluster, http, _clients) = site();
+    let page = |query: &str| http.get(&format!("clients_v2?like_clientid=plc&{query}"));
+    let all = page("");
+    assert_eq!(column(&all["data"], "clientid"), json!(["plc-1", "plc-2", "plc-3", "plc-van"]));
+    assert_eq!(column(&all["data"], "node"), json!(["node1", "node1", "node2", "node2"]));
+    let first = page("limit=3");
+    assert_eq!((&first["meta"]["count"], &first["meta"]["hasnext"]), (&json!(4), &json!(true)));
+    let cursor = format!("cursor={}", first["meta"]["cursor"].as_str().expect("a cursor"));
+    for query in ["limit=3&page=2", &cursor, "node=node2&conn_state=disconnected"] {
+        assert_eq!(column(&page(query)["data"], "clientid"), json!(["plc-van"]), "{query}");
+    }
+    assert_eq!(http.get("subscriptions?topic=orders")["meta"]["count"], 4);
+    assert_eq!(column(&http.get("topics/orders"), "node"), json!(["node1", "node2"]));
+    http.await_words("stats?aggregate=true", &[r#""sessions.count":4,"#, r#""subscriptions.count":4,"#]);
+    assert_eq!(column(&http.get("nodes"), "connections"), json!([0, 2, 2]));
+    assert_eq!(http.get("nodes/node1/stats")["live_connections.count"], 2);
+    assert_eq!(column(&http.get("listeners"), "node"), json!(["node0", "node1", "node2"]));
+    let limit = |query: &str| http.get(&format!("store{query}"))["limit_bytes"].as_u64().expect("a limit");
+    assert_eq!(limit(""), (0..3).map(|at| limit(&format!("?node=node{at}"))).sum::<u64>());
+}
+
+#[test]
+fn sessions_of_other_nodes_are_read_and_changed() {
+    let (cluster, http, [mut first, _, mut third]) = site();
+    http.expect(r#"POST clients/plc-van/subscribe {"topic":"route","qos":1}"#, 200, &["node2"]);
+    cluster.client(1, "office").publish("route", "north", 1);
+    http.await_words("clients/plc-van/mqueue_messages?payload=plain", &["north"]);
+    http.expect(r#"POST clients/plc-van/unsubscribe {"topic":"route"}"#, 204, &[]);
+    http.expect("GET topics/route", 404, &[]);
+    http.expect(r#"POST clients/kickout/bulk ["plc-1","plc-3"]"#, 204, &[]);
+    assert_eq!([first.expect_closed(), third.expect_closed()], [Some(0x98); 2]);
+}
+
+#[test]
+fn the_audit_trail_has_each_change_once_and_the_sign_ins_of_all_nodes() {
+    let (mut cluster, http, _clients) = site();
+    let second = http.to(&cluster.nodes[1]);
+    second.await_words("me", &["administrator"]);
+    second.expect(r#"POST banned {"as":"clientid","who":"pest"}"#, 200, &[]);
+    http.await_words("audit", &["pest"]);
+    let bans = |query: &str| http.send(&format!("GET audit{query}")).body.matches("pest").count();
+    assert_eq!(["", "?node=node1", "?node=node2"].map(bans), [1, 1, 0]);
+    let sign_ins = json(&cluster.nodes[2], &["audit", "--kind", "sign_in", "--by", "administrator"]);
+    assert_eq!(column(&sign_ins["entries"], "node"), json!(["node1", "node0"]));
+    against(&cluster.nodes[0], "top store").printed(0, &["node0", "node1", "node2"]);
+    cluster.nodes[1].kill9();
+    let rest = json(&cluster.nodes[0], &["audit"]);
+    assert!(rest["missing"] == json!(["node1"]) && rest.to_string().contains("pest"), "{rest}");
+}
+
+#[test]
+fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
+    let (mut cluster, http, _clients) = site();
+    cluster.nodes[1].kill9();
+    http.await_words("alarms", &[r#""nodes":["node0","node2"]"#]);
+    http.await_words("/clusterz", &["degraded"]);
+    for path in PATHS.split_whitespace() {
+        assert_eq!(http.expect(&format!("GET {path}"), 200, &[]).header("x-missing-nodes"), "node1", "{path}");
+        assert!(!http.expect(&format!("GET {path}node=node2"), 200, &[]).head.contains("x-missing-nodes"), "{path}");
+        http.expect(&format!("GET {path}node=node1"), 503, &["does not answer"]);
+        http.expect(&format!("GET {path}node=node9"), 404, &["there is no node"]);
+    }
+    for (node, word) in [("node2", r#""nodes":[{"name":"node2""#), ("node1", r#""missing":["node1"]"#)] {
+        let lines = std::io::BufRead::lines(http.open(&format!("GET live?node={node}")));
+        assert!(lines.map_while(Result::ok).take(40).any(|line| line.contains(word)), "{node}");
+    }
+    cluster.nodes[1].start_again();
+    http.await_words("alarms?activated=false", &["node1 does not answer", r#""nodes":["node0","node2"]"#]);
+}
+
+#[test]
+fn charts_count_each_message_once_and_outlive_a_restart_of_the_other_nodes() {
+    let (mut cluster, http, _clients) = site();
+    against(&cluster.nodes[0], "log create records").text();
+    for at in [1, 2] {
+        publish_numbers(&cluster.nodes[at], "$queue/jobs", 0..10);
+        publish_numbers(&cluster.nodes[at], "$log/records", 0..10);
+    }
+    await_sum(&http, "charts/queue/jobs", "/counts/in", 20);
+    http.await_words("charts/log/records", &[r#""messages":20"#]);
+    await_sum(&http, "monitor?node=node1", "/received", 20);
+    for at in [1, 2] {
+        cluster.nodes[at].terminate();
+        cluster.nodes[at].wait(TIMEOUT).expect("the node stops");
+        cluster.nodes[at].start_again();
+    }
+    await_sum(&http, "monitor?node=node1", "/received", 20);
+    await_sum(&http, "charts/queue/jobs", "/counts/in", 20);
+    http.await_words("incidents?client=plc-3", &[r#""node":"node2""#]);
+}

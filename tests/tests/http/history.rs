@@ -1,0 +1,144 @@
+//! Charts, past alarms and incidents over a restart.
+
+use std::{fs, path::PathBuf, thread::sleep};
+
+use primer_harness::{Broker, Client, Launch, ScratchDir, TIMEOUT, eventually, http::Http, peers, ran::against};
+
+use crate::http::fixture::{apply, bridge_to_nowhere, start};
+
+fn stop(broker: &mut Broker) {
+    broker.terminate();
+    assert!(broker.wait(TIMEOUT).expect("the broker stops").success());
+}
+
+fn file(broker: &Broker) -> PathBuf {
+    broker.dir().join("data/HISTORY")
+}
+
+/// Waits until a figure has a sum over all points of a chart. The newest point is up to 20 seconds old.
+#[track_caller]
+pub(crate) fn await_sum(http: &Http, path: &str, pointer: &str, wanted: u64) {
+    let sum = || {
+        let points = http.get(path);
+        points.as_array().expect("points").iter().filter_map(|point| point.pointer(pointer)?.as_u64()).sum::<u64>()
+    };
+    for _ in 0..200 {
+        if sum() == wanted {
+            return;
+        }
+        sleep(TIMEOUT / 40);
+    }
+    assert_eq!(sum(), wanted, "{pointer} of {path}");
+}
+
+fn publish(broker: &Broker, client: &str, topic: &str, count: usize) {
+    let mut client = Client::v5(broker.addr(), client);
+    for _ in 0..count {
+        client.publish(topic, "21", 1);
+    }
+    client.disconnect();
+}
+
+/// Starts a broker whose wall clock the file `time` sets, in the notation of faketime.
+fn with_clock(folder: &ScratchDir, fakes_monotonic: bool) -> Option<(Broker, Http)> {
+    let broker = Launch::new()
+        .env("LD_PRELOAD", &peers::faketime()?.to_string_lossy())
+        .env("FAKETIME_TIMESTAMP_FILE", &folder.write("time", "+0").to_string_lossy())
+        .env("FAKETIME_CACHE_DURATION", "1")
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", if fakes_monotonic { "0" } else { "1" })
+        .args(&["--data", "data"])
+        .start();
+    let http = Http::as_role(&broker, "administrator");
+    Some((broker, http))
+}
+
+#[test]
+fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
+    let (mut broker, http) = start();
+    bridge_to_nowhere(&http);
+    against(&broker, "log create records --bind x").text();
+    apply(&http, r#"rule("copy", "x", |msg| { enqueue("jobs", msg); ok });"#);
+    for _ in 0..10 {
+        publish(&broker, "pump", "x", 1);
+    }
+    http.await_words("alarms", &["reconnects"]);
+    publish(&broker, "valve", "x", 2);
+    http.await_words("queues/jobs", &[r#""messages":12"#]);
+    stop(&mut broker);
+    broker.start_again();
+    let http = http.to(&broker);
+    http.expect("GET incidents?client=valve", 200, &["ending"]);
+    http.expect("GET why?client=valve", 200, &["its last connection ended"]);
+    http.expect("GET alarms?activated=false", 200, &["pump has disconnected 10 times"]);
+    assert!(!http.send("GET alarms").body.contains("reconnects"), "old incidents raise no alarm");
+    await_sum(&http, "charts/queue/jobs", "/counts/in", 12);
+    await_sum(&http, "charts/rule/copy?latest=86400", "/counts/calls", 12);
+    http.await_words("charts/log/records", &[r#""messages":12"#]);
+    http.await_words("charts/bridge/x", &[r#""backlog":12"#]);
+}
+
+/// The clocks leap by an hour in place of the wait for a save.
+#[test]
+fn a_running_broker_saves_its_news_and_nothing_else() {
+    let folder = ScratchDir::new("leap");
+    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
+    let len = |broker: &Broker| fs::metadata(file(broker)).map_or(0, |about| about.len());
+    let mut hours = 0;
+    let mut leap = || {
+        hours += 1;
+        folder.write("time", &format!("+{hours}h"));
+        for _ in 0..20 {
+            http.expect("GET /readyz", 200, &[]); // wakes the timers
+            sleep(TIMEOUT / 100);
+        }
+    };
+    publish(&broker, "first", "$queue/jobs", 3);
+    leap();
+    leap();
+    let before = len(&broker);
+    leap();
+    leap();
+    assert!(before > 0 && len(&broker) == before, "an idle broker writes nothing");
+    publish(&broker, "second", "$queue/jobs", 4);
+    leap();
+    leap();
+    assert!(len(&broker) > before);
+    broker.kill9();
+    let torn = [fs::read(file(&broker)).expect("the history"), b"\x40a torn record".to_vec()].concat();
+    fs::write(file(&broker), torn).expect("the history");
+    broker.start_again();
+    let _warning = broker.wait_for_line("the end is damaged");
+    let http = http.to(&broker);
+    http.expect("GET incidents?kind=ending", 200, &["first", "second"]);
+    await_sum(&http, "charts/queue/jobs?latest=86400", "/counts/in", 7);
+}
+
+#[test]
+fn boots_in_1970_and_in_the_future_leave_the_history_as_it_was() {
+    let folder = ScratchDir::new("clock");
+    let Some((mut broker, http)) = with_clock(&folder, false) else { return };
+    publish(&broker, "pump", "$queue/jobs", 5);
+    for time in ["@1970-01-01 00:00:10", "+20y", "+0"] {
+        stop(&mut broker);
+        folder.write("time", time);
+        broker.start_again();
+        http.to(&broker).expect("GET incidents?client=pump", 200, &["ending"]);
+    }
+    await_sum(&http.to(&broker), "charts/queue/jobs", "/counts/in", 5);
+}
+
+#[test]
+fn of_many_queues_the_busiest_have_charts_and_the_file_stays_small() {
+    let (mut broker, http) = start();
+    let mut client = Client::v5(broker.addr(), "c");
+    for at in 0..2_000 {
+        client.publish(&format!("$queue/q{at}"), "x", 0);
+    }
+    publish(&broker, "busy", "$queue/busy", 9);
+    eventually("all queues exist", || http.get("queues?limit=1")["meta"]["count"] == 2_001);
+    stop(&mut broker);
+    let len = fs::metadata(file(&broker)).expect("the history").len();
+    assert!(len < 8_000, "{len}");
+    broker.start_again();
+    await_sum(&http.to(&broker), "charts/queue/busy", "/counts/in", 9);
+}
