@@ -262,27 +262,28 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let down = (is_trying || status.state == Phase::Standby && !status.is_connected)
         .then_some(status.since_ms)
         .filter(|ms| *ms >= DOWN_MS);
+    let full_ms = status.full_ms.filter(|ms| *ms < FULL_SOON_MS && (*ms == 0 || status.oldest_ms >= Some(BEHIND_MS)));
     let down = down.map(|ms| {
         let why =
             status.error.as_deref().unwrap_or(if is_trying { "it is connecting" } else { "no node is connected" });
+        let outlook = match full_ms {
+            Some(left_ms @ 1..) => format!(" (full in {})", span(left_ms)),
+            _ => String::new(),
+        };
+        let time = span(ms);
         let text =
-            format!("the bridge {name} has had no connection for {}, and {backlog} messages wait: {why}", span(ms));
+            format!("the bridge {name} has had no connection for {time}, and {backlog} messages wait{outlook}: {why}");
         alarm(Severity::Warning, "bridge_down", text, format!("`primer bridge test {name}` shows each step"))
     });
-    let full =
-        status.full_ms.filter(|ms| *ms < FULL_SOON_MS && (*ms == 0 || status.oldest_ms >= Some(BEHIND_MS))).map(|ms| {
-            let (severity, when) = if ms == 0 {
-                (Severity::Fault, "is full".to_owned())
-            } else {
-                (Severity::Warning, format!("is full in {}", span(ms)))
-            };
-            alarm(
-                severity,
-                "bridge_full",
-                format!("the outbox of the bridge {name} {when}"),
-                "raise bytes_max, or send less".to_owned(),
-            )
-        });
+    // Each outage fills the outbox. That is a trouble of its own only once messages are lost.
+    let full = full_ms.filter(|ms| *ms == 0 || down.is_none()).map(|ms| {
+        let (severity, when) = match ms {
+            0 => (Severity::Fault, "is full".to_owned()),
+            _ => (Severity::Warning, format!("is full in {}", span(ms))),
+        };
+        let text = format!("the outbox of the bridge {name} {when}");
+        alarm(severity, "bridge_full", text, "raise bytes_max, or send less".to_owned())
+    });
     let problems = status.problems.iter().map(|text| {
         alarm(
             Severity::Fault,

@@ -3,6 +3,11 @@
 groups:
   - name: primer
     rules:
+      # All nodes of a cluster report its bridges. The label `brokers` joins their alerts into one.
+      - record: instance:brokers:primer
+        expr: >
+          primer_cluster_info{brokers!=""}
+          or on (job, instance) label_replace(primer_build_info, "brokers", "$1", "instance", "(.*)")
       - alert: PrimerDown
         expr: up{job=~".*primer.*"} == 0
         for: 1m
@@ -25,7 +30,7 @@ groups:
           summary: "{{ $labels.instance }} drops or refuses messages: {{ $labels.reason }}"
           description: "`primer top --sort drops` shows whose."
       - alert: PrimerAlarm
-        expr: primer_alarm == 1
+        expr: primer_alarm{name!~"bridge_down|bridge_full"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -39,25 +44,31 @@ groups:
           summary: "{{ $labels.instance }} has messages older than an hour in {{ $labels.queue }}"
           description: "`primer queue groups NAME` shows the slow group."
       - alert: PrimerBridgeDown
-        expr: primer_bridge_down == 1
+        expr: >
+          max without (instance)
+          (primer_bridge_down * on (job, instance) group_left (brokers) instance:brokers:primer) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has no connection for the bridge {{ $labels.bridge }}"
+          summary: "{{ $labels.brokers }} has no connection for the bridge {{ $labels.bridge }}"
           description: "`primer bridge test NAME` shows the step that fails."
       - alert: PrimerBridgeWaits
-        expr: primer_bridge_oldest_seconds > 3600
+        expr: >
+          max without (instance) ((primer_bridge_oldest_seconds unless primer_bridge_down == 1)
+          * on (job, instance) group_left (brokers) instance:brokers:primer) > 3600
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has messages older than an hour for the bridge {{ $labels.bridge }}"
+          summary: "{{ $labels.brokers }} has messages older than an hour for the bridge {{ $labels.bridge }}"
           description: "`primer bridge show NAME` has the state, the rates and the time to drain."
       - alert: PrimerBridgeFills
-        expr: primer_bridge_full_seconds < 6 * 3600
+        expr: >
+          min without (instance)
+          (primer_bridge_full_seconds * on (job, instance) group_left (brokers) instance:brokers:primer) < 6 * 3600
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} fills the outbox of the bridge {{ $labels.bridge }} within six hours"
+          summary: "{{ $labels.brokers }} fills the outbox of the bridge {{ $labels.bridge }} within six hours"
           description: "Bring the connection back, raise bytes_max, or send less."
       - alert: PrimerBridgeLosesMessages
         expr: increase(primer_bridge_dropped_total{reason!="expired"}[5m]) > 0

@@ -2,9 +2,9 @@
 
 const assert = require('node:assert/strict');
 const plant = require('./plant.js');
-const { DESK, PHONE, Tab, play, sleep } = require('./stage.js');
+const { DESK, PHONE, Tab, play, sleep, until } = require('./stage.js');
 
-let first, second, tab, devices;
+let first, second, office, tab, devices;
 
 const wave = (n, mean, swing) => Number((mean + swing * Math.sin(n / 14) + (swing / 5) * Math.sin(n / 3)).toFixed(1));
 
@@ -23,7 +23,7 @@ play({
   async 'a lane leads from one node to another'() {
     first = await plant.gateway('gate-1', ' --zone hall');
     second = await plant.secondSite(first, 'gate-2', ' --zone hall');
-    const office = await plant.secondSite(first, 'office', ' --zone town');
+    office = await plant.secondSite(first, 'office', ' --zone town');
     devices = await plant.work(first);
     await second.says('log create climate --bind hall/+/climate', /open/);
     for (const [at, side] of ['north', 'south'].entries()) {
@@ -42,18 +42,39 @@ play({
   async 'a client of another node is explained, traced and disconnected'() {
     await tab.go('clients?name=nvr');
     await tab.shows(/at gate-1.*Subscriptions Filter QoS cam\/#/);
-    await tab.press('Disconnect');
+    await tab.go('overview');
+    await tab.press('Disconnect nvr');
+    await tab.press('client →', 'link');
     await tab.shows(/is not connected/);
     await tab.go('clients?name=sensor-1');
     await tab.press('Trace 10 min');
     await tab.shows(/from PUBLISH #\d+ hall\/north/);
     await tab.press('End the trace');
-    await tab.go('clients?node=gate-2');
-    await tab.shows(/^(?!.*plc-1).*lobby/, 'table');
+  },
+  async 'the pages are narrowed to one node'() {
+    await tab.go('clients');
+    await tab.page.getByLabel('Node', { exact: true }).selectOption('gate-2');
+    await tab.shows(/^Only gate-2.* 3 clients connected(?!.*plc-1).*lobby/, 'main');
+    await tab.press('Activity', 'link');
+    await tab.shows(/^Only gate-2(?!.*plant\/).*hall\/\+\/climate/, 'main');
+    await tab.press('Topics', 'link');
+    await tab.shows(/^Only gate-2.* 2 topics in use/, 'main');
+    await tab.press('Show all nodes', 'link');
+    await tab.shows(/plant\//, 'main');
+  },
+  async 'Prometheus can tell that the nodes are one cluster'() {
+    const { secret } = JSON.parse(await office.run('key add prometheus --json'));
+    const headers = { authorization: `Basic ${btoa(`prometheus:${secret}`)}` };
+    const label = async ({ address }) => {
+      const metrics = await fetch(`http://${address}/metrics`, { headers });
+      return (await metrics.text()).match(/primer_cluster_info{brokers="(gate-1.+)"}/)?.[1];
+    };
+    const atSecond = await until(() => 'the label', () => label(second));
+    assert.equal(await label(office), atSecond);
   },
   async 'a number in the tree is plotted back in time'() {
     await tab.go('topics');
-    await tab.shows(/hall\/ 2 topics.*plant\/ 4 topics.*4\/temp {"celsius":\d+}/);
+    await tab.shows(/hall\/ 2 topics.*plant\/ 4 topics.*4\/temp celsius \d+/);
     await tab.press('cam/');
     await tab.shows(/^(?!.*frame)/, '.tree');
     await tab.press('north/climate', 'link');
@@ -71,5 +92,14 @@ play({
     await tab.shows(/No answer from gate-2.*1 node does not answer/);
     await tab.go('alarms');
     await tab.shows(/gate-2 does not answer at gate-1, office/, '.findings');
+    await tab.go('clients?node=gate-2');
+    await tab.shows(/No answer from gate-2. Show all nodes/);
+  },
+  async 'a lost node is forgotten'() {
+    await tab.go('alarms');
+    await tab.press('Forget the node');
+    assert.match(tab.question, /^Forget gate-2 for good/);
+    await tab.go('cluster');
+    await tab.shows(/All 2 nodes/);
   },
 });

@@ -27,8 +27,14 @@ play({
   },
   async 'a log is created, read and replayed'() {
     await tab.go('logs');
-    await tab.submit({ Name: 'plant/all', 'Topic filter to keep': 'plant/#' });
-    await tab.shows(/plant\/all/);
+    await tab.press('New log', 'link');
+    await tab.fill({ Name: 'plant/all', 'Topic filters': 'plant/#\nhall/#', 'Maximum age': 'soon' });
+    await tab.press('Create');
+    await tab.shows(/✕ Maximum age: soon is no time/);
+    await tab.audit('new log');
+    await tab.submit({ 'Maximum age': '1h30m', 'Maximum size': '64M' });
+    await tab.shows(/^plant\/all.* of 64 MiB.* of 90 min/, 'main');
+    assert.deepEqual((await tab.request('GET', 'logs/plant%2Fall')).definition.bind, ['plant/#', 'hall/#']);
     await broker.says('log append plant/all first second', /1/);
     await broker.says('log reset plant/all export --to latest', /export/);
     await tab.go('logs?name=plant/all');
@@ -85,18 +91,19 @@ play({
     const typed = new Promise((resolve) => (release = resolve));
     await tab.page.route(/\/overview/, (route) => typed.then(() => route.continue()));
     await tab.go('queues');
-    await tab.page.getByLabel('Name', { exact: true }).fill('jobs/a');
+    await tab.press('New queue', 'link');
+    await tab.fill({ Name: 'jobs/a' });
     release();
     await tab.shows(/No queue yet/);
     await tab.page.keyboard.press('Enter');
-    await tab.shows(/jobs\/a 0/);
+    await tab.shows(/^jobs\/a on the disk/, 'main');
     await tab.page.unrouteAll({ behavior: 'wait' });
   },
-  async 'a dead letter goes back, and is purged'() {
+  async 'the buttons of alarms send a dead letter back, resume a queue, and raise its limit'() {
     const customHandleAcks = (_topic, _payload, _packet, answer) => answer(0x99);
     const worker = await broker.subscriber('worker', '$queue/jobs/a', 1, { customHandleAcks });
     await broker.run('pub -q 1 -t $queue/jobs/a -m {"id":12345678901234567890}');
-    await tab.press('$dead/jobs/a', 'link');
+    await tab.press('1 dead letter', 'link');
     await worker.endAsync();
     await tab.shows(/rejected after 1 delivery/);
     await tab.press('Show');
@@ -105,11 +112,17 @@ play({
     await tab.shows(/7b 22 69 64/);
     await tab.audit('message');
     await tab.press('Close');
-    await tab.press('Back to where they came from');
-    await tab.shows(/1 went back/);
-    await tab.go('queues?name=jobs/a');
+    await tab.go('overview');
+    await tab.press('Send back');
+    await tab.shows(/^(?!.*dead letters)/, '.findings');
+    await tab.request('PUT', 'queues/jobs%2Fa', { messages_max: 1, groups: { billing: { prefetch: 3 } } });
+    await tab.request('POST', 'queues/jobs%2Fa/pause');
+    await tab.press('Resume deliveries');
+    await tab.shows(/is full: it has no consumer/);
+    await tab.press('Raise the limit', 'link');
     await tab.submit({ 'Maximum messages': '77' });
     await tab.shows(/Messages 1 of 77/);
+    assert.deepEqual((await tab.request('GET', 'queues/jobs%2Fa')).definition.groups, { billing: { prefetch: 3 } });
     await tab.press('Purge');
     assert.equal(tab.question, 'Purge 1 message of jobs/a?');
     await tab.go('alarms');

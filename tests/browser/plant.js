@@ -21,7 +21,8 @@ const FILES = {
 async function gateway(name, more = '') {
   const probe = net.createServer().listen(0, '127.0.0.1');
   await once(probe, 'listening');
-  const cluster = `--node ${name} --cluster-bind 127.0.0.2:${probe.address().port}${more}`; // the probe keeps the port
+  const address = `127.0.0.2:${probe.address().port}`; // the probe keeps the port
+  const cluster = `--node ${name} --cluster-bind ${address} --advertise ${address}${more}`;
   return new Broker(`-c primer.toml --data data --max-outbox 256K ${cluster}`, FILES).start();
 }
 
@@ -64,6 +65,24 @@ async function twins(broker) {
     const socket = net.connect(options).on('error', () => {});
     socket.write(connect);
     await once(socket, 'data');
+  }
+}
+
+/** Pushes 2 jobs a second. The worker finishes 1.4, and its window is so large that it holds the whole backlog. */
+async function slowWorker(broker) {
+  await broker.says('queue create labels --prefetch 1000', /labels/);
+  const worker = await broker.subscriber('printer', '$queue/labels', 1);
+  worker.handleMessage = (_, done) => setTimeout(done, 1e3 / 1.4);
+  await broker.publisher('packer', '$queue/labels', 2, String, { qos: 1 });
+}
+
+/** Lets a device connect every 4 seconds, until the broker refuses it. */
+async function restless(broker, id) {
+  for (let turn = 0; turn < 200; turn += 1) {
+    const client = await broker.client(id).catch(() => null);
+    if (!client) return;
+    await sleep(4_000);
+    await client.endAsync();
   }
 }
 
@@ -119,4 +138,7 @@ async function cutOff(broker, other) {
   return () => other.process.kill('SIGCONT');
 }
 
-module.exports = { cutOff, fleet, gateway, headOffice, heat, provision, secondSite, stall, stuckCommand, twins, work };
+module.exports = {
+  cutOff, fleet, gateway, headOffice, heat, provision, restless, secondSite, slowWorker, stall, stuckCommand, twins,
+  work,
+};

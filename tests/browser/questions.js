@@ -1,63 +1,72 @@
 // The twelve questions of docs/guides/watching.md: make the trouble, then see the answer on a phone and by command.
+// The trouble is at gate-1 or gate-2. Each question is asked at the third node, `office`, which has no clients.
 
 const assert = require('node:assert/strict');
 const plant = require('./plant.js');
 const { PHONE, Tab, play } = require('./stage.js');
 
-let broker, tab, devices;
+let broker, second, office, tab, devices;
+
+const alarm = (text) => tab.page.locator('.findings li', { hasText: text });
+const remedy = (text, name) => alarm(text).getByRole('button', { name }).click();
 
 play({
   async 'Is it healthy?'() {
     broker = await plant.gateway('gate-1');
+    second = await plant.secondSite(broker);
+    office = await plant.secondSite(broker, 'office');
     devices = await plant.work(broker);
-    tab = await Tab.open(broker.link, PHONE);
+    tab = await Tab.open(office.link, PHONE);
     await tab.press('✓ All is well', 'link');
     await tab.shows(/All is well Clients 15 /);
-    assert.equal(await (await fetch(`http://${broker.address}/readyz`)).text(), 'ok\n');
+    assert.equal(await (await fetch(`http://${office.address}/readyz`)).text(), 'ok\n');
     devices.workers.forEach(plant.stall);
     await broker.run('queue update alarms --max-messages 3000');
     await tab.shows(/1 thing needs you ▲ the queue alarms/);
     await tab.picture('healthy', 504);
-    await broker.says('top --once', /! the queue alarms/);
+    await office.says('top --once', /! the queue alarms/);
+    // These two troubles take a while to show.
+    await plant.slowWorker(second);
+    plant.restless(second, 'pump');
   },
   async 'What is piling up, and when is it full?'() {
     await tab.press('queue →', 'link');
     await tab.shows(/Outlook full in \d+ min.*consumers at their limit.*"celsius":8/);
     await tab.picture('piling-up', 570);
-    await broker.says('queue ls', /alarms +\d\d/);
+    await office.says('queue ls', /alarms +\d\d/);
   },
   async 'Who is connected?'() {
     await tab.press('Connections', 'link');
     await tab.shows(/1\d clients connected.*panel/);
     await tab.picture('connected', 540);
-    await broker.says('top --once', /panel +127.0.0.1/);
+    await office.says('top --once', /panel +127.0.0.1/);
   },
   async 'Why did this device not get that message?'() {
     await tab.press('panel', 'link');
     await tab.submit({ 'Why does it not get': 'plant/1/temp' });
     await tab.shows(/MQTT 3.1.1.*✕ has no subscription that matches near misses: "Plant\/\+\/temp"/);
     await tab.picture('why', 476);
-    await broker.says('why panel plant/1/temp', /near misses: "Plant/);
+    await office.says('why panel plant/1/temp', /near misses: "Plant/);
   },
   async 'Who was denied, by which line?'() {
     await tab.submit({ 'Why does it not get': 'door/vault' });
     await tab.shows(/✕ may not read it: \S*acl, line 4: topic deny door\/vault/);
     await tab.picture('denied', 484);
-    await broker.says('why panel door/vault', /acl, line 4/);
+    await office.says('why panel door/vault', /acl, line 4/);
   },
   async 'Who is flooding?'() {
-    const stop = await broker.publisher('scanner', 'scan/raw', 2000, String);
+    const stop = await second.publisher('scanner', 'scan/raw', 2000, String);
     await tab.go('overview');
     await tab.shows(/Busiest clients Client Publishes Traffic scanner/);
     await tab.go('clients');
     await tab.shows(/Waiting scanner/);
     await tab.picture('flooding', 440);
-    await broker.says('top --once', /HEARD\nscanner/);
+    await office.says('top --once', /HEARD\nscanner/);
     stop();
   },
   async 'What was lost, whose, why?'() {
     plant.stall(devices.nvr);
-    await broker.says('why nvr', /dropped so far: \d+ slow_consumer/);
+    await office.says('why nvr', /dropped so far: \d+ slow_consumer/);
     await tab.go('activity');
     await tab.shows(/cam-\* \(2\).*cam\/\+\/frame nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
     await tab.shows(/^overheat alarms.*full in.*at the limit: worker-\* \(2\)/, 'tr.warning');
@@ -70,16 +79,20 @@ play({
   },
   async 'What wears my card?'() {
     await tab.go('store');
-    await tab.shows(/written today, of a budget of 2 GiB.*What causes the writes.*Messages that a publisher waited for.*A day plant\/\+\/temp/);
+    await tab.shows(/written today, of a budget of 6 GiB.* writes most .*gate-1/);
+    await tab.shows(/What causes the writes.*Messages that a publisher waited for.*A day plant\/\+\/temp/);
     await tab.picture('wear', 748);
-    await broker.says('top --once store', /TODAY[^]*plc-\* \(4\)/);
+    await tab.press('gate-1', 'link');
+    await tab.shows(/Only gate-1.*of a budget of 2 GiB/);
+    await tab.press('Show all nodes', 'link');
+    await office.says('top --once store --node gate-1', /TODAY[^]*plc-\* \(4\)/);
   },
   async 'Why does it keep reconnecting?'() {
-    await plant.twins(broker);
+    await plant.twins(second);
     await tab.go('clients?name=plc-7');
     await tab.shows(/two devices seem to call themselves plc-7.*127.0.0.7, 127.0.0.8.*gone/);
     await tab.picture('reconnecting', 464);
-    await broker.says('why plc-7', /127.0.0.7, 127.0.0.8/);
+    await office.says('why plc-7', /127.0.0.7, 127.0.0.8/);
   },
   async 'Which retained message switches my lamp?'() {
     await plant.stuckCommand(broker);
@@ -88,9 +101,9 @@ play({
     await tab.press('lamp/', 'link');
     await tab.shows(/lamp\/set = ON \d+ s ago by old-app.*looks like a command/);
     await tab.picture('retained', 500);
-    await broker.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/set ON/);
+    await office.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/set ON/);
     await tab.press('Delete');
-    await broker.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/state/);
+    await office.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/state/);
   },
   async 'What does this rule do to real messages?'() {
     await tab.go('rules');
@@ -103,19 +116,38 @@ play({
     await tab.shows(/version 1 is active.* (\d+) of the last .* \1 more go to \$queue\/alarms/);
     await tab.picture('dry-run', 664);
     await tab.audit('dry run');
-    await broker.says('rules test lower.rhai --last 500', /alarms/);
+    await office.says('rules test lower.rhai --last 500', /alarms/);
     await tab.press('Apply');
     await tab.shows(/version 2 is active/);
     await tab.press('Activate');
     await tab.shows(/version 1 is active.*> 80/);
   },
+  async 'a worker that takes 1.4 of 2 messages a second is not called steady'() {
+    await tab.go('queues?name=labels');
+    await tab.shows(/Outlook falling behind.*falls behind/);
+  },
+  async 'a device that reconnects every 4 seconds is an alarm, with a button that bans it'() {
+    await tab.go('alarms');
+    await remedy('pump has disconnected', 'Ban for an hour');
+    await tab.shows(/Banned/);
+    await office.says('why pump', /banned/i);
+  },
+  async 'one bridge that is down is one alarm'() {
+    const definition = { address: 'mqtt://127.0.0.1:1', bytes_max: '1M', out: [{ topic: 'meter/#' }], node: 'gate-1' };
+    await tab.request('POST', 'bridges', { name: 'cloud', definition });
+    await tab.shows(/the bridge cloud has had no connection.*\(full in/, '.findings');
+    assert.equal(await alarm('bridge cloud').count(), 1);
+    await remedy('bridge cloud', 'Retry now');
+    await tab.shows(/The bridge tries again/);
+    await tab.audit('remedies');
+  },
   async 'Has the other site caught up?'() {
     await tab.go('cluster');
-    const heal = await plant.cutOff(broker, await plant.secondSite(broker));
-    await tab.shows(/1 node does not answer.*Do not stop this node/);
+    const heal = await plant.cutOff(office, second);
+    await tab.shows(/No answer from gate-2.*1 node does not answer/);
     heal();
-    await tab.shows(/All 2 nodes have caught up.*Merged at.*This side: gate-1 [1-9].*Other side: gate-2/);
+    await tab.shows(/All 3 nodes have caught up.*Merged at.*This side: gate-1, office.*Other side: gate-2/);
     await tab.picture('caught-up', 496);
-    await broker.says('cluster heals', /gate-2/);
+    await office.says('cluster heals', /gate-2/);
   },
 });

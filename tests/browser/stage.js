@@ -124,11 +124,18 @@ class Tab {
     await this.page.keyboard.press('Enter');
   }
 
+  /** Fills fields of the open dialog, or of one of its groups. */
+  async fill(fields, group) {
+    const part = group ? this.page.getByRole('group', { name: group, exact: true }) : this.page.getByRole('dialog');
+    for (const [name, text] of Object.entries(fields)) await part.getByLabel(name).first().fill(text);
+  }
+
   /** Sends a request to the REST API, as the user of this tab. */
   async request(method, path, data) {
     const { origin } = new URL(this.page.url());
     const reply = await this.page.request.fetch(`${origin}/api/v5/${path}`, { method, data, headers: { origin } });
     assert.ok(reply.ok(), await reply.text());
+    return reply.status() === 204 ? null : reply.json();
   }
 
   /** Saves a picture for the documents. `PICTURES=docs/images` replaces those in the repository. */

@@ -13,6 +13,9 @@ import { connect, state } from './live.js';
  *   ? R[keyof R & (200 | 201)] extends {content: {'application/json': infer T}} ? T : never : never} Answer
  */
 
+/** Paths that answer for the selected node, if there is one. */
+const NARROWED = ['/overview', '/live/topics', '/incidents', '/alarms', '/audit', '/monitor', '/store'];
+
 /** Returns a query string without the empty values. */
 export function search(values) {
   const text = String(new URLSearchParams(Object.entries(values).filter(([, value]) => value || value === false)));
@@ -21,7 +24,8 @@ export function search(values) {
 
 /** Fills the `{names}` of a path. The other values become the query. */
 export function url(path, values = {}) {
-  const rest = Object.entries(values).filter(([name]) => !path.includes(`{${name}}`));
+  const scope = NARROWED.includes(path) ? { node: state.node } : {};
+  const rest = Object.entries({ ...scope, ...values }).filter(([name]) => !path.includes(`{${name}}`));
   const filled = path.replace(/{(\w+)}/g, (_, name) => encodeURIComponent(values[name]));
   const root = path.startsWith('/things/') ? '.' : 'api/v5'; // twins have the paths of AWS
   return new URL(`${root}${filled}${search(Object.fromEntries(rest))}`, location.href).href;

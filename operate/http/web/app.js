@@ -1,12 +1,14 @@
 // Frame of the dashboard: navigation, keys, and the state of the connection.
 
 import { h, render } from 'preact';
+import { useGet } from './api.js';
 import { Finder } from './finder.js';
 import { clock } from './format.js';
-import { connect, frame, state, togglePause } from './live.js';
-import { Navigation, PAGES } from './navigation.js';
+import { icon } from './icons.js';
+import { connect, frame, isNodeSilent, narrow, state, togglePause } from './live.js';
+import { Navigation, PAGES, canNarrow, shownPage } from './navigation.js';
 import { SignIn } from './pages/sign-in.js';
-import { Dialog, code, href, html, place, table } from './ui.js';
+import { Dialog, code, go, here, href, html, place, table } from './ui.js';
 
 const KEYS = [['/', 'Find'], ['p', 'Pause'], ['?', 'Keys'], ...PAGES.map(({ key, title }) => [`g ${key}`, title])];
 
@@ -23,27 +25,67 @@ function show(name) {
   draw();
 }
 
+/** Narrows the pages to one node. A page about things of the whole cluster has no choice. */
+function NodeSelector() {
+  const names = useGet('/cluster', {}, true, 10_000).data?.nodes.map(({ name }) => name).sort() ?? [];
+  if (names.length < 2 && !state.node) return null;
+  const all = state.node && !names.includes(state.node) ? [...names, state.node] : names;
+  return html`
+    <select aria-label="Node" value=${state.node} disabled=${!canNarrow()}
+      onChange=${(event) => go({ node: event.target.value })}>
+      <option value="">All nodes</option>
+      ${all.map((name) => html`<option value=${name}>${name}</option>`)}
+    </select>`;
+}
+
+/** Says which nodes the figures leave out. */
+function scope() {
+  const missing = frame()?.missing ?? [];
+  if (state.node) {
+    const text = isNodeSilent() ? `▲ No answer from ${state.node}.` : `Only ${state.node}.`;
+    return html`
+      <p class="notice ${isNodeSilent() ? 'warning' : ''}">
+        ${text} <a href=${here({ node: '' })}>Show all nodes</a>
+      </p>`;
+  }
+  return missing.length > 0 && html`
+    <p class="notice warning">▲ No answer from ${missing.join(', ')}. The figures are those of the rest.</p>`;
+}
+
 function App() {
   if (state.me === null) return h(SignIn, {});
-  const [{ page, query }, now] = [place(), frame()];
-  const shown = PAGES.find(({ path }) => path === page) ?? PAGES[0];
+  const { page, query } = place();
+  const now = frame();
+  const shown = shownPage();
   document.title = `${now?.alarms.length ? `(${now.alarms.length}) ` : ''}${shown.title} · ${now?.node ?? 'Primer'}`;
   const loss = now ? `No connection: as of ${clock(now.unix_ms)}` : 'No answer, or too many live views';
+  const isLive = !state.isStale && !state.paused;
+  const content = () => (now ? html`<${shown.view} query=${query} />` : html`<h1 class="muted">Counting…</h1>`);
   return html`
     <header>
-      <strong><img src="icon.svg" alt="" />Primer</strong>
-      <${Navigation} shown=${shown} />
-      <small>${now && `${now.node} · ${clock(now.unix_ms)}`}</small>
-      <button onClick=${() => show('Find')}>Find</button>
-      <button aria-pressed=${Boolean(state.paused)} onClick=${togglePause}>Pause</button>
+      <div class="side">
+        <strong><img src="icon.svg" alt="" />Primer</strong>
+        <${Navigation} shown=${shown} />
+      </div>
+      <button class="find" onClick=${() => show('Find')}>${icon('find')}<span>Find</span></button>
+      <small class=${isLive ? 'live' : ''}>${now && `${now.node} · ${clock(now.unix_ms)}`}</small>
+      ${state.me && h(NodeSelector, {})}
+      <button aria-pressed=${Boolean(state.paused)} onClick=${togglePause}>${icon('pause')}<span>Pause</span></button>
       ${state.isStale && html`<p role="alert" class="warning">▲ ${loss}, trying again</p>`}
     </header>
-    <main key=${`${page}/${query.name}`} class="${state.isStale ? 'stale' : ''} ${state.paused ? 'paused' : ''}">
-      ${now?.missing.length > 0 && html`
-        <p class="notice warning">▲ No answer from ${now.missing.join(', ')}. The figures are those of the rest.</p>`}
-      ${now ? html`<${shown.view} query=${query} />` : html`<h1 class="muted">Counting…</h1>`}
+    <main key=${`${page}/${query.name}/${state.node}`}
+      class="${state.isStale ? 'stale' : ''} ${state.paused ? 'paused' : ''}">
+      ${scope()}
+      ${isNodeSilent() ? html`<h1>${shown.title}</h1>` : content()}
     </main>
     ${dialog && html`<${Dialog} title=${dialog} close=${() => show('')}><${DIALOGS[dialog]} /><//>`}`;
+}
+
+const selectedNode = () => (canNarrow() && place().query.node) || '';
+
+function onMove() {
+  narrow(selectedNode());
+  show('');
 }
 
 function draw() {
@@ -62,7 +104,8 @@ function onKey(event) {
 }
 
 addEventListener('state', draw);
-addEventListener('hashchange', () => show(''));
+addEventListener('hashchange', onMove);
 addEventListener('keydown', onKey);
 document.addEventListener('visibilitychange', connect);
+state.node = selectedNode();
 connect();

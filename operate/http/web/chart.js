@@ -4,11 +4,10 @@ import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
 import { useGet } from './api.js';
 import { about, clock } from './format.js';
-import { frame } from './live.js';
+import { past } from './live.js';
 import { html, place, switches } from './ui.js';
 
 const HEIGHT = 200;
-const TREND_POINTS_MAX = 900;
 
 /** Looks of the first, the second and the third line. The second one also differs without colour. */
 const STYLES = [{ name: 'accent', isFilled: true }, { name: 'second', dash: [6, 4] }, { name: 'fault' }];
@@ -17,14 +16,15 @@ const colour = (name) => () => getComputedStyle(document.body).getPropertyValue(
 
 /** Counts and rates begin at zero. Measurements keep their digits, and fill the height. */
 function options(labels, isMeasurement) {
-  const axis = { stroke: colour('muted'), ticks: { show: false }, grid: { stroke: colour('rule'), width: 1 } };
+  const font = `11px ${getComputedStyle(document.body).fontFamily}`;
+  const axis = { font, stroke: colour('muted'), ticks: { show: false }, grid: { stroke: colour('rule'), width: 1 } };
   const shown = isMeasurement ? String : about;
   const line = (label, at) => ({
     label,
     stroke: colour(STYLES[at].name),
     fill: STYLES[at].isFilled ? colour('wash') : undefined,
     dash: STYLES[at].dash,
-    width: 1.5,
+    width: 2,
     value: (_, value) => (value == null ? '' : shown(value)),
     points: isMeasurement ? {} : { show: false },
   });
@@ -33,6 +33,7 @@ function options(labels, isMeasurement) {
   return {
     width: 0,
     height: HEIGHT,
+    padding: [12, 28, 0, 0],
     legend: { markers: { stroke: (_, at) => `var(--${STYLES[at - 1]?.name})` } },
     cursor: { y: false, drag: { x: false } },
     scales: { y: isMeasurement ? {} : fromZero },
@@ -67,6 +68,7 @@ export function Chart({ times, lines, isMeasurement }) {
 
 /** Draws points of the broker's history. `lines` has a function for each line. A time without points is a gap. */
 export function timeline(points, lines) {
+  if (points.length < 2) return html`<div class="chart empty">A point comes every 10 seconds.</div>`;
   const isAfterGap = (one, before) => before && one.time_stamp - one.interval_ms > before.time_stamp + 5_000;
   const gap = (one) => ({ time_stamp: one.time_stamp - one.interval_ms, isGap: true });
   const all = points.flatMap((one, at) => (isAfterGap(one, points[at - 1]) ? [gap(one), one] : [one]));
@@ -102,29 +104,25 @@ const HISTORIES = {
   rule: { 'Calls a second': { calls: rate('calls'), outputs: rate('outputs'), failed: rate('failed') } },
 };
 
-/** Draws the charts of a queue, a log, a bridge or a rule. */
-export function History({ kind, name }) {
+/** Draws the charts of a queue, a log, a bridge or a rule. A page about several of them wants the name shown. */
+export function History({ kind, name, isNamed = false }) {
   const latest = place().query.range ? 86_400 : 3_600;
   const points = useGet('/charts/{kind}/{name}', { kind, name, latest }, true, 10_000).data ?? [];
-  const chart = ([title, lines]) => html`<section><h2>${title}</h2>${timeline(points, lines)}</section>`;
+  const subject = isNamed && html` <span class="muted">${name}</span>`;
+  const chart = ([title, lines]) => html`<section><h2>${title}${subject}</h2>${timeline(points, lines)}</section>`;
   return html`
-    <div class="columns">${Object.entries(HISTORIES[kind]).map(chart)}</div>
-    <div class="row">${switches('range', { '': '1 h', day: '24 h' })}</div>`;
+    <div class="history">
+      ${switches('range', { '': '1 h', day: '24 h' })}
+      <div class="columns">${Object.entries(HISTORIES[kind]).map(chart)}</div>
+    </div>`;
 }
 
-/** Draws the course of some figures since the page was opened. */
-export function Trend({ values }) {
-  const points = useRef(/** @type {{time: number, values: object}[]} */ ([])).current;
-  const time = frame().unix_ms;
-  if (time > (points.at(-1)?.time ?? 0)) points.push({ time, values });
-  if (points.length > TREND_POINTS_MAX) points.shift();
-  const lines = Object.keys(values).map((name) => [name, points.map((one) => one.values[name])]);
-  return html`<${Chart} times=${points.map((one) => one.time)} lines=${Object.fromEntries(lines)} />`;
-}
+/** Draws a figure of the frames over the last two minutes. */
+export const course = (figure) => sparkline(past().slice(-120).map(figure), 0);
 
 /** Draws numbers as a small line, from `floor` or the lowest one up. */
 export function sparkline(numbers, floor = Math.min(...numbers)) {
-  const height = Math.max(...numbers) - floor || 1;
+  const height = 1.2 * (Math.max(...numbers) - floor) || 1;
   const point = (number, at) => `${(100 * at) / (numbers.length - 1)},${22 - (20 * (number - floor)) / height}`;
   const points = numbers.length > 1 && numbers.map(point).join(' ');
   return html`

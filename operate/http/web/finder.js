@@ -12,7 +12,7 @@ export function Finder() {
     return () => clearTimeout(timer);
   }, [typed]);
   const has = (name) => name.toLowerCase().includes(text.toLowerCase());
-  const all = useGet('/overview', { filter: text, limit: 6 }, text !== '').data;
+  const all = useGet('/overview', { filter: text, limit: 6, node: '' }, text !== '').data;
   const retained = useGet('/mqtt/retainer/messages', { like_topic: text, limit: 6 }, text !== '').data?.data ?? [];
   const rules = useGet('/rules', { limit: 1000 }).data?.data.filter(({ id }) => has(id)) ?? [];
   const gone = useGet('/incidents', { limit: 500 }).data?.data.map(({ client }) => client).filter(has) ?? [];

@@ -6,6 +6,14 @@ export const plural = (number, one, many = `${one}s`) => `${count(number)} ${Mat
 
 export const sum = (numbers) => numbers.reduce((all, one) => all + one, 0);
 
+/**
+ * Returns the first row with the largest figure.
+ * @template T
+ * @param {T[] | undefined} rows
+ * @param {(row: T) => number} figure
+ */
+export const most = (rows, figure) => [...(rows ?? [])].sort((a, b) => figure(b) - figure(a)).at(0);
+
 const short = (number) => (number < 10 ? String(Number(number.toFixed(number < 0.1 ? 2 : 1))) : count(number));
 
 export function about(number) {

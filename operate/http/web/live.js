@@ -16,6 +16,8 @@ export const state = {
   /** @type {{client: string, until: number, lines: any[], leftOut: number} | null} */
   trace: null,
   isStale: false,
+  /** Node to which the frames and the requests are narrowed; empty for the whole cluster. */
+  node: '',
   /** Number of changes that this page has made. Lists load again after each change. */
   changes: 0,
 };
@@ -31,7 +33,10 @@ export const past = () => state.paused?.frames.slice(0, state.paused.at + 1) ?? 
 
 export const frame = () => past().slice(-1)[0];
 
-export const isCluster = () => frame().nodes.length + frame().missing.length > 1;
+export const isCluster = () => state.node !== '' || frame().nodes.length + frame().missing.length > 1;
+
+/** Returns true if the pages are narrowed to a node that does not answer. */
+export const isNodeSilent = () => frame()?.missing.includes(state.node) ?? false;
 
 export const may = (role) => [role, 'administrator'].includes(state.me?.role);
 
@@ -39,6 +44,12 @@ export const isTracing = () => Date.now() < (state.trace?.until ?? 0);
 
 export function togglePause() {
   update({ paused: state.paused || !frame() ? null : { frames: state.frames, at: state.frames.length - 1 } });
+}
+
+export function narrow(node) {
+  if (node === state.node) return;
+  update({ node, frames: [], paused: null });
+  connect();
 }
 
 export function startTrace(client) {
@@ -86,7 +97,7 @@ function listen() {
   const trace = isTracing() ? state.trace : null;
   const watch = `figures,flows${trace ? `,trace:${trace.client}` : ''}`;
   source?.close();
-  source = new EventSource(`api/v5/live?${new URLSearchParams({ watch })}`);
+  source = new EventSource(`api/v5/live?${new URLSearchParams({ watch, ...(state.node && { node: state.node }) })}`);
   source.onerror = () => (trace ? endTrace() : retry());
   expectNews();
   const on = (name, take) => source.addEventListener(name, (event) => (expectNews(), take(JSON.parse(event.data))));

@@ -1,5 +1,6 @@
 // The pages in their groups. A desk shows all of them; a phone shows the groups, and the pages of one group.
 
+import { icon } from './icons.js';
 import { frame } from './live.js';
 import { Access } from './pages/access.js';
 import { Activity } from './pages/activity.js';
@@ -16,13 +17,13 @@ import { Settings } from './pages/settings.js';
 import { Store } from './pages/store.js';
 import { TestClient } from './pages/test-client.js';
 import { Topics } from './pages/topics.js';
-import { href, html } from './ui.js';
+import { href, html, place } from './ui.js';
 
-/** An icon is the path of a line in a square of 24 units. */
+/** The path of a page also names its icon. */
 const GROUPS = [
   {
     title: 'Live',
-    icon: 'M2 12h5l3-8 4 16 3-8h5',
+    icon: 'activity',
     pages: [
       { path: 'activity', title: 'Activity', key: 'a', view: Activity },
       { path: 'topics', title: 'Topics', key: 't', view: Topics },
@@ -32,7 +33,7 @@ const GROUPS = [
   },
   {
     title: 'Connections',
-    icon: 'M9 2v5m6-5v5M6 7h12v4a6 6 0 0 1-12 0zm6 10v5',
+    icon: 'clients',
     pages: [
       { path: 'clients', title: 'Clients', key: 'c', view: Clients },
       { path: 'devices', title: 'Devices', key: 'd', view: Devices },
@@ -42,7 +43,7 @@ const GROUPS = [
   },
   {
     title: 'Data',
-    icon: 'M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5',
+    icon: 'queues',
     pages: [
       { path: 'queues', title: 'Queues', key: 'q', view: Queues },
       { path: 'logs', title: 'Logs', key: 'h', view: Logs },
@@ -51,7 +52,7 @@ const GROUPS = [
   },
   {
     title: 'System',
-    icon: 'M3 4h18v6H3zm0 10h18v6H3zm4-7h1m-1 10h1',
+    icon: 'store',
     pages: [
       { path: 'cluster', title: 'Cluster', key: 'n', view: Cluster },
       { path: 'store', title: 'Store', key: 's', view: Store },
@@ -63,18 +64,24 @@ const GROUPS = [
 
 export const PAGES = GROUPS.flatMap((group) => group.pages);
 
+/** Pages whose figures differ from node to node. Queues, logs and the like belong to the whole cluster. */
+const NARROWABLE = ['activity', 'topics', 'overview', 'alarms', 'clients', 'store'];
+
+export const shownPage = () => PAGES.find(({ path }) => path === place().page) ?? PAGES[0];
+
+/** Returns true if the shown page can be narrowed to one node. One client, or a retained message, cannot. */
+export const canNarrow = () => NARROWABLE.includes(shownPage().path) && !place().query.name && !place().query.view;
+
 export function Navigation({ shown }) {
   const alarms = frame()?.alarms.length ?? 0;
   const page = (one) => html`
     <a href=${href(one.path)} aria-current=${one === shown ? 'page' : null}>
-      ${one.title}${one.path === 'alarms' && alarms > 0 && html` <b>${alarms}</b>`}
+      ${icon(one.path)}${one.title}${one.path === 'alarms' && alarms > 0 && html` <b>${alarms}</b>`}
     </a>`;
-  const group = ({ title, icon, pages }, at) => html`
-    <div class=${pages.includes(shown) ? 'open' : ''}>
-      <a class="group" href=${href(pages[0].path)} style=${{ '--at': at }}>
-        <svg viewBox="0 0 24 24" aria-hidden="true"><path d=${icon} /></svg>${title}
-      </a>
-      <div class="pages">${pages.map(page)}</div>
+  const group = (one, at) => html`
+    <div class=${one.pages.includes(shown) ? 'open' : ''}>
+      <a class="group" href=${href(one.pages[0].path)} style=${{ '--at': at }}>${icon(one.icon)}${one.title}</a>
+      <div class="pages">${one.pages.map(page)}</div>
     </div>`;
   return html`<nav aria-label="Pages">${GROUPS.map(group)}</nav>`;
 }

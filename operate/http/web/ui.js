@@ -5,6 +5,7 @@ import { Fragment, h } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { search } from './api.js';
 import { clock, count, hex, quote } from './format.js';
+import { icon } from './icons.js';
 import { may, state, update } from './live.js';
 
 const build = htm.bind(h);
@@ -20,7 +21,8 @@ export function place() {
   return { page, query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
-export const href = (page, query = {}) => `#/${page}${search(query)}`;
+/** Returns the place of a page. The selected node stays. */
+export const href = (page, query = {}) => `#/${page}${search({ node: place().query.node, ...query })}`;
 
 /** Returns the present place with some values changed. */
 export const here = (changed) => href(place().page, { ...place().query, ...changed });
@@ -41,7 +43,15 @@ export const trouble = (severity, text) => html`<small class=${severity}>${SIGNS
 export const problem = (text) => text && html`<p role="alert" class="fault">✕ ${prose(text)}</p>`;
 
 /** Explains an empty page with the command that fills the page. */
-export const hint = (text, command) => html`<p class="muted">${text}</p><pre>${command}</pre>`;
+export const hint = (text, command) => html`
+  <div class="empty">${icon(place().page || 'activity')}<p>${text}</p><pre>${command}</pre></div>`;
+
+/** Shows the title of a page, a line about its subject, and the buttons that act on the subject. */
+export const heading = (title, note, ...buttons) => html`
+  <div class="heading">
+    <div><h1>${title}</h1>${note && html`<p class="muted">${note}</p>`}</div>
+    <div class="row actions">${buttons}</div>
+  </div>`;
 
 export const pending = (error) => problem(error) || html`<p class="muted">Loading…</p>`;
 
@@ -64,28 +74,16 @@ export function figures(all) {
   return html`<dl class="figures">${all.map(one)}</dl>`;
 }
 
-const ALARM_PAGES = { store: 'store', disk: 'store', node: 'cluster', rule_rests: 'rules', certificate: 'settings' };
-
-/** @param {import('./live.js').Schemas['Finding'][]} all */
-export function findings(all, hasLinks = true) {
-  /** @param {(typeof all)[0]} finding */
-  const target = ({ name, bridge, client, queue }) => {
-    if (name.startsWith('bridge_')) return link('bridges', bridge, 'bridge →');
-    if (name.startsWith('log_')) return link('logs', '', 'logs →');
-    if (client || queue) return client ? link('clients', client, 'client →') : link('queues', queue, 'queue →');
-    return ALARM_PAGES[name] && link(ALARM_PAGES[name], '', `${ALARM_PAGES[name]} →`);
-  };
-  const rows = all.map((one) => html`
-    <li class=${one.severity}>
-      <span role="img" aria-label=${one.severity}>${SIGNS[one.severity]}</span>
-      <div>
-        ${prose(one.text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}
-        <small>${one.nodes.length > 0 && `at ${one.nodes.join(', ')} · `}${prose(one.advice)}</small>
-      </div>
-      ${hasLinks && target(one)}
-    </li>`);
-  return html`<ul class="findings">${rows}</ul>`;
-}
+/** @param {import('./live.js').Schemas['Finding']} one */
+export const finding = ({ severity, text, nodes, advice }, key, buttons) => html`
+  <li key=${key} class=${severity}>
+    <span role="img" aria-label=${severity}>${SIGNS[severity]}</span>
+    <div>
+      ${prose(text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}
+      <small>${nodes.length > 0 && `at ${nodes.join(', ')} · `}${prose(advice)}</small>
+    </div>
+    ${buttons}
+  </li>`;
 
 /**
  * The one table. A column has a title, a cell, and classes: `right`, `tight`, and `wide` to leave it out on phones.
@@ -96,7 +94,7 @@ export function findings(all, hasLinks = true) {
  */
 export function table(rows, columns, { empty = 'None.', error, key } = {}) {
   if (!rows) return pending(error);
-  if (!rows.length) return typeof empty === 'string' ? html`<p class="muted">${empty}</p>` : empty;
+  if (!rows.length) return typeof empty === 'string' ? html`<p class="empty">${empty}</p>` : empty;
   const unnamed = html`<span class="unseen">Action</span>`;
   const cells = (row) => columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`);
   return html`
@@ -144,20 +142,22 @@ export const choice = (label, name, options) => html`
   <label>${label}<select name=${name}>${options.map((one) => html`<option>${one}</option>`)}</select></label>`;
 
 /** Shows buttons that set a value in the URL. */
-export const switches = (name, labels, also = {}) => Object.entries(labels).map(([value, label]) => html`
-  <button aria-pressed=${(place().query[name] ?? '') === value} onClick=${() => go({ [name]: value, ...also })}>
-    ${label}
-  </button>`);
+export function switches(name, labels, also = {}) {
+  const button = ([value, label]) => html`
+    <button aria-pressed=${(place().query[name] ?? '') === value} onClick=${() => go({ [name]: value, ...also })}>
+      ${label}
+    </button>`;
+  return html`<span class="switches">${Object.entries(labels).map(button)}</span>`;
+}
 
 /** Shows a field that sets `filter` in the URL while the user types. */
-export const filter = (label) => field(label, 'filter', {
-  type: 'search',
-  value: place().query.filter ?? '',
-  onInput: (event) => location.replace(here({ filter: event.target.value })),
-});
+export const filter = (label) => html`
+  <input type="search" aria-label=${label} placeholder="${label}…" autocapitalize="off" spellcheck=${false}
+    value=${place().query.filter ?? ''}
+    onInput=${(event) => location.replace(here({ filter: event.target.value }))} />`;
 
 /** Runs work for the user. The outcome is an error, or the sentence that the work returns. */
-function useWork() {
+export function useWork() {
   const [[isBusy, outcome], set] = useState(/** @type {[boolean, unknown?]} */ ([false]));
   async function run(work) {
     set([true]);
@@ -172,10 +172,14 @@ function useWork() {
   return { isBusy, outcome, run };
 }
 
+/** Labels of the buttons that destroy data. */
+const DESTRUCTIVE = /^(Delete|Remove|Purge|Forget|End the session)/;
+
 function Action({ label, work, question }) {
   const { isBusy, outcome, run } = useWork();
   const click = () => (!question || confirm(question)) && run(work);
-  return html`<button disabled=${isBusy || state.isStale} onClick=${click}>${label}</button>${outcome}`;
+  const kind = DESTRUCTIVE.test(label) ? 'danger' : '';
+  return html`<button class=${kind} disabled=${isBusy || state.isStale} onClick=${click}>${label}</button>${outcome}`;
 }
 
 /** Shows a button to callers with a role. The question says what the work ends. */
@@ -223,7 +227,7 @@ export function Payload({ data, size = data.length }) {
   const [view, setView] = useState(views.JSON ? 'JSON' : text.includes('\ufffd') ? 'Hex' : 'Text');
   const button = (name) => html`<button aria-pressed=${name === view} onClick=${() => setView(name)}>${name}</button>`;
   return html`
-    <div class="row">${Object.keys(views).filter((name) => views[name]).map(button)}</div>
+    <span class="switches">${Object.keys(views).filter((name) => views[name]).map(button)}</span>
     <pre>${views[view] ?? text}</pre>
     <small>${head.length < size && `The first ${count(head.length)} of `}${count(size)} bytes</small>`;
 }

@@ -15,7 +15,7 @@ fn play(script: &str) {
 }
 
 #[test]
-fn twelve_questions_are_answered_on_screen_and_by_command() {
+fn twelve_questions_are_answered_at_a_node_without_the_trouble() {
     play("questions");
 }
 

@@ -88,6 +88,13 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
     succeed(of_rules.args(["check", "rules", "packaging/prometheus/alerts.yml"]).arg(rules));
 }
 
+/// Regression: each of three nodes fired two alerts.
+#[test]
+fn one_bridge_that_is_down_is_one_alert() {
+    let Some(mut promtool) = peers::tool("promtool") else { return };
+    succeed(promtool.args(["test", "rules", "tests/tests/http/alerts.test.yml"]));
+}
+
 /// The exporter is written in Go, which refuses a fraction in place of an integer.
 #[test]
 fn the_calls_of_emqx_exporter_are_answered() {

@@ -70,6 +70,10 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
 }
 
 fn of_node(peer: &Peer) -> Option<Finding> {
+    Some(Finding { node: Some(peer.member.name.clone()), ..trouble_of_node(peer)? })
+}
+
+fn trouble_of_node(peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
     if let Some(address) = &peer.copy_at {
         let text = format!("two machines run as the node {name}, the second one at {address}");
@@ -119,8 +123,9 @@ fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {
         ),
         (log.damaged > 0, Warning, "log_damaged", "has damaged blocks at this node", "check the disk"),
     ];
-    all.into_iter().filter(|one| one.0).map(|(_, severity, name, text, advice)| {
-        Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
+    all.into_iter().filter(|one| one.0).map(|(_, severity, name, text, advice)| Finding {
+        log: Some(log.name.clone()),
+        ..Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
     })
 }
 
@@ -184,10 +189,10 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
 }
 
 pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
-    Some(Finding { queue: Some(queue.name.clone()), ..trouble_of(queue)? })
+    Some(Finding { queue: Some(queue.name.clone()), ..trouble_of_queue(queue)? })
 }
 
-fn trouble_of(queue: &QueueRow) -> Option<Finding> {
+fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     if name.starts_with(DEAD) {
         let text = format!("dead letters in {name}: {messages}");

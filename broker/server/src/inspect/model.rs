@@ -342,6 +342,10 @@ pub struct Finding {
     pub queue: Option<String>,
     /// Bridge that an alarm is about.
     pub bridge: Option<String>,
+    /// Log that an alarm is about.
+    pub log: Option<String>,
+    /// Node that an alarm is about. Other nodes raise the alarm.
+    pub node: Option<String>,
     /// Nodes that raise the alarm; empty for a broker that is alone.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]

@@ -133,9 +133,18 @@ fn health(all: &mut Scrape, app: &App, now: &Snapshot) {
     );
     all.family("primer_http_requests_total", "HTTP answers.")
         .by("code", zip(["2xx", "3xx", "4xx", "5xx"], app.answers.iter().map(|count| count.load(Relaxed))));
+    all.family("primer_cluster_info", "Label that is the same at all nodes of a cluster, and empty without one.")
+        .by("brokers", [(cluster_label(app).unwrap_or_default(), 1)]);
     all.family("primer_cluster_nodes", "Nodes, as this node sees them.")
         .by("state", zip(["running", "stopped"], super::emqx::nodes(&app.console)));
     all.family("primer_cluster_events_total", "Events of the replication.").by("kind", now.cluster.clone());
+}
+
+/// Names a cluster after its first member. The identifier keeps two sites apart whose nodes have the same names.
+fn cluster_label(app: &App) -> Option<String> {
+    let cluster = app.console.node().cluster().filter(|cluster| !cluster.has_ended())?;
+    let first = cluster.brokers().into_iter().min_by_key(|peer| (peer.member.name.clone(), peer.id))?;
+    Some(format!("{}/{}", first.member.name, first.id))
 }
 
 fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {

@@ -46,10 +46,13 @@ function Users({ accounts }) {
     field('User name', 'name', { required: true }),
     field('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
   ];
+  const state = admits_anonymous
+    ? trouble('warning', 'Clients connect without a login.')
+    : trouble('fine', 'Clients need a login.');
   return html`
     <h2>Users</h2>
     <div class="row">
-      ${admits_anonymous ? trouble('warning', 'Clients connect without a login.') : trouble('fine', 'Clients need a login.')}
+      ${state}
       ${admits_anonymous && requirement('login', false, 'Require a login', 'Disconnect all clients without a login?')}
       ${requires_login && requirement('login', true, 'Stop requiring a login', 'Admit clients without a login?')}
     </div>
@@ -100,8 +103,8 @@ export function Access() {
     <h1>Access</h1>
     <p class="muted">Who may connect over MQTT, and which topics they may use. A change holds at all nodes.</p>
     <div class="columns">
-      <section><${Users} accounts=${data} /></section>
-      <section><${AclRules} accounts=${data} /></section>
+      <section class="panel"><${Users} accounts=${data} /></section>
+      <section class="panel"><${AclRules} accounts=${data} /></section>
     </div>
     ${asCommand(['primer', 'acl', 'ls'], url('/access'))}`;
 }

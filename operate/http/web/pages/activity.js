@@ -2,10 +2,13 @@
 
 import { useRef, useState } from 'preact/hooks';
 import { url, useGet } from '../api.js';
-import { sparkline } from '../chart.js';
+import { course } from '../chart.js';
 import { about, bytes, clock, count, cut, plural, span, sum } from '../format.js';
+import { icon } from '../icons.js';
 import { frame, past, state, update } from '../live.js';
-import { Dialog, asCommand, code, field, figures, hint, href, html, link, table, tank, trouble } from '../ui.js';
+import {
+  Dialog, asCommand, code, field, figures, heading, hint, href, html, link, table, tank, trouble,
+} from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas} Schemas */
 /** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
@@ -22,6 +25,7 @@ const isJoined = (name) => /\*.* \(\d+\)$/.test(name);
 const covers = (name, one) => name === one || (isJoined(name) && one.startsWith(name.split('*')[0]));
 
 function named(page, name) {
+  if (name.startsWith('$log/')) return link('logs', name.slice('$log/'.length), name);
   if (isJoined(name)) return html`<a href=${href(page, { filter: name.split('*')[0] })}>${name}</a>`;
   return /^(\$share\/|\.\.\.$|others$)/.test(name) ? name : link(page, name);
 }
@@ -124,7 +128,7 @@ function samplesOf(frames) {
 
 const stop = (label, notes, more = {}) => html`
   <td role="cell" rowspan=${more.rows} class="${label || notes?.length ? '' : 'blank'} ${more.kind ?? ''}">
-    <div class="stop">${label && html`<span>${label}</span>`}</div>${notes}
+    <div class="stop">${label && html`<span>${more.icon && icon(more.icon)}${label}</span>`}</div>${notes}
   </td>`;
 
 function lossNote({ severity, rate, reason, client }) {
@@ -161,10 +165,11 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
     return row.consumers ? [who, muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
   };
   const limits = row?.at_limit.map((name) => trouble('warning', `at the limit: ${name}`)) ?? [];
+  const ruleNotes = alarmsOf(`rules/${rule}`).map(queueNote);
   const label = queue && [tank(row?.fill), named('queues', queue), row && muted(` ${about(row.in_rate)}/s`)];
   return [
-    stop(rule && link('rules', '', rule), alarmsOf(`rules/${rule}`).map(queueNote), { kind: 'fork' }),
-    stop(label, alarmsOf(queue).map(queueNote)),
+    stop(rule && link('rules', '', rule), ruleNotes, { kind: 'fork rule', icon: 'rules' }),
+    stop(label, alarmsOf(queue).map(queueNote), { kind: 'queue' }),
     stop(consumers(), [
       ...drops.map(lossNote), ...bridgeAlarmsOf(queue).map(bridgeNote), ...(alarmsOf(queue).length ? limits : []),
     ]),
@@ -172,7 +177,7 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
 }
 
 function Lane({ lane: { flow, branches }, dots, pick }) {
-  const width = [1, 2, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
+  const width = [2, 3, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
   const losses = (isRefusal) => flow.losses.filter(({ severity }) => (severity === 'warning') === isRefusal);
   const last = flow.samples[0] ? `${span(flow.samples[0].age_ms)} ago` : 'no recent publish';
   const pace = flow.rate ? [flow.is_estimate && '~', about(flow.rate), '/s'] : last;
@@ -181,8 +186,8 @@ function Lane({ lane: { flow, branches }, dots, pick }) {
     <i key=${one.id} class="dot" aria-hidden="true" onClick=${() => pick(one)}
       style=${{ animationDelay: `${one.at_ms % 997}ms` }} />`;
   const head = [
-    stop([clients(flow.publishers), rate], dots.map(dot), { rows: branches.length }),
-    stop(flow.topic && code(flow.topic), losses(true).map(lossNote), { rows: branches.length }),
+    stop([clients(flow.publishers), rate], dots.map(dot), { rows: branches.length, icon: 'devices' }),
+    stop(flow.topic && code(flow.topic), losses(true).map(lossNote), { rows: branches.length, kind: 'subject' }),
   ];
   const row = (branch, at) => {
     const drops = at === 0 ? losses(false) : [];
@@ -207,23 +212,19 @@ function scrubber() {
   return state.paused && field(label, 'time', { type: 'range', max: frames.length - 1, value: at, onInput });
 }
 
-/** Shows whether all is well, and the main figures with their last two minutes. */
-function vitals() {
-  const { alarms, nodes } = frame();
-  const course = (name) => sparkline(past().slice(-120).map((one) => one[name]), 0);
-  const verdict = alarms.length ? `▲ ${plural(alarms.length, 'thing needs', 'things need')} you` : '✓ All is well';
-  return html`
-    <p class="muted">
-      <a class="badge ${alarms[0]?.severity ?? ''}" href=${href('overview')}>${verdict}</a>
-      ${nodes.length > 1 && ` across ${nodes.length} nodes`}
-    </p>
-    <div class="wide">${figures([
-      ['Clients', count(frame().connected), course('connected')],
-      ['In', `${about(frame().in_rate)}/s`, course('in_rate')],
-      ['Out', `${about(frame().out_rate)}/s`, course('out_rate')],
-      ['Waiting', count(frame().waiting), course('waiting')],
-    ])}</div>`;
+function verdict() {
+  const { alarms } = frame();
+  const text = alarms.length ? `▲ ${plural(alarms.length, 'thing needs', 'things need')} you` : '✓ All is well';
+  return html`<a class="badge ${alarms[0]?.severity ?? ''}" href=${href('overview')}>${text}</a>`;
 }
+
+/** Shows the main figures with their last two minutes. */
+const vitals = () => figures([
+  ['Clients', count(frame().connected), course((one) => one.connected)],
+  ['In', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
+  ['Out', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
+  ['Waiting', count(frame().waiting), course((one) => one.waiting)],
+]);
 
 export function Activity() {
   const now = frame();
@@ -236,12 +237,14 @@ export function Activity() {
     ({ ...one, flows: one.flows.map((flow) => ({ ...flow, samples: flow.samples.slice(0, 1) })) });
   const dots = samplesOf(past().slice(-4).map(newest)).slice(0, DOTS_MAX).reverse();
   const titles = ['Who publishes', 'Topics', 'Rules', 'Queues', 'Who gets it'];
+  const note = [
+    plural(lanes.length + Math.max(others, 0), 'flow'),
+    now.nodes.length > 1 && ` across ${now.nodes.length} nodes`,
+    troubled > 0 && `; ${plural(troubled, 'needs', 'need')} a look`,
+  ];
   return html`
-    <h1>
-      ${about(now.in_rate)} messages a second${
-        troubled > 0 && `; ${plural(troubled, 'flow needs', 'flows need')} a look`}
-    </h1>
-    ${vitals()}
+    ${heading(`${about(now.in_rate)} messages a second`, note, verdict())}
+    <div class="wide">${vitals()}</div>
     ${scrubber()}
     ${lanes.length === 0 ? hint('Each flow of messages gets a lane here. Try:', 'primer pub -t demo -m hello') : html`
       <table class="lanes card" role="table" aria-label="Flows">

@@ -3,7 +3,8 @@
 import { url, useGet } from '../api.js';
 import { clock, count, plural, span } from '../format.js';
 import { frame, may } from '../live.js';
-import { asCommand, findings, here, html, incidents, switches, table } from '../ui.js';
+import { alarmList } from '../remedies.js';
+import { asCommand, here, html, incidents, switches, table } from '../ui.js';
 
 const KINDS = { '': 'All', drop: 'Drops', refusal: 'Refusals', ending: 'Endings', change: 'Changes' };
 
@@ -29,7 +30,7 @@ export function Alarms({ query: { kind, page, audit, older } }) {
   const lately = useGet('/incidents', { kind, page }).data;
   return html`
     <h1>${alarms.length ? plural(alarms.length, 'alarm') : 'No alarm'}</h1>
-    ${findings(alarms)}
+    ${alarmList(alarms)}
     <div class="columns">
       <section>
         <h2>Incidents</h2>

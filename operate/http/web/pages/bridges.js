@@ -2,12 +2,14 @@
 
 import { useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
-import { Trend } from '../chart.js';
-import { about, bytes, count, plural, span, sum } from '../format.js';
+import { History } from '../chart.js';
+import { creator, editor } from '../definition.js';
+import { BRIDGE } from '../fields.js';
+import { about, bytes, count, most, plural, span, sum } from '../format.js';
 import { frame, may } from '../live.js';
+import { alarmList } from '../remedies.js';
 import {
-  action, asCommand, code, field, figures, findings, form, hint, href, html, link, pending, table, tank,
-  trouble,
+  action, asCommand, code, figures, heading, hint, href, html, link, pending, table, tank, trouble,
 } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
@@ -46,8 +48,9 @@ const isDown = ({ state, is_connected }) => !is_connected && ['connecting', 'dis
 function condition(bridge) {
   const { state, is_connected, since_ms, node } = bridge;
   if (isDown(bridge)) return html`<span class="warning">▲ no connection for ${span(since_ms)}</span>`;
-  if (state === 'standby') return `connected at ${node}`;
-  return is_connected && state !== 'paused' ? `connected for ${span(since_ms)}` : state;
+  if (state === 'standby') return html`<span class="online">connected at ${node}</span>`;
+  if (!is_connected || state === 'paused') return state;
+  return html`<span class="online">connected for ${span(since_ms)}</span>`;
 }
 
 /** @param {Status} bridge */
@@ -62,15 +65,21 @@ function outlook({ backlog, oldest_ms, is_connected, in_rate, out_rate, drain_ms
 
 function List() {
   const { data, error } = useGet('/bridges');
-  const create = ({ name, address, topic }) =>
-    request('post', '/bridges', {}, { name, definition: { address, out: [{ topic }] } });
+  const total = (name) => sum(data?.map((one) => one[name]) ?? []);
+  const fullest = most(data, (one) => one.backlog);
   const empty = hint(
     'A bridge forwards messages to another broker, and keeps them while that broker is away. Try, in primer.toml:',
     '[bridges.office]\naddress = "mqtt://office.example"\nout = [{ topic = "sensors/#" }]',
   );
   return html`
-    <h1>Bridges</h1>
-    ${findings(alarms(), false)}
+    ${heading('Bridges', 'Messages wait in an outbox until the remote has them.', creator('bridge', BRIDGE))}
+    ${alarmList(alarms())}
+    ${data?.[0] && figures([
+      ['Connected', `${count(data.filter((one) => one.is_connected).length)} of ${count(data.length)}`],
+      ['Backlog', count(total('backlog')), bytes(total('backlog_bytes'))],
+      ['In', `${about(total('in_rate'))}/s`, 'into the outboxes'],
+      ['Out', `${about(total('out_rate'))}/s`, 'acknowledged by the remotes'],
+    ])}
     ${table(data, [
       ['Bridge', (one) => html`${link('bridges', one.name)}<small>${condition(one)}</small>`],
       ['Remote', (one) => code(one.address), 'wide'],
@@ -80,17 +89,22 @@ function List() {
       ['Out/s', (one) => about(one.out_rate), 'right wide'],
       ['Outlook', outlook, 'right'],
     ], { empty, error, key: (one) => one.name })}
-    ${may('administrator') && html`
-      <h2>New bridge</h2>
-      ${form('Create', create,
-        field('Name', 'name', { required: true }),
-        field('Address', 'address', { required: true, placeholder: 'mqtts://host' }),
-        field('Topic filter to send', 'topic', { required: true }))}`}
+    ${fullest && html`<${History} kind="bridge" name=${fullest.name} isNamed />`}
     ${asCommand(['primer', 'bridge', 'ls'], url('/bridges'))}`;
 }
 
-/** @param {{bridge: Status}} props */
-function Actions({ bridge: { name, state, lanes, is_configured } }) {
+/** @param {Status} bridge */
+function facts(bridge) {
+  const { address, client_id, version, retry_in_ms } = bridge;
+  const retry = isDown(bridge) && retry_in_ms != null ? ` · next attempt in ${span(retry_in_ms)}` : '';
+  return html`
+    ${condition(bridge)}${retry} · ${code(address)}${client_id && ` · as ${client_id}`}
+    ${version && ` · MQTT\u00a0${version}`}`;
+}
+
+/** @param {{bridge: Status & {definition: object}}} props */
+function Heading({ bridge }) {
+  const { name, state, lanes, is_configured } = bridge;
   const [steps, setSteps] = useState(/** @type {import('../live.js').Schemas['TrialStep'][]} */ ([]));
   const post = (path) => () => request('post', path, { name });
   const letters = sum(lanes.map((lane) => lane.dead_letters));
@@ -109,21 +123,23 @@ function Actions({ bridge: { name, state, lanes, is_configured } }) {
   const remove = () => request('delete', '/bridges/{name}', { name }).then(() => location.assign(href('bridges')));
   const step = ({ is_fine, text, address }, at) => html`
     ${address !== steps[at - 1]?.address && html`<li>${code(address)}</li>`}
-    <li class=${is_fine ? '' : 'fault'}>
+    <li class=${is_fine ? 'fine' : 'fault'}>
       <span role="img" aria-label=${is_fine ? 'fine' : 'fault'}>${is_fine ? '✓' : '✕'}</span><div>${text}</div>
     </li>`;
+  const buttons = [
+    state === 'paused'
+      ? action('operator', 'Resume bridge', post('/bridges/{name}/resume'))
+      : action('operator', 'Pause bridge', post('/bridges/{name}/pause')),
+    action('operator', 'Retry now', post('/bridges/{name}/retry')),
+    action('operator', 'Test', test),
+    action('operator', 'Sync retained', sync, `Send all retained messages of ${name} again?`),
+    letters > 0 && action('operator', 'Retry dead letters', sendBack, `Retry ${plural(letters, 'dead letter')}?`),
+    !is_configured && editor('bridge', BRIDGE, bridge),
+    !is_configured && action('administrator', 'Delete', remove, `Delete ${name}? Its backlog stays as a queue.`),
+  ];
   return html`
-    <div class="row actions">
-      ${state === 'paused'
-        ? action('operator', 'Resume bridge', post('/bridges/{name}/resume'))
-        : action('operator', 'Pause bridge', post('/bridges/{name}/pause'))}
-      ${action('operator', 'Retry now', post('/bridges/{name}/retry'))}
-      ${action('operator', 'Test', test)}
-      ${action('operator', 'Sync retained', sync, `Send all retained messages of ${name} again?`)}
-      ${letters > 0 && action('operator', 'Retry dead letters', sendBack, `Retry ${plural(letters, 'dead letter')}?`)}
-      ${!is_configured && action('administrator', 'Delete', remove, `Delete ${name}? Its backlog stays as a queue.`)}
-    </div>
-    <div aria-live="polite">${steps[0] && html`<ul class="findings">${steps.map(step)}</ul>`}</div>`;
+    ${heading(name, facts(bridge), buttons)}
+    <div aria-live="polite">${steps[0] && html`<ul class="findings steps">${steps.map(step)}</ul>`}</div>`;
 }
 
 /** @param {Status['counters']} all */
@@ -137,7 +153,7 @@ function counters(all) {
     ...refused('by the remote', all.refused),
     ...refused('here', all.refused_here),
     ...(all.held_s >= 1 ? [['Held by the rate limit', span(all.held_s * 1e3)]] : []),
-  ], [['At this node, since its start', ([label]) => label], ['Count', ([, value]) => value, 'right']]);
+  ], [['Since the start', ([label]) => label], ['Count', ([, value]) => value, 'right']]);
 }
 
 /** @param {Status['lanes']} all */
@@ -166,22 +182,19 @@ function topics(definition) {
   ]);
 }
 
-function Bridge({ query: { name } }) {
+function Bridge({ query: { name, edit } }) {
   const { data: bridge, error } = useGet('/bridges/{name}', { name });
   if (!bridge) return html`<h1>${name}</h1>${pending(error)}`;
-  const { address, client_id, version, retry_in_ms, ack_ms, in_flight, window } = bridge;
+  const { ack_ms, in_flight, window } = bridge;
   const own = alarms().filter((alarm) => alarm.bridge === name);
   const isTold = own.some(({ text }) => bridge.error && text.includes(bridge.error));
-  const retry = isDown(bridge) && retry_in_ms != null ? ` · next attempt in ${span(retry_in_ms)}` : '';
   const time = ack_ms == null ? '' : `acknowledged in ${about(ack_ms)}\u00a0ms`;
   return html`
-    <h1>${name}</h1>
-    <p class="muted">
-      ${condition(bridge)}${retry} · ${code(address)}${client_id && ` · as ${client_id}`}
-      ${version && ` · MQTT\u00a0${version}`}
-    </p>
+    <${Heading} bridge=${bridge} />
+    ${edit && bridge.is_configured && html`
+      <p class="notice">This bridge is in the configuration file. Change it there, and reload.</p>`}
     ${bridge.error && !isTold && html`<p class="muted">Last error: ${bridge.error}</p>`}
-    ${findings(own, false)}
+    ${alarmList(own, true)}
     ${figures([
       ['Backlog', count(bridge.backlog), bytes(bridge.backlog_bytes)],
       ['Oldest', span(bridge.oldest_ms) || '–'],
@@ -189,14 +202,12 @@ function Bridge({ query: { name } }) {
       ['In, out', `${about(bridge.in_rate)}/s, ${about(bridge.out_rate)}/s`, 'of the outbox'],
       ...(bridge.state === 'connected' ? [['In flight', `${count(in_flight)} of ${count(window)}`, time]] : []),
     ])}
-    ${may('operator') && html`<${Actions} bridge=${bridge} />`}
+    <${History} kind="bridge" name=${name} />
     <h2>Lanes</h2>
     ${lanes(bridge.lanes)}
     <div class="columns">
       <section><h2>Topics</h2>${topics(bridge.definition)}</section>
       <section><h2>Counters</h2>${counters(bridge.counters)}</section>
-      <section><h2>Backlog</h2><${Trend} values=${{ waiting: bridge.backlog }} /></section>
-      <section><h2>Messages a second</h2><${Trend} values=${{ in: bridge.in_rate, out: bridge.out_rate }} /></section>
     </div>
     ${may('administrator') && html`
       <details class="command">

@@ -1,35 +1,43 @@
 // Clients, and for one client the question why a message does not arrive.
 
 import { request, url, useGet } from '../api.js';
+import { course } from '../chart.js';
 import { about, bytes, clock, count, plural, span } from '../format.js';
 import { endTrace, frame, isCluster, isTracing, startTrace, state } from '../live.js';
+import { alarmList, ban } from '../remedies.js';
 import {
-  action, asCommand, code, field, figures, filter, findings, form, go, hint, html, incidents, link, pending, switches,
-  table, trouble,
+  action, asCommand, code, field, figures, filter, finding, form, go, heading, hint, html, incidents, link, pending,
+  switches, table, trouble,
 } from '../ui.js';
 
 const SORTS = { '': 'In', out: 'Out', wait: 'Waiting', drops: 'Drops', name: 'Name' };
 
 export const Clients = ({ query }) => html`<${query.name ? Client : List} query=${query} />`;
 
+/** Draws the messages of a client. The frames have only the busiest publishers. */
+function trend(id) {
+  const rowIn = (overview) => overview.clients.find((one) => one.id === id);
+  return rowIn(frame())?.in_rate > 0 && course((overview) => rowIn(overview)?.in_rate ?? 0);
+}
+
 function List({ query }) {
-  const { data, error } = useGet('/overview', { sort: query.sort, filter: query.filter, node: query.node });
-  const nodes = Object.fromEntries([['', 'All'], ...frame().nodes.map(({ name }) => [name, name])]);
+  const { data, error } = useGet('/overview', { sort: query.sort, filter: query.filter });
   const drops = (one) => one.drop_rate > 0 && trouble('fault', `${about(one.drop_rate)}/s dropped`);
   const empty = query.filter
     ? html`<p>No such client now. ${link('clients', query.filter, `What became of ${query.filter}?`)}</p>`
     : hint('No client is here. Connect one:', "primer sub -i panel -t 'demo/#'");
   return html`
     <h1>${plural(frame().connected, 'client')} connected${frame().away > 0 && `, ${count(frame().away)}\u00a0away`}</h1>
-    ${findings(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
-    <div class="row">${filter('Name contains')}</div>
-    <div class="row" role="group" aria-label="Order"><small>Sort by</small>${switches('sort', SORTS)}</div>
-    ${isCluster() && html`
-      <div class="row" role="group" aria-label="Node"><small>At</small>${switches('node', nodes)}</div>`}
+    ${alarmList(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
+    <div class="row tools">
+      ${filter('Name contains')}
+      <div class="row" role="group" aria-label="Order"><small>Sort by</small>${switches('sort', SORTS)}</div>
+    </div>
     ${table(data?.clients, [
       ['Client', (one) => [link('clients', one.id), !one.from && ' (away)', drops(one)]],
       ['User', (one) => one.user, 'wide'],
-      ['From', (one) => [one.from, isCluster() && html`<span class="muted"> at ${one.node}</span>`], 'wide'],
+      ['From', (one) => html`<span class="muted">${one.from}${isCluster() && ` at ${one.node}`}</span>`, 'wide'],
+      ['Trend', (one) => trend(one.id), 'wide'],
       ['In/s', (one) => about(one.in_rate), 'right'],
       ['Out/s', (one) => about(one.out_rate), 'right'],
       ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right wide'],
@@ -58,15 +66,24 @@ function Client({ query: { name: clientid, topic } }) {
   const { data: client, error } = useGet('/clients/{clientid}', { clientid });
   const subscriptions = useGet('/clients/{clientid}/subscriptions', { clientid }).data ?? [];
   const why = useGet('/why', { client: clientid, topic });
+  const steps = why.data?.steps.map((step) => finding(step));
   const trace = state.trace?.client === clientid ? state.trace : null;
   const end = (discard) => () => request('delete', '/clients/{clientid}', { clientid, discard });
   const waiting = plural(client ? client.mqueue_len + client.inflight_cnt : 0, 'message');
   const question = field('Why does it not get', 'topic', { defaultValue: topic, placeholder: 'plant/7/temp' });
+  const buttons = [
+    trace && isTracing()
+      ? action('operator', 'End the trace', endTrace)
+      : action('operator', 'Trace 10 min', () => startTrace(clientid)),
+    client?.connected && action('operator', 'Disconnect', end(false), `Disconnect ${clientid}?`),
+    ban(clientid, ''),
+    client?.is_persistent &&
+      action('operator', 'End the session', end(true), `End the session of ${clientid}, and drop ${waiting}?`),
+  ];
   return html`
-    <h1>${clientid}</h1>
-    <p class="muted">${client ? facts(client) : error && 'no session'}</p>
+    ${heading(clientid, client ? facts(client) : error && 'no session', buttons)}
     ${form('Ask', go, question)}
-    ${why.data ? findings(why.data.steps, false) : pending(why.error)}
+    ${steps ? html`<ul class="findings steps">${steps}</ul>` : pending(why.error)}
     ${topic && why.data?.arrives && html`<p>A message to ${code(topic)} would arrive now.</p>`}
     ${client && figures([
       ['Published', count(client.recv_msg)],
@@ -74,14 +91,6 @@ function Client({ query: { name: clientid, topic } }) {
       ['Waiting', count(client.mqueue_len), `and ${count(client.inflight_cnt)} unacknowledged`],
       ['Dropped', count(client.mqueue_dropped), Object.keys(why.data?.drops ?? {}).join(', ')],
     ])}
-    <div class="row">
-      ${trace && isTracing()
-        ? action('operator', 'End the trace', endTrace)
-        : action('operator', 'Trace 10 min', () => startTrace(clientid))}
-      ${client?.connected && action('operator', 'Disconnect', end(false), `Disconnect ${clientid}?`)}
-      ${client?.is_persistent &&
-        action('operator', 'End the session', end(true), `End the session of ${clientid}, and drop ${waiting}?`)}
-    </div>
     ${trace && html`
       <h2>Packets${trace.leftOut > 0 && `, without ${count(trace.leftOut)} that came too fast`}</h2>
       ${table(trace.lines, [['Time', ([at]) => clock(at), 'tight'], ['Packet', ([, line]) => code(line)]])}`}

@@ -1,10 +1,11 @@
 // Members, links, and the reports about partitions.
 
 import { url, useGet } from '../api.js';
-import { sparkline } from '../chart.js';
+import { course } from '../chart.js';
 import { about, bytes, clock, count, plural, span } from '../format.js';
-import { frame, past } from '../live.js';
-import { asCommand, figures, hint, href, html, meter, pending, prose, table, trouble } from '../ui.js';
+import { frame } from '../live.js';
+import { forget } from '../remedies.js';
+import { asCommand, figures, heading, hint, href, html, meter, pending, prose, table, trouble } from '../ui.js';
 
 const isAbsent = ({ state }) => state === 'silent' || state === 'lost';
 
@@ -38,13 +39,15 @@ function picture(nodes, blocked) {
     return html`<path class=${isBlocked || ends.some(isAbsent) ? 'fault' : ''} d="M${ends.map(place).join('L')}" />`;
   };
   const circle = (node) => {
-    const outward = place(node)[1] < -1 ? -52 : 46;
+    const row = rowOf(frame(), node);
+    const rate = row && `${about(row.in_rate)}/s in`;
+    const outward = place(node)[1] < -1 ? -54 : 50;
     return html`
       <g class=${isAbsent(node) ? 'fault' : ''} transform="translate(${place(node)})">
         <circle r="22" />
-        <text y="5">${rowOf(frame(), node)?.connected ?? (isAbsent(node) && '✕')}</text>
+        <text y="5">${row?.connected ?? (isAbsent(node) && '✕')}</text>
         <text y=${outward}>${node.name}</text>
-        <text y=${outward + 14} class="muted">${node.zone}</text>
+        <text y=${outward + 14} class="muted">${[node.zone, rate].filter(Boolean).join(' · ')}</text>
       </g>`;
   };
   const zones = new Set(nodes.map(({ zone }) => zone).filter(Boolean));
@@ -59,22 +62,24 @@ function picture(nodes, blocked) {
 /** @param {import('../live.js').Schemas['Member']} node */
 function card(node) {
   const row = rowOf(frame(), node);
-  const rates = past().slice(-120).map((one) => rowOf(one, node)?.in_rate ?? 0);
+  const clients = row && plural(row.connected, 'client');
   const state = node.state === 'here' ? 'this node' : node.state;
   const disk = ({ file_bytes, limit_bytes }) => html`
-    <small>Disk: ${bytes(file_bytes)} of ${bytes(limit_bytes)}</small>${meter(file_bytes / limit_bytes)}`;
+    <div><small>Disk, of ${bytes(limit_bytes)}</small>${bytes(file_bytes)}${meter(file_bytes / limit_bytes)}</div>`;
+  const rate = (label, name) => html`
+    <div><small>${label}</small>${about(row[name])}/s${course((one) => rowOf(one, node)?.[name] ?? 0)}</div>`;
   return html`
     <section class="card">
       <h2>${node.name} <span class="badge ${isAbsent(node) ? 'fault' : ''}">${state}</span></h2>
       <small>${[node.zone, ...node.addresses, node.version].filter(Boolean).join(' · ')}</small>
       ${notes(node)}
       ${row && html`
-        <p>
-          <a href=${href('clients', { node: node.name })}>${plural(row.connected, 'client')}</a>
-          ${` · ${about(row.in_rate)}/s in · ${about(row.out_rate)}/s out`}
-        </p>
-        ${sparkline(rates, 0)}${row.store && disk(row.store)}`}
-      ${node.waiting_bytes != null && html`<small>${bytes(node.waiting_bytes)} wait for the link</small>`}
+        <div class="loads">
+          <div><small>Connected</small><a href=${href('clients', { node: node.name })}>${clients}</a></div>
+          ${rate('In', 'in_rate')}${rate('Out', 'out_rate')}${row.store && disk(row.store)}
+        </div>`}
+      ${Boolean(node.waiting_bytes) && html`<small>${bytes(node.waiting_bytes)} wait for the link</small>`}
+      ${isAbsent(node) && html`<div class="row">${forget(node.name)}</div>`}
     </section>`;
 }
 
@@ -118,11 +123,19 @@ export function Cluster() {
   const nodes = [...data.nodes].sort((a, b) => a.zone.localeCompare(b.zone) || a.name.localeCompare(b.name));
   const absent = data.nodes.filter(isAbsent).length;
   const calm = `All ${data.nodes.length} nodes ${ready?.is_ready ? 'have caught up' : 'answer'}`;
+  const title = absent ? `${plural(absent, 'node does', 'nodes do')} not answer` : calm;
+  const zones = new Set(nodes.map(({ zone }) => zone).filter(Boolean)).size;
+  const blocked = data.blocked.map(({ from, to }) => `${from} → ${to}`);
   return html`
-    <h1>${absent ? `${plural(absent, 'node does', 'nodes do')} not answer` : calm}</h1>
-    ${ready?.is_ready && html`<p class="muted">This node may be restarted now.</p>`}
-    ${ready?.objections.map((text) => html`<p class="warning">▲ Do not stop this node now: ${prose(text)}</p>`)}
-    ${data.blocked.map(({ from, to }) => html`<p class="warning">▲ ${from} does not reach ${to} directly</p>`)}
+    ${heading(title, ready?.is_ready && 'This node may be restarted now.')}
+    ${ready?.objections.map((text) => html`<p class="notice warning">▲ Do not stop this node now: ${prose(text)}</p>`)}
+    ${blocked[0] && html`<p class="notice warning">▲ No direct link: ${blocked.join(', ')}</p>`}
+    <div class="wide">${figures([
+      ['Nodes', `${nodes.length - absent} of ${nodes.length}`, zones > 0 && `in ${plural(zones, 'zone')}`],
+      ['Clients', count(frame().connected), course((one) => one.connected)],
+      ['In', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
+      ['Out', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
+    ])}</div>
     <div class="site">${picture(nodes, data.blocked)}<div class="nodes">${nodes.map(card)}</div></div>
     <div class="columns">${[...heals].reverse().map(report)}</div>
     ${asCommand(['primer', 'cluster', 'status'], url('/cluster'))}`;

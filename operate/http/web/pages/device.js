@@ -7,7 +7,7 @@ import { bytes, clock, count, span } from '../format.js';
 import { frame, may } from '../live.js';
 import { useSecrets } from '../secrets.js';
 import {
-  action, asCommand, choice, code, field, figures, form, go, href, html, link, pending, table, trouble,
+  action, asCommand, choice, code, field, figures, form, go, heading, href, html, link, pending, table, trouble,
 } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas['DeviceRow']} Row */
@@ -31,7 +31,7 @@ export const words = (text) => text.split(',').map((word) => word.trim()).filter
 /** @param {Row} device */
 export function presence({ online, since }) {
   const text = since ? `${online ? 'online' : 'offline'} for ${span(frame().unix_ms - since)}` : 'never connected';
-  return html`<span class=${online ? '' : 'muted'}>${text}</span>`;
+  return html`<span class=${online ? 'online' : 'muted'}>${text}</span>`;
 }
 
 /** @param {Row} device */
@@ -66,8 +66,7 @@ export function Device({ query: { name: id, twin } }) {
   const [dialog, show] = useSecrets();
   if (!device) return html`<h1>${id}</h1>${pending(error)}`;
   return html`
-    <h1>${id}</h1>
-    <p class="muted">${presence(device)}${facts(device)}</p>
+    ${heading(id, [presence(device), facts(device)], actions(device, show))}
     ${marks(device)}
     ${figures([
       ['Connections', count(device.connects), device.first_seen && `first seen ${clock(device.first_seen)}`],
@@ -75,7 +74,6 @@ export function Device({ query: { name: id, twin } }) {
       ['Published', count(device.messages)],
       ['Traffic', bytes(device.bytes), 'since this node’s start'],
     ])}
-    <div class="row actions">${actions(device, show)}</div>
     ${hasTwins && html`<${Twins} id=${id} names=${device.twins} name=${twin ?? ''} />`}
     <div class="columns">
       ${device.enrolment !== 'seen' && html`<section>${labels(device)}</section>`}
@@ -166,7 +164,7 @@ function Twins({ id, names, name }) {
   const all = [...new Set(['', ...names, name])];
   return html`
     <h2>Twin</h2>
-    ${all.length > 1 && html`<div class="row" role="group" aria-label="Twin">${all.map(button)}</div>`}
+    ${all.length > 1 && html`<div class="switches" role="group" aria-label="Twin">${all.map(button)}</div>`}
     <${Twin} key=${name} thing=${id} name=${name} exists=${names.includes(name)} />`;
 }
 

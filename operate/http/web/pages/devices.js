@@ -3,9 +3,10 @@
 import { request, url, useGet } from '../api.js';
 import { count, span } from '../format.js';
 import { frame, may } from '../live.js';
+import { alarmList } from '../remedies.js';
 import { useSecrets } from '../secrets.js';
 import {
-  action, asCommand, choice, code, field, figures, findings, form, go, here, hint, html, link, pending, switches, table,
+  action, asCommand, choice, code, field, figures, form, go, here, hint, html, link, pending, switches, table,
 } from '../ui.js';
 import { Device, ENROLMENTS, SCAN_INTERVAL_MS, approval, marks, presence, showSecrets, words } from './device.js';
 
@@ -25,7 +26,7 @@ function Registry({ query }) {
   if (!counts) return html`<h1>Devices</h1>${pending(error)}`;
   return html`
     <h1>Devices</h1>
-    ${findings(frame().alarms.filter((one) => one.name === 'flapping'))}
+    ${alarmList(frame().alarms.filter((one) => one.name === 'flapping'))}
     ${figures([
       ['Online', count(counts.online)],
       ['Offline', count(counts.offline)],
@@ -51,12 +52,14 @@ function List({ query: { filter = '', group = '', state, after } }) {
     ? 'No device matches.'
     : hint('Each client with an identifier of its own appears here. Register one:', 'primer device add pump-1');
   return html`
-    <div role="search" key=${`${filter}/${group}`}>
-      ${form('Search', (asked) => go({ ...asked, after: '' }),
-        field('Name contains', 'filter', { type: 'search', defaultValue: filter }),
-        field('In group', 'group', { type: 'search', defaultValue: group }))}
+    <div class="row tools">
+      <div role="search" key=${`${filter}/${group}`}>
+        ${form('Search', (asked) => go({ ...asked, after: '' }),
+          field('Name contains', 'filter', { type: 'search', defaultValue: filter }),
+          field('In group', 'group', { type: 'search', defaultValue: group }))}
+      </div>
+      <div role="group" aria-label="State">${switches('state', STATES, { after: '' })}</div>
     </div>
-    <div class="row" role="group" aria-label="State">${switches('state', STATES, { after: '' })}</div>
     ${table(data?.devices, [
       ['Device', (one) => [link('devices', one.id), marks(one)]],
       ['Registration', (one) => ENROLMENTS[one.enrolment], 'wide'],

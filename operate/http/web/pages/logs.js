@@ -2,10 +2,14 @@
 
 import { useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
-import { bytes, clock, count, fromBase64, plural, preview, span } from '../format.js';
+import { History } from '../chart.js';
+import { creator, editor } from '../definition.js';
+import { LOG } from '../fields.js';
+import { bytes, clock, count, fromBase64, most, plural, preview, span, sum } from '../format.js';
 import { frame, may } from '../live.js';
+import { alarmList } from '../remedies.js';
 import {
-  Dialog, Payload, action, asCommand, choice, code, field, figures, findings, form, go, here, hint, href, html, link,
+  Dialog, Payload, action, asCommand, choice, code, field, figures, form, go, heading, here, hint, href, html, link,
   pending, switches, table, trouble,
 } from '../ui.js';
 
@@ -16,6 +20,8 @@ export const Logs = ({ query }) => html`<${query.name ? Log : List} query=${quer
 
 const age = (time) => (time ? span(Math.max(0, frame().unix_ms - time)) : '–');
 
+const largestLag = (groups) => Math.max(0, ...groups.map(({ lag }) => lag));
+
 /** @param {import('../live.js').Schemas['Log']} log */
 function state({ is_blocked, outbox_bytes }) {
   const waiting = outbox_bytes > 0 && trouble('warning', `${bytes(outbox_bytes)} in the outbox`);
@@ -24,22 +30,29 @@ function state({ is_blocked, outbox_bytes }) {
 
 function List() {
   const { data, error } = useGet('/logs', { limit: 1000 });
-  const create = ({ name, bind }) => request('post', '/logs', {}, { name, definition: { bind: bind ? [bind] : [] } });
+  const total = (name) => sum(data?.data.map((one) => one[name]) ?? []);
+  const groups = data?.data.flatMap((one) => one.groups) ?? [];
+  const largest = most(data?.data, (one) => one.bytes);
   const empty = hint('A log keeps messages, so that clients can replay them. Try:', "primer log create all --bind '#'");
   return html`
-    <h1>Logs</h1>
-    ${findings(frame().alarms.filter((one) => one.name.startsWith('log_')), false)}
+    ${heading('Logs', 'Messages stay for a while, and any client can read them again.', creator('log', LOG))}
+    ${alarmList(frame().alarms.filter((one) => one.name.startsWith('log_')))}
+    ${data?.data[0] && figures([
+      ['Records', count(total('messages'))],
+      ['Size', bytes(total('bytes'))],
+      ['Groups', count(groups.length)],
+      ['Largest lag', count(largestLag(groups))],
+    ])}
     ${table(data?.data, [
       ['Log', (one) => [link('logs', one.name), state(one)]],
+      ['Keeps', (one) => code([one.definition.bind].flat().join(', ')), 'wide'],
       ['Records', (one) => count(one.messages), 'right'],
       ['Size', (one) => bytes(one.bytes), 'right wide'],
       ['Oldest', (one) => age(one.first_unix_ms), 'right'],
-      ['Largest lag', (one) => count(Math.max(0, ...one.groups.map(({ lag }) => lag))), 'right wide'],
+      ['Largest lag', (one) => count(largestLag(one.groups)), 'right wide'],
       ['Copies', (one) => one.replicas.filter(({ is_up, missing }) => is_up && !missing).length, 'right'],
     ], { empty, error })}
-    ${may('administrator') && html`
-      <h2>New log</h2>
-      ${form('Create', create, field('Name', 'name', { required: true }), field('Topic filter to keep', 'bind'))}`}
+    ${largest && html`<${History} kind="log" name=${largest.name} isNamed />`}
     ${asCommand(['primer', 'log', 'ls'], url('/logs'))}`;
 }
 
@@ -57,15 +70,20 @@ function Log({ query }) {
   const dead = log.dead_letters > 0 && link('queues', `$dead/$log/${name}`, plural(log.dead_letters, 'dead letter'));
   const mode = ({ at_most_once, by_key }) => `at ${at_most_once ? 'most' : 'least'} once${by_key ? ', by key' : ''}`;
   const replica = (one) => one.node + (one.is_up ? '' : ' (down)') + (one.missing ? ` (lacks ${one.missing})` : '');
+  const buttons = [
+    editor('log', LOG, log),
+    action('administrator', 'Delete', remove, `Delete ${name}, with ${plural(log.messages, 'record')}?`),
+  ];
   return html`
-    <h1>${name}</h1>
-    <p class="muted">on ${log.replicas.map(replica).join(' → ')} ${state(log)} ${dead}</p>
+    ${heading(name, html`on ${log.replicas.map(replica).join(' → ')} ${state(log)} ${dead}`, buttons)}
+    ${alarmList(frame().alarms.filter((one) => one.log === name), true)}
     ${figures([
       ['Records', count(log.messages), `from offset ${log.first_offset}`],
       ['Size', bytes(log.bytes), `of ${bytes(bytes_max)}`],
       ['Oldest', age(log.first_unix_ms), age_max_ms ? `of ${span(age_max_ms)}` : ''],
       ['Newest', age(log.last_unix_ms)],
     ])}
+    <${History} kind="log" name=${name} />
     <h2>Groups</h2>
     ${table(log.groups, [
       ['Group', (one) => html`${title(one)}<small>${mode(one)}</small>`],
@@ -79,10 +97,10 @@ function Log({ query }) {
       field('Position', 'to', { required: true, placeholder: START }))}
     <h2>Records</h2>
     ${may('operator') ? html`<${Records} query=${query} />` : html`<p class="muted">Operators see the records.</p>`}
-    <details><summary>Definition</summary><pre>${JSON.stringify(log.definition, null, 2)}</pre></details>
-    <div class="row">
-      ${action('administrator', 'Delete', remove, `Delete ${name}, with ${plural(log.messages, 'record')}?`)}
-    </div>
+    <details class="command">
+      <summary>Definition</summary>
+      <pre>${JSON.stringify(log.definition, null, 2)}</pre>
+    </details>
     ${asCommand(['primer', 'log', 'read', '--', name], url('/logs/{name}/records', { name }))}`;
 }
 
@@ -106,11 +124,13 @@ function Records({ query: { name, topic, after, ...query } }) {
     ...picked.headers,
   ];
   return html`
-    ${form('Go', (values) => go({ ...values, after: '' }), field('From', 'from', { placeholder: START }),
-      field('Topic filter', 'topic', { defaultValue: topic }))}
-    <div class="row">
+    <div class="row tools">
+      ${form('Go', (values) => go({ ...values, after: '' }), field('From', 'from', { placeholder: START }),
+        field('Topic filter', 'topic', { defaultValue: topic }))}
       ${switches('from', { '': 'Newest', earliest: 'Oldest', last: 'Last of each topic' }, { after: '' })}
-      <a href=${url('/logs/{name}/csv', { name, topic, from })} download=${`${name}.csv`}>Download as CSV</a>
+      <a class="button" href=${url('/logs/{name}/csv', { name, topic, from })} download=${`${name}.csv`}>
+        Download as CSV
+      </a>
     </div>
     ${table(from ? data?.records : data && [...data.records].reverse(), [
       ['Offset', (one) => one.offset, 'tight wide'],

@@ -1,10 +1,12 @@
 // Troubles first, then six figures, the history, and the busiest clients.
 
 import { url, useGet } from '../api.js';
-import { Chart } from '../chart.js';
+import { course, perSecond, timeline } from '../chart.js';
 import { about, bytes, count, plural, span, sum } from '../format.js';
-import { frame, isCluster, past } from '../live.js';
-import { asCommand, figures, findings, hint, html, incidents, link, switches, table } from '../ui.js';
+import { frame, past } from '../live.js';
+import { alarmList } from '../remedies.js';
+import { asCommand, figures, hint, html, incidents, link, switches, table } from '../ui.js';
+import { storeOf } from './store.js';
 
 /** Averages over some frames, because most devices publish less often than once a second. */
 function busiest(frames) {
@@ -16,13 +18,11 @@ function busiest(frames) {
     .slice(0, 7);
 }
 
-/** @param {import('../live.js').Schemas['Point'][]} points */
-function traffic(points) {
-  const rates = (name) => points.map((one) => (one[name] * 1e3) / Math.max(one.interval_ms, 1e3));
-  const dropped = rates('dropped').map((rate, at, all) => (rate || all[at - 1] || all[at + 1] ? rate : null));
-  const lines = { in: rates('received'), out: rates('sent'), dropped };
-  return html`<${Chart} times=${points.map((one) => one.time_stamp)} lines=${lines} />`;
-}
+const TRAFFIC = {
+  in: (point) => perSecond(point.received, point),
+  out: (point) => perSecond(point.sent, point),
+  dropped: (point) => perSecond(point.dropped, point),
+};
 
 export function Overview({ query }) {
   const now = frame();
@@ -31,25 +31,26 @@ export function Overview({ query }) {
   const day = useGet('/monitor', { latest: 86_400 }, isOld).data ?? [];
   const lately = useGet('/incidents', { limit: 50 }).data?.data;
   const dropped = isOld ? sum(day.map((one) => one.dropped)) : now.dropped;
-  const here = isCluster() ? ` at ${now.node}` : '';
-  const budget = now.store?.daily_budget_bytes;
+  const store = storeOf(now);
+  const budget = store?.daily_budget_bytes;
   return html`
     <h1>${now.alarms.length ? `${plural(now.alarms.length, 'thing needs', 'things need')} you` : 'All is well'}</h1>
-    ${findings(now.alarms)}
+    ${alarmList(now.alarms)}
     ${figures([
       ['Clients', count(now.connected), `${count(now.away)} away`],
-      ['In', `${about(now.in_rate)}/s`],
-      ['Out', `${about(now.out_rate)}/s`],
+      ['In', `${about(now.in_rate)}/s`, course((one) => one.in_rate)],
+      ['Out', `${about(now.out_rate)}/s`, course((one) => one.out_rate)],
       ['Waiting', count(now.waiting), 'in sessions and queues'],
-      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}${isOld ? here : ''}`],
-      now.store
-        ? [`Written today${here}`, bytes(now.store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
+      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}`],
+      store
+        ? ['Written today', bytes(store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
         : ['Written today', '–', 'in memory only'],
     ])}
-    <h2>Messages a second${here}</h2>
-    ${points.length < 2 && !query.range ? html`<p class="muted">The first point comes after 10 seconds.</p>` : html`
-      <div class="row">${switches('range', { '': '1 h', day: '24 h' })}</div>
-      ${traffic(points)}`}
+    <div class="history">
+      ${switches('range', { '': '1 h', day: '24 h' })}
+      <h2>Messages a second</h2>
+      ${timeline(points, TRAFFIC)}
+    </div>
     <div class="columns">
       <section>
         <h2>Busiest clients</h2>

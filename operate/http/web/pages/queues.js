@@ -2,34 +2,56 @@
 
 import { useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
-import { Trend } from '../chart.js';
-import { about, bytes, clock, count, fromBase64, plural, preview, span } from '../format.js';
+import { History, course } from '../chart.js';
+import { creator, editor } from '../definition.js';
+import { QUEUE } from '../fields.js';
+import { about, bytes, clock, count, fromBase64, plural, preview, span, sum } from '../format.js';
 import { frame, may } from '../live.js';
+import { alarmList, sendBack } from '../remedies.js';
 import {
-  Dialog, Payload, action, asCommand, code, field, figures, filter, findings, form, go, here, hint, href, html, link,
-  pending, switches, table, tank,
+  Dialog, Payload, action, asCommand, code, field, figures, filter, form, go, heading, here, hint, href, html, link,
+  pending, switches, table, tank, trouble,
 } from '../ui.js';
 
 export const Queues = ({ query }) => html`<${query.name ? Queue : List} query=${query} />`;
 
+/** Number of messages from which a queue has a backlog, and not just a few long jobs. */
+const BACKLOG_MIN = 10;
+
+/**
+ * A worker with a large window holds its whole backlog, so the messages at consumers count too.
+ * @param {import('../live.js').Schemas['QueueRow']} queue
+ */
+const isFallingBehind = ({ is_behind, full_in_ms, messages }) => is_behind || (full_in_ms && messages >= BACKLOG_MIN);
+
 /** @param {import('../live.js').Schemas['QueueRow']} queue */
-function outlook({ full_in_ms, empty_in_ms, messages, leased, is_behind }) {
+function outlook(queue) {
+  const { full_in_ms, empty_in_ms, messages, leased } = queue;
   if (full_in_ms === 0) return 'full';
   if (full_in_ms && messages > leased) return `full in ${span(full_in_ms)}`;
-  if (is_behind) return 'falling behind';
+  if (isFallingBehind(queue)) return 'falling behind';
   return empty_in_ms ? `empty in ${span(empty_in_ms)}` : 'steady';
 }
 
 function List({ query }) {
   const { data, error } = useGet('/overview', { filter: query.filter });
-  const create = ({ name, bind }) => request('post', '/queues', {}, { name, definition: { bind: bind ? [bind] : [] } });
+  const total = (name) => sum(data?.queues.map((one) => one[name]) ?? []);
+  const length = (name) => course((one) => one.queues.find((queue) => queue.name === name)?.messages ?? 0);
+  const hasFrames = (name) => frame().queues.some((one) => one.name === name);
   const empty = query.filter ? 'No such queue.' : hint('No queue yet. Try:', "primer pub -t '$queue/jobs' -m hello");
   return html`
-    <h1>Queues</h1>
-    ${findings(frame().alarms.filter((one) => one.queue))}
+    ${heading('Queues', 'Each message waits until a consumer has finished it.', creator('queue', QUEUE))}
+    ${alarmList(frame().alarms.filter((one) => one.queue))}
+    ${data?.queues[0] && figures([
+      ['Waiting', count(total('messages'))],
+      ['In', `${about(total('in_rate'))}/s`],
+      ['Out', `${about(total('out_rate'))}/s`],
+      ['Consumers', count(total('consumers'))],
+    ])}
     <div class="row">${filter('Name contains')}</div>
     ${table(data?.queues, [
       ['Queue', (one) => [link('queues', one.name), one.is_paused && ' (paused)']],
+      ['Trend', (one) => hasFrames(one.name) && length(one.name), 'wide'],
       ['Messages', (one) => [count(one.messages), ' ', tank(one.fill)], 'right'],
       ['Oldest', (one) => span(one.oldest_ms), 'right'],
       ['In/s', (one) => about(one.in_rate), 'right wide'],
@@ -38,30 +60,24 @@ function List({ query }) {
       ['Outlook', outlook, 'right tight'],
     ], { empty, error })}
     ${data?.queues.length === 100 && html`<p class="muted">These are the 100 longest. The filter finds the others.</p>`}
-    ${may('administrator') && html`
-      <h2>New queue</h2>
-      ${form('Create', create, field('Name', 'name', { required: true }), field('Topic filter to collect', 'bind'))}`}
+    ${data?.queues[0] && html`<${History} kind="queue" name=${data.queues[0].name} isNamed />`}
     ${asCommand(['primer', 'queue', 'ls'], url('/queues'))}`;
 }
 
-function actions({ name, messages, is_paused }) {
+function actions(queue) {
+  const { name, messages, is_paused } = queue;
   const post = (path) => () => request('post', path, { name });
   const all = plural(messages, 'message');
-  async function sendBack() {
-    const { moved, refused, unreadable } = await request('post', '/queues/{name}/move', { name }, {});
-    return `${count(moved)} went back, ${count(refused + unreadable)} stay here.`;
-  }
-  const canReturn = name.startsWith('$dead/') && !name.startsWith('$dead/$log/');
   const remove = () => request('delete', '/queues/{name}', { name }).then(() => location.assign(href('queues')));
-  return html`
-    <div class="row">
-      ${canReturn && action('operator', 'Back to where they came from', sendBack, `Send ${all} back?`)}
-      ${is_paused
-        ? action('operator', 'Resume deliveries', post('/queues/{name}/resume'))
-        : action('operator', 'Pause deliveries', post('/queues/{name}/pause'))}
-      ${action('operator', 'Purge', post('/queues/{name}/purge'), `Purge ${all} of ${name}?`)}
-      ${action('administrator', 'Delete', remove, `Delete ${name}, with ${all}?`)}
-    </div>`;
+  return [
+    sendBack(name),
+    is_paused
+      ? action('operator', 'Resume deliveries', post('/queues/{name}/resume'))
+      : action('operator', 'Pause deliveries', post('/queues/{name}/pause')),
+    editor('queue', QUEUE, queue),
+    action('operator', 'Purge', post('/queues/{name}/purge'), `Purge ${all} of ${name}?`),
+    action('administrator', 'Delete', remove, `Delete ${name}, with ${all}?`),
+  ];
 }
 
 function Queue({ query }) {
@@ -69,50 +85,53 @@ function Queue({ query }) {
   const { data: queue, error } = useGet('/queues/{name}', { name });
   const row = useGet('/overview', { filter: name }).data?.queues.find((one) => one.name === name);
   if (!queue) return html`<h1>${name}</h1>${pending(error)}`;
-  const limit = ({ max }) => confirm(`Limit ${name} to ${plural(Number(max), 'message')}?`) &&
-    request('put', '/queues/{name}', { name }, { messages_max: Number(max) });
   const isHome = !queue.home || queue.home === frame().node;
-  const pace = ({ consumers, pending, leased, waiting, by_key }) => {
-    if (!consumers) return 'no consumer';
-    if (row?.is_behind && 2 * pending > queue.messages && pending <= leased + waiting) return 'falls behind';
-    if (!isHome || queue.is_paused) return isHome ? 'paused' : `see ${queue.home}`;
-    if (pending <= leased + waiting) return 'keeps up';
-    return by_key ? 'waits for keys or consumers' : 'consumers at their limit';
+  // Only the home knows the leases. Its row in the overview has their sum, which is enough for a single group.
+  const leasedOf = (group) => {
+    if (isHome) return group.leased;
+    return queue.groups.length === 1 ? row?.leased : undefined;
   };
+  const pace = (group) => {
+    const { consumers, pending, waiting, by_key } = group;
+    const leased = leasedOf(group);
+    if (!consumers) return 'no consumer';
+    if (queue.is_paused) return 'paused';
+    const isHeldUp = leased !== undefined && pending > leased + waiting;
+    if (isHeldUp) return by_key ? 'waits for keys or consumers' : 'consumers at their limit';
+    const ownsBacklog = 2 * pending > queue.messages;
+    if (ownsBacklog && row && isFallingBehind(row)) return 'falls behind';
+    return leased === undefined ? '' : 'keeps up';
+  };
+  const facts = html`
+    ${queue.is_kept ? 'on the disk' : 'in memory only'}${queue.is_paused && ' · paused'}
+    ${queue.home && ` · home ${queue.home} · copies at ${queue.copies_at?.join(', ')}`}
+    ${queue.dead_letters > 0 && [' · ', link('queues', `$dead/${name}`, plural(queue.dead_letters, 'dead letter'))]}`;
   return html`
-    <h1>${name}</h1>
-    <p class="muted">
-      ${queue.is_kept ? 'on the disk' : 'in memory only'}${queue.is_paused && ' · paused'}
-      ${queue.home && ` · home ${queue.home} · copies at ${queue.copies_at?.join(', ')}`}
-      ${queue.dead_letters > 0 && [' · ', link('queues', `$dead/${name}`, plural(queue.dead_letters, 'dead letter'))]}
-    </p>
-    ${findings(frame().alarms.filter((one) => one.queue === name), false)}
+    ${heading(name, facts, actions(queue))}
+    ${alarmList(frame().alarms.filter((one) => one.queue === name), true)}
     ${figures([
       ['Messages', count(queue.messages), `of ${about(queue.definition.messages_max)} · ${bytes(queue.bytes)}`],
       ['Oldest', queue.oldest_unix_ms ? span(frame().unix_ms - queue.oldest_unix_ms) : '–'],
       ['In, out', row ? `${about(row.in_rate)}/s, ${about(row.out_rate)}/s` : '–'],
       ['Outlook', row ? outlook(row) : '–'],
     ])}
-    ${actions(queue)}
+    <${History} kind="queue" name=${name} />
     <h2>Groups</h2>
     ${table(queue.groups, [
       ['Group', (one) => html`${one.name}<small>${pace(one)}</small>`],
       ['Consumers', (one) => count(one.consumers), 'right'],
       ['Unfinished', (one) => count(one.pending), 'right'],
-      ['At consumers', (one) => (isHome ? count(one.leased) : '–'), 'right wide'],
+      ['At consumers', (one) => leasedOf(one)?.toLocaleString('en') ?? '–', 'right wide'],
       ['Delayed', (one) => count(one.waiting), 'right wide'],
     ], { empty: 'Nobody has consumed from this queue.' })}
-    ${row?.clients[0] && html`<p>Consumers: ${row.clients.join(', ')}</p>`}
-    ${row?.at_limit[0] && html`<p>At their limit of unacknowledged messages: ${row.at_limit.join(', ')}</p>`}
-    <div class="columns">
-      <section><h2>Backlog</h2><${Trend} values=${{ waiting: queue.messages, 'at consumers': row?.leased }} /></section>
-      <section><h2>Messages a second</h2><${Trend} values=${{ in: row?.in_rate, out: row?.out_rate }} /></section>
-    </div>
+    <small>${row?.clients[0] && `Consumers: ${row.clients.join(', ')}`}</small>
+    ${row?.at_limit[0] && trouble('warning', `At their limit of unacknowledged messages: ${row.at_limit.join(', ')}`)}
     <h2>Messages</h2>
     ${may('operator') ? html`<${Messages} query=${query} />` : html`<p class="muted">Operators see the messages.</p>`}
-    <h2>Definition</h2>
-    <details><summary>All settings</summary><pre>${JSON.stringify(queue.definition, null, 2)}</pre></details>
-    ${may('administrator') && form('Change', limit, field('Maximum messages', 'max', { type: 'number', min: 1 }))}
+    <details class="command">
+      <summary>Definition</summary>
+      <pre>${JSON.stringify(queue.definition, null, 2)}</pre>
+    </details>
     ${asCommand(['primer', 'queue', 'browse', '--', name], url('/queues/{name}/messages', { name }))}`;
 }
 
@@ -128,8 +147,10 @@ function Messages({ query: { name, from, topic } }) {
   const facts = ({ payload, text, topic, bytes, headers = [], dead, ...rest }) =>
     [...Object.entries({ ...rest, ...dead }).map(readable), ...headers];
   return html`
-    ${form('Filter', (values) => go({ ...values, from: '' }), field('Topic filter', 'topic', { defaultValue: topic }))}
-    <div class="row">${switches('from', { '': 'Oldest first', newest: 'Newest first' })}</div>
+    <div class="row tools">
+      ${form('Filter', (asked) => go({ ...asked, from: '' }), field('Topic filter', 'topic', { defaultValue: topic }))}
+      ${switches('from', { '': 'Oldest first', newest: 'Newest first' })}
+    </div>
     ${table(data?.data, [
       ['Time', (one) => clock(one.time_unix_ms), 'tight'],
       ['Topic', (one) => code(one.topic), 'wide'],

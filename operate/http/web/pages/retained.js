@@ -48,7 +48,7 @@ function Tree({ prefix = '', from, part }) {
   const none = part || prefix ? 'None.' : first;
   return html`
     <h1>Retained messages</h1>
-    <div class="row">${filter('Topic contains')}${views()}</div>
+    <div class="row tools">${filter('Topic contains')}${views()}</div>
     ${prefix && !part && html`<p>${level('', 'all')}${path}</p>`}
     ${tree && table(tree.prefixes, [['Level', (one) => level(one, one.slice(prefix.length))]], { empty: null })}
     ${table(part ? found?.data : tree?.messages, [

@@ -2,10 +2,14 @@
 
 import { useEffect, useState } from 'preact/hooks';
 import { request, url, useGet } from '../api.js';
+import { History } from '../chart.js';
 import { Editor } from '../editor.js';
-import { clock, count, plural, sum } from '../format.js';
-import { may, state } from '../live.js';
-import { action, asCommand, code, field, form, go, hint, html, link, pending, table, trouble } from '../ui.js';
+import { clock, count, most, plural, sum } from '../format.js';
+import { frame, may, state } from '../live.js';
+import { alarmList } from '../remedies.js';
+import {
+  action, asCommand, code, field, figures, form, go, heading, hint, html, link, pending, table, trouble,
+} from '../ui.js';
 
 const EXAMPLE = `rule("overheat", "plant/+/temp", |msg| {
     if msg.json.celsius > 80 { enqueue("alarms", msg); }
@@ -18,14 +22,22 @@ export const Rules = ({ query }) => html`<${query.name && may('operator') ? Scri
 function List() {
   const { data, error } = useGet('/rules', { limit: 1000 });
   const scripts = useGet('/scripts', { limit: 1000 }, may('operator')).data?.data;
-  const isCluster = (useGet('/nodes').data?.length ?? 0) > 1;
+  const total = (figure) => count(sum(data?.data.map(figure) ?? []));
+  const failed = (one) => sum(Object.values(one.stats.failures));
+  const busiest = most(data?.data, (one) => one.stats.calls);
   const notes = (one) => [
     one.is_resting && trouble('fault', 'rests: too many calls have reached a limit'),
     one.last_failure && trouble('warning', one.last_failure),
   ];
   return html`
-    <h1>Rules</h1>
-    ${isCluster && html`<p class="muted">These are the figures of this node. A rule may be running at another.</p>`}
+    ${heading('Rules', 'Scripts that filter, change and route messages.')}
+    ${alarmList(frame().alarms.filter((one) => one.name === 'rule_rests'), true)}
+    ${busiest && figures([
+      ['Calls', total((one) => one.stats.calls), 'since the start'],
+      ['Outputs', total((one) => one.stats.outputs)],
+      ['Failed', total(failed)],
+      ['Waiting', total((one) => one.waiting ?? 0)],
+    ])}
     ${table(data?.data, [
       ['Rule', (one) => [may('operator') ? link('rules', one.script, one.id) : one.id, notes(one)]],
       ['From', (one) => code(one.source), 'wide'],
@@ -33,8 +45,9 @@ function List() {
       ['Waiting', (one) => count(one.waiting ?? 0), 'right wide'],
       ['Calls', (one) => count(one.stats.calls), 'right'],
       ['Outputs', (one) => count(one.stats.outputs), 'right'],
-      ['Failed', (one) => count(sum(Object.values(one.stats.failures))), 'right'],
+      ['Failed', (one) => count(failed(one)), 'right'],
     ], { error, empty: hint('No rule is active. Rules filter, change and route:', 'primer rules apply FILE') })}
+    ${busiest && html`<${History} kind="rule" name=${busiest.id} isNamed />`}
     ${may('operator') && html`
       <h2>Scripts</h2>
       ${table(scripts, [
@@ -76,6 +89,7 @@ function useFaults(name, text) {
 function Script({ name }) {
   const active = useGet('/scripts/{name}', { name });
   const script = useGet('/scripts/{name}/versions', { name }).data;
+  const rules = useGet('/rules', { limit: 1000 }).data?.data.filter((one) => one.script === name) ?? [];
   // A draft outlives a look at another page, and a new sign-in.
   const [draft, setDraft] = useState(sessionStorage.getItem(name));
   const [trial, setTrial] = useState(/** @type {any} */ (null));
@@ -113,6 +127,7 @@ function Script({ name }) {
     </div>
     ${trial?.text === text &&
       [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')]}
+    ${rules.map(({ id }) => html`<${History} key=${id} kind="rule" name=${id} isNamed />`)}
     <h2>Versions</h2>
     ${table([...(script?.versions ?? [])].reverse(), [
       ['Version', (one) => one.version],

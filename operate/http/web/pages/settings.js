@@ -3,7 +3,7 @@
 import { request, url, useGet } from '../api.js';
 import { clock, count, span } from '../format.js';
 import { connect, frame, may, state } from '../live.js';
-import { action, asCommand, choice, code, field, form, html, prose, switches, table } from '../ui.js';
+import { action, asCommand, choice, code, field, form, heading, html, prose, switches, table } from '../ui.js';
 
 const ADMIN = 'administrator';
 
@@ -76,13 +76,12 @@ const Configuration = ({ query }) => html`
 
 export function Settings({ query }) {
   const parts = [Listeners, Log, Bans, ...(may(ADMIN) ? [Users, Keys, Configuration] : [])];
+  const about = html`
+    Primer ${state.me?.version}, up ${span(frame().uptime_ms)} · <a href="api-docs">OpenAPI</a>
+    ${' · '}<a href="metrics">metrics</a> · <a href="lib/LICENSES.txt">licences</a>`;
+  const signOut = () => request('post', '/logout').then(connect);
   return html`
-    <h1>Settings</h1>
-    <p class="muted">
-      Primer ${state.me?.version}, up ${span(frame().uptime_ms)} · <a href="api-docs">OpenAPI</a>
-      ${' · '}<a href="metrics">metrics</a> · <a href="lib/LICENSES.txt">licences</a>
-    </p>
-    ${form(`Sign out (${state.me?.username}, ${state.me?.role})`, () => request('post', '/logout').then(connect))}
-    <div class="columns">${parts.map((part) => html`<section><${part} query=${query} /></section>`)}</div>
+    ${heading('Settings', about, form(`Sign out (${state.me?.username}, ${state.me?.role})`, signOut))}
+    <div class="columns">${parts.map((part) => html`<section class="panel"><${part} query=${query} /></section>`)}</div>
     ${asCommand(['primer', 'config', 'explain', '-c', 'FILE'], url('/config'))}`;
 }

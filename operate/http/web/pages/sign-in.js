@@ -2,10 +2,11 @@
 
 import { request } from '../api.js';
 import { connect } from '../live.js';
-import { field, form, hint, html, place, problem } from '../ui.js';
+import { field, form, html, place, problem } from '../ui.js';
 
 export const SignIn = () => html`
-  <main class="narrow">
+  <main class="narrow card">
+    <img src="icon.svg" alt="" />
     <h1>Sign in to Primer</h1>
     ${place().query.link && problem('That link was used before, or is older than 15 minutes.')}
     ${form(
@@ -15,6 +16,7 @@ export const SignIn = () => html`
       field('Password', 'password', { required: true, autocomplete: 'current-password', type: 'password' }),
     )}
     <h2>No user yet?</h2>
-    ${hint("On the broker's machine, this command prints a link that signs you in:", 'primer dashboard')}
+    <p class="muted">On the broker's machine, this command prints a link that signs you in:</p>
+    <pre>primer dashboard</pre>
     <small>A restart of the broker signs everybody out.</small>
   </main>`;

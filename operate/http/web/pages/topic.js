@@ -100,7 +100,7 @@ export function Topic({ seen, query }) {
     : code(JSON.stringify(value)));
   const payload = html`<pre>${last.text ?? 'Operators see payloads.'}</pre>`;
   return html`
-    <section class="topic" ref=${element}>
+    <section class="topic card" ref=${element}>
       <h2>${last.topic}</h2>
       <small>
         by ${link('clients', last.client)} · QoS ${last.qos} · ${bytes(last.bytes)}${last.retain && ' · retained'}

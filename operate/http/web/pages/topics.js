@@ -4,6 +4,7 @@ import { useMemo, useRef, useState } from 'preact/hooks';
 import { url, useGet } from '../api.js';
 import { sparkline } from '../chart.js';
 import { about, bytes, cut, plural, span, sum } from '../format.js';
+import { icon } from '../icons.js';
 import { frame } from '../live.js';
 import { asCommand, code, filter, here, hint, html, problem, table } from '../ui.js';
 import { Retained, views } from './retained.js';
@@ -13,6 +14,8 @@ const TOPICS_MAX = 2_000;
 const ROWS_MAX = 300;
 /** Number of messages and of rates that each topic keeps. */
 const HISTORY_MAX = 40;
+/** Number of fields of a payload that a row shows. */
+const PAIRS_MAX = 3;
 /** Number of topics from which a branch begins closed. */
 const CROWD = 30;
 
@@ -66,7 +69,12 @@ function rowsOf(topics, opened, prefix = '', depth = 0) {
 /** @param {Seen[]} topics */
 function value([{ last }, ...others]) {
   if (others.length) return html`<small>${plural(others.length + 1, 'topic')}</small>`;
-  return last.text == null ? bytes(last.bytes) : code(cut(last.text, 32));
+  if (last.text == null) return bytes(last.bytes);
+  const fields = [...fieldsOf(last.text)];
+  if (fields.length === 0 || fields[0][0] === 'value') return code(cut(last.text, 32));
+  const pair = ([path, one]) => html`
+    <span class="pair"><span class="muted">${cut(path.split('.').pop(), 16)}</span> ${cut(String(one), 16)} </span>`;
+  return [fields.slice(0, PAIRS_MAX).map(pair), fields.length > PAIRS_MAX && '…'];
 }
 
 /**
@@ -103,7 +111,7 @@ function Tree({ query }) {
   const empty = hint('Each topic appears with its next message. Try:', 'primer pub -t demo/temperature -m 21.5');
   return html`
     <h1>${plural(topics.length, 'topic')} in use</h1>
-    <div class="row">${filter('Topic contains')}${views()}</div>
+    <div class="row tools">${filter('Topic contains')}${views()}</div>
     ${problem(error)}
     <div class="tree">
       <section>
@@ -118,7 +126,12 @@ function Tree({ query }) {
           ${data?.is_estimate && 'At this rate the broker takes samples, so rare topics may be missing.'}
         </small>
       </section>
-      ${seen.has(query.topic) && html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} />`}
+      ${seen.has(query.topic)
+        ? html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} />`
+        : rows[0] && html`
+          <div class="topic empty wide">
+            ${icon('activity')}<p>Click a topic to see its payload, and a chart of any number in it.</p>
+          </div>`}
     </div>
     ${asCommand(['primer', 'sub', '-v', '-t', query.topic ?? '#'], url('/live/topics'))}`;
 }
