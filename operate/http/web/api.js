@@ -14,7 +14,7 @@ import { connect, state } from './live.js';
  */
 
 /** Paths that answer for the selected node, if there is one. */
-const NARROWED = ['/overview', '/live/topics', '/incidents', '/alarms', '/audit', '/monitor', '/store'];
+const NARROWED = ['/overview', '/live/topics', '/incidents', '/alarms', '/audit', '/monitor', '/store', '/listeners'];
 
 /** Returns a query string without the empty values. */
 export function search(values) {

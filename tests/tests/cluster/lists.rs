@@ -91,7 +91,7 @@ fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
     http.await_words("alarms", &[r#""nodes":["node0","node2"]"#]);
     http.await_words("/clusterz", &["degraded"]);
     for path in PATHS.split_whitespace() {
-        assert_eq!(http.expect(&format!("GET {path}"), 200, &[]).header("x-missing-nodes"), "node1", "{path}");
+        http.expect(&format!("GET {path}"), 200, &["x-missing-nodes: node1\r\n"]);
         assert!(!http.expect(&format!("GET {path}node=node2"), 200, &[]).head.contains("x-missing-nodes"), "{path}");
         http.expect(&format!("GET {path}node=node1"), 503, &["does not answer"]);
         http.expect(&format!("GET {path}node=node9"), 404, &["there is no node"]);

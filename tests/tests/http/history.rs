@@ -77,37 +77,53 @@ fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
     http.await_words("charts/bridge/x", &[r#""backlog":12"#]);
 }
 
-/// The clocks leap by an hour in place of the wait for a save.
-#[test]
-fn a_running_broker_saves_its_news_and_nothing_else() {
-    let folder = ScratchDir::new("leap");
-    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
-    let len = |broker: &Broker| fs::metadata(file(broker)).map_or(0, |about| about.len());
-    let mut hours = 0;
-    let mut leap = || {
-        hours += 1;
+/// Lets the clocks leap by an hour twice, in place of the wait for a census and for the save after it.
+fn leap(folder: &ScratchDir, http: &Http, from_hours: u32) {
+    for hours in [from_hours + 1, from_hours + 2] {
         folder.write("time", &format!("+{hours}h"));
         for _ in 0..20 {
             http.expect("GET /readyz", 200, &[]); // wakes the timers
             sleep(TIMEOUT / 100);
         }
-    };
+    }
+}
+
+fn file_bytes(broker: &Broker) -> u64 {
+    fs::metadata(file(broker)).map_or(0, |about| about.len())
+}
+
+#[test]
+fn a_running_broker_saves_nothing_while_idle_and_little_of_a_flood() {
+    let folder = ScratchDir::new("leap");
+    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
     publish(&broker, "first", "$queue/jobs", 3);
-    leap();
-    leap();
-    let before = len(&broker);
-    leap();
-    leap();
-    assert!(before > 0 && len(&broker) == before, "an idle broker writes nothing");
-    publish(&broker, "second", "$queue/jobs", 4);
-    leap();
-    leap();
-    assert!(len(&broker) > before);
-    broker.kill9();
+    leap(&folder, &http, 0);
+    let before = file_bytes(&broker);
+    leap(&folder, &http, 2);
+    assert!(before > 0 && file_bytes(&broker) == before, "an idle broker writes nothing");
+    (0..500).for_each(|at| publish(&broker, &format!("flood-{at}"), "x", 0));
+    publish(&broker, "last", "$queue/jobs", 4);
+    leap(&folder, &http, 4);
+    broker.restart();
+    let http = http.to(&broker);
+    let saved = http.expect("GET incidents?kind=ending&limit=1000", 200, &["first", "last"]);
+    assert!((1..50).contains(&saved.body.matches("flood-").count()), "{saved:?}");
+    await_sum(&http, "charts/queue/jobs?latest=86400", "/counts/in", 7);
+}
+
+#[test]
+fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
+    let folder = ScratchDir::new("torn");
+    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
+    publish(&broker, "first", "$queue/jobs", 3);
+    stop(&mut broker);
     let torn = [fs::read(file(&broker)).expect("the history"), b"\x40a torn record".to_vec()].concat();
     fs::write(file(&broker), torn).expect("the history");
     broker.start_again();
     let _warning = broker.wait_for_line("the end is damaged");
+    publish(&broker, "second", "$queue/jobs", 4);
+    leap(&folder, &http.to(&broker), 0);
+    broker.restart();
     let http = http.to(&broker);
     http.expect("GET incidents?kind=ending", 200, &["first", "second"]);
     await_sum(&http, "charts/queue/jobs?latest=86400", "/counts/in", 7);
@@ -137,8 +153,7 @@ fn of_many_queues_the_busiest_have_charts_and_the_file_stays_small() {
     publish(&broker, "busy", "$queue/busy", 9);
     eventually("all queues exist", || http.get("queues?limit=1")["meta"]["count"] == 2_001);
     stop(&mut broker);
-    let len = fs::metadata(file(&broker)).expect("the history").len();
-    assert!(len < 8_000, "{len}");
+    assert!((1..8_000).contains(&file_bytes(&broker)), "{}", file_bytes(&broker));
     broker.start_again();
     await_sum(&http.to(&broker), "charts/queue/busy", "/counts/in", 9);
 }

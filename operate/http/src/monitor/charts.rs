@@ -1,6 +1,7 @@
-//! Charts of the last day: a frame for each 10 seconds of an hour, and before that for each two minutes. Reads no clock.
+//! Charts of the last day: a frame for each 10 seconds of an hour, and before that for each two minutes.
 //!
-//! Frames give way by their number, never by their time, so that a wrong wall clock deletes nothing.
+//! Frames give way by their number, never by their time, so that a wrong wall clock deletes nothing. The caller reads
+//! the clocks.
 
 use std::{
     cmp::Reverse,

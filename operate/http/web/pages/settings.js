@@ -2,7 +2,7 @@
 
 import { request, url, useGet } from '../api.js';
 import { clock, count, span } from '../format.js';
-import { connect, frame, may, state } from '../live.js';
+import { connect, frame, isCluster, may, state } from '../live.js';
 import { action, asCommand, choice, code, field, form, heading, html, prose, switches, table } from '../ui.js';
 
 const ADMIN = 'administrator';
@@ -12,7 +12,7 @@ function Listeners() {
   return html`
     <h2>Listeners</h2>
     ${table(useGet('/listeners').data, [
-      ['Listener', (one) => [one.id, ends(one.certificate_expires_at)]],
+      ['Listener', (one) => [one.id, isCluster() && ` at ${one.node}`, ends(one.certificate_expires_at)]],
       ['Address', (one) => code(one.bind)],
       ['Connections', ({ status }) => (status.running ? count(status.current_connections) : 'not open'), 'right'],
     ])}`;
