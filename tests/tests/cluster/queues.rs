@@ -59,11 +59,15 @@ fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
     let mut publisher = Client::v5(home.addr(), "publisher");
     let mut published = 0;
     for node in cluster.nodes.iter().cycle().take(9) {
-        assert_eq!(publisher.publish("$queue/jobs", "job", 1), 0);
+        // A client asks sooner than `primer queue ls`, and so before the home sends its figures by itself.
+        let mut operator = Client::v5(node.addr(), "");
         assert_eq!(publisher.publish("$log/l", "record", 1), 0);
+        (0..2).for_each(|_| assert_eq!(publisher.publish("$queue/jobs", "job", 1), 0));
         published += 1;
-        let queue = json(node, &["queue", "ls"])["queues"][0].take();
-        assert_eq!(queue["messages"], published);
+        operator.publish("$CONTROL/queue/v1", r#"{"commands":[{"command":"listQueues"}]}"#, 1);
+        let answer: serde_json::Value = serde_json::from_slice(&operator.recv().payload).expect("JSON");
+        let queue = &answer["responses"][0]["data"]["queues"][0];
+        assert_eq!(queue["messages"], 2 * published);
         assert_eq!(queue["consumers"], 1);
         assert_eq!(queue["oldest_unix_ms"], json(home, &["queue", "browse", "jobs"])["messages"][0]["time_unix_ms"]);
         assert_eq!(json(node, &["log", "ls"])["logs"][0]["messages"], published);
