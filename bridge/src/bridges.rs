@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use primer_broker::bridging::Bridging;
 
 use crate::{
-    bridge::Dialer, commands::BridgeCommands, definition::BridgeDefinition, greeting, registry::Registry,
+    bridge::Dialer, definition::BridgeDefinition, gathering, greeting, handler, registry::Registry,
     status::BridgeStatus, supervisor::Surroundings,
 };
 
@@ -40,7 +40,8 @@ impl Bridges {
     ) -> Self {
         let registry =
             Registry::start(Surroundings { broker: broker.clone(), dialer, seed, changed: Arc::default() }, configured);
-        broker.node().backend().set_commands("bridge", Arc::new(BridgeCommands(Arc::downgrade(&registry))));
+        broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));
+        gathering::serve(&registry);
         Self(registry)
     }
 

@@ -5,8 +5,8 @@
 //! # Inside
 //!
 //! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: the keys of a bridge, written and checked;
-//! - `registry`: the definitions of all bridges; `supervisor`: a bridge and the election in a cluster; `commands`,
-//!   `report` and `trial` show and change bridges;
+//! - `registry`: the definitions of all bridges; `supervisor`: a bridge and the election in a cluster; `handler`,
+//!   `report` and `trial` show and change bridges; `gathering` joins the figures of all nodes;
 //! - `bridge`: the shared state of a bridge's tasks; `lanes`: the outbox;
 //! - `runner`: the task of one connection, with `redial` (which address, when) and `greeting` (CONNECT);
 //! - `link`: an open MQTT connection; `sink`: the remotes that take batches.
@@ -17,10 +17,12 @@ mod bridge;
 mod bridges;
 mod cloud;
 mod columns;
-mod commands;
+pub mod commands;
 mod definition;
 mod endpoint;
+mod gathering;
 mod greeting;
+mod handler;
 mod lanes;
 mod limits;
 mod link;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Activity of a bridge at this node.
+/// Activity of a bridge at a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -40,7 +40,7 @@ impl Phase {
 pub struct BridgeStatus {
     /// Name of the bridge.
     pub name: String,
-    /// Activity at this node.
+    /// Activity at the node that runs the bridge, or at the one node that is wanted.
     pub state: Phase,
     /// True while the bridge is connected, at this node or at another one.
     pub is_connected: bool,
@@ -82,7 +82,7 @@ pub struct BridgeStatus {
     pub full_ms: Option<u64>,
     /// Lanes, highest priority first.
     pub lanes: Vec<LaneStatus>,
-    /// Counters since the start of this node.
+    /// Counters since the start of the nodes.
     pub counters: BridgeCounters,
     /// Faults that do not end the connection, such as a refused subscription.
     pub problems: Vec<String>,

@@ -8,6 +8,7 @@ pub mod bench;
 mod call;
 mod call_context;
 mod check;
+pub mod commands;
 pub mod dry_run;
 mod duration;
 mod edges;
@@ -55,7 +56,7 @@ pub use self::{
     reference::reference,
     rule::{Called, How, Rule, Source, Trace},
     ruleset::Ruleset,
-    run::{COMMANDS, Mapping, OWN_QUEUES, Reloaded, view},
+    run::{COMMANDS, Mapping, OWN_QUEUES, Reloaded, RuleStats, view},
     silence::Silence,
     state::{RuleState, StateChange},
 };

@@ -29,7 +29,6 @@ use crate::{
     bridging::Bridging,
     cluster::{
         self,
-        commands::ClusterCommands,
         sessions::{leaving, reconcile, rows::Rows, wills},
     },
     console::Console,
@@ -40,7 +39,7 @@ use crate::{
     },
     housekeeper,
     hub::{Hub, alarm},
-    inspect::{commands::BrokerCommands, inspector::Inspector},
+    inspect::{commands, inspector::Inspector},
     options::{Bind, DataOptions, Options},
     publish::{
         batch::{Batch, Publication, qos_of},
@@ -195,9 +194,9 @@ impl Broker {
         }
         hub.plane.node.backend().set_face(Arc::new(Programs(Arc::downgrade(&hub))));
         cluster::serve(&hub);
-        hub.plane.node.backend().set_commands("cluster", Arc::new(ClusterCommands(Arc::downgrade(&hub))));
+        hub.plane.node.backend().set_commands("cluster", Arc::new(cluster::handler::router(Arc::downgrade(&hub))));
         let inspector = Inspector::start(&hub);
-        hub.plane.node.backend().set_commands("broker", Arc::new(BrokerCommands(inspector.clone())));
+        hub.plane.node.backend().set_commands("broker", Arc::new(commands::router(inspector.clone())));
         accounts::serve(&hub, inspector.clone());
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();

@@ -317,9 +317,6 @@ pub(crate) const SAMPLE_WINDOW_MS: u64 = 5_000;
 /// Bytes of a payload that a sample keeps: enough for the whole JSON of a usual sensor.
 pub(crate) const SAMPLE_BYTES_MAX: usize = 1024;
 
-/// Time after which an answer about the cluster goes without a node. The first overview of a node takes a second.
-pub(crate) const QUESTION_PATIENCE: Duration = Duration::from_secs(3);
-
 /// Maximum number of traces at a time.
 pub(crate) const TRACES_MAX: usize = 16;
 

@@ -9,12 +9,13 @@
 //! - `presences`: who is online, and the events that wait for their commit;
 //! - `registry`: secrets, groups and tags; `claims` and `certificates`: devices that register themselves;
 //! - `twins`, `sparkplug`, `home_assistant`: the conventions of others;
-//! - `service` answers the broker, and `commands` the operators;
+//! - `service` answers the broker, and `handler` the commands of operators;
 //! - `task` is the only writer to the store. The other modules reach it through `saver`.
 
 mod certificates;
 mod claims;
-mod commands;
+pub mod commands;
+mod handler;
 mod home_assistant;
 mod limits;
 mod options;
@@ -32,11 +33,11 @@ use std::sync::Arc;
 use primer_broker::{bridging::Bridging, devices::DeviceService};
 use tokio::task::JoinHandle;
 
+use self::service::Service;
 pub use self::{
     certificates::{AuthorityError, CertificateAuthority},
     options::FleetOptions,
 };
-use self::{commands::DeviceCommands, service::Service};
 
 /// Running registry. Dropping the handle ends the registry without a last save.
 #[derive(Debug)]
@@ -56,7 +57,7 @@ impl Fleet {
         let service = Arc::new(Service::new(bridging.into(), options, authority));
         let port: Arc<dyn DeviceService> = service.clone();
         service.host.set_service(Arc::downgrade(&port), service.prefixes());
-        service.host.node().backend().set_commands("device", Arc::new(DeviceCommands(Arc::downgrade(&service))));
+        service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
         Self { task: tokio::spawn(task::run(Arc::clone(&service))), service }
     }
 

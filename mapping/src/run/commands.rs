@@ -1,42 +1,31 @@
-//! Control commands for rules; see [`primer::face::Commands`]. Over MQTT, their topic is `$CONTROL/rules/v1`.
-//!
-//! ```text
-//! listRules       {}                                  lists rules, scripts, tables and errors
-//! getScript       name, version?                      returns the text of a script
-//! applyScript     name, text, check?                  activates a new version, or only checks the text
-//! dryRun          name, text, last?, messages?        compares a text with the active version, on the last messages
-//! rollbackScript  name, version?                      activates an older version: the previous version by default
-//! removeScript    name                                removes a script and its rules
-//! reload          {}                                  reads the directory now
-//! stats           rule?                               returns counters
-//! listResting     {}                                  lists the resting rules
-//! history         rule, last?                         returns the last messages of a rule, for a dry run
-//! trace           rule?, topic?, calls?, seconds?     returns the next calls, step by step
-//! getState        rule                                returns the state of a rule
-//! resetState      rule                                clears the state of a rule
-//! ```
+//! Handler of the [commands](crate::commands) about rules.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use primer::face::{Carrying, CommandError, Commands, Fields};
-use primer_core::{address::queue_topic, topic};
-use serde_json::{Map, Value, json};
+use primer::face::{Call, CommandError, Empty, Router, stored, within};
+use primer_core::topic;
 
 use super::{
     Shared,
     active::{Candidate, Switched, UNKEPT, Wish},
     difference::Trial,
-    folder, history,
+    figures, folder, history,
     library::From,
-    member::Member,
     reload,
     trace::Wanted,
-    view,
 };
-use crate::{edges::Destination, record, state};
+use crate::{
+    commands::{
+        Applied, ApplyScript, Difference, FailedFile, FiguresByRule, GetHistory, GetScript, GetState, GetStats,
+        ListResting, ListRules, Reload, ReloadReport, RemoveScript, ResetState, Resting, RollbackScript, RolledBack,
+        RuleCalls, RuleHistory, RuleList, ScriptText, StateCleared, StateEntries, TraceRules, TryScript,
+    },
+    record, state,
+};
 
 /// Maximum number of calls in one trace.
 const CALLS_MAX: usize = 100;
@@ -45,117 +34,21 @@ const SECONDS_MAX: u64 = 300;
 /// Bytes reserved in a response for everything except its largest part.
 const SPARE: usize = 4_096;
 
-/// Handler of the commands.
-#[derive(Debug)]
-pub(crate) struct Taker(pub(crate) Weak<Shared>);
-
-impl Commands for Taker {
-    fn unaudited(&self) -> &'static [&'static str] {
-        &["listRules", "getScript", "stats", "history", "dryRun", "listResting", "trace", "getState"]
-    }
-
-    fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
-        Box::pin(async move {
-            let shared =
-                self.0.upgrade().ok_or_else(|| CommandError::unavailable("the rules of this node have ended"))?;
-            carry_out(&shared, command, fields, room).await
-        })
-    }
-}
-
-#[expect(clippy::too_many_lines, reason = "a table with one short arm for each command")]
-async fn carry_out(
-    shared: &Arc<Shared>,
-    command: &str,
-    mut fields: Fields,
-    room: usize,
-) -> Result<Value, CommandError> {
-    match command {
-        "listRules" => {
-            fields.finish()?;
-            beside(shared, |shared| list(shared)).await
-        }
-        "getScript" => {
-            let name = folder::name(&fields.text("name")?)?;
-            let version = version(&mut fields)?;
-            fields.finish()?;
-            beside(shared, move |shared| script(shared, &name, version)).await?
-        }
-        "applyScript" => {
-            let name = fields.text("name")?;
-            let text = fields.text("text")?;
-            let is_check = fields.flag("check")?;
-            fields.finish()?;
-            apply(shared, &name, &text, is_check).await
-        }
-        "rollbackScript" => {
-            let name = folder::name(&fields.text("name")?)?;
-            let version = version(&mut fields)?;
-            fields.finish()?;
-            rollback(shared, name, version).await
-        }
-        "removeScript" => {
-            let name = folder::name(&fields.text("name")?)?;
-            fields.finish()?;
-            remove(shared, name).await
-        }
-        "reload" => {
-            fields.finish()?;
-            reload_now(shared).await
-        }
-        "stats" => {
-            let rule = fields.text_if_any("rule")?;
-            fields.finish()?;
-            stats(shared, rule.as_deref())
-        }
-        "history" => {
-            let rule = fields.text("rule")?;
-            let last = fields.count("last", 100, history::MESSAGES_MAX)?;
-            fields.finish()?;
-            history_of(&*shared.member(&rule)?, last, room)
-        }
-        "dryRun" => {
-            let trial = Trial::read(fields)?;
-            Ok(beside(shared, move |shared| trial.run(shared)).await??)
-        }
-        "listResting" => {
-            fields.finish()?;
-            let members = shared.members();
-            let now_ms = shared.node.backend().clock().now_ms();
-            let resting: Vec<_> = members.iter().filter(|one| one.breaker.is_on(now_ms)).map(|one| &*one.id).collect();
-            Ok(json!({"rules": resting}))
-        }
-        "trace" => trace(shared, fields, room).await,
-        "getState" => {
-            let rule = fields.text("rule")?;
-            fields.finish()?;
-            remembered(&*shared.member(&rule)?, room)
-        }
-        "resetState" => {
-            let rule = fields.text("rule")?;
-            fields.finish()?;
-            forget(shared, &rule).await
-        }
-        other => Err(format!(
-            "there is no command {other:?} about rules; there are listRules, getScript, applyScript, rollbackScript, \
-             removeScript, dryRun, listResting, reload, stats, history, trace, getState and \
-             resetState"
-        )
-        .into()),
-    }
-}
-
-fn version(fields: &mut Fields) -> Result<Option<u32>, String> {
-    let given = fields.number_if_any("version", &(1..=u64::from(u32::MAX)))?;
-    Ok(given.and_then(|given| u32::try_from(given).ok()))
-}
-
-/// Waits until all changes so far are durable.
-async fn durable(shared: &Shared) -> Result<(), CommandError> {
-    match shared.node.sync().await {
-        true => Ok(()),
-        false => Err(CommandError::not_stored()),
-    }
+pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
+    Router::new(move || shared.upgrade())
+        .on(list)
+        .on(get_script)
+        .on(apply)
+        .on(rollback)
+        .on(remove)
+        .on(dry_run)
+        .on(list_resting)
+        .on(reload_now)
+        .on(stats)
+        .on_call(get_history)
+        .on_call(trace)
+        .on_call(get_state)
+        .on(reset_state)
 }
 
 /// Runs blocking work, such as compiling scripts, on a thread where it delays no other task.
@@ -177,42 +70,45 @@ async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, Comman
     if let Some(why) = &switched.unkept {
         return Err(CommandError::unavailable(format!("{UNKEPT}: {why}")));
     }
-    durable(shared).await?;
+    stored(&shared.node).await?;
     Ok(switched)
 }
 
-/// Activates a text as the next version of a script. With `is_check`, the text is only checked.
-pub(crate) async fn apply(shared: &Arc<Shared>, name: &str, text: &str, is_check: bool) -> Result<Value, CommandError> {
-    let name = folder::name(name)?;
-    let one = Candidate { name: name.clone(), wish: Wish::Text(text.to_owned(), From::Applied) };
-    if is_check {
-        let checked = beside(shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
+pub(super) async fn apply(shared: Arc<Shared>, request: ApplyScript) -> Result<Applied, CommandError> {
+    let name = folder::name(&request.name)?;
+    let one = Candidate { name: name.clone(), wish: Wish::Text(request.text, From::Applied) };
+    if request.check == Some(true) {
+        let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
         let ruleset = checked.map_err(|errors| errors.to_string())?;
         return Ok(applied(&name, None, &ruleset));
     }
-    let switched = switch(shared, one).await?;
+    let switched = switch(&shared, one).await?;
     let version = switched.loaded.first().map(|(_, version)| *version);
-    let ruleset = beside(shared, |shared| Arc::clone(&shared.active.lock().ruleset)).await?;
+    let ruleset = beside(&shared, |shared| Arc::clone(&shared.active.lock().ruleset)).await?;
     Ok(applied(&name, version, &ruleset))
 }
 
-fn applied(name: &str, version: Option<u32>, ruleset: &crate::Ruleset) -> Value {
-    let rules = ruleset.rules().iter().filter(|rule| rule.file() == name).map(|rule| rule.id());
+fn applied(name: &str, version: Option<u32>, ruleset: &crate::Ruleset) -> Applied {
+    let rules = ruleset.rules().iter().filter(|rule| rule.file() == name).map(|rule| rule.id().to_owned());
     let warnings = ruleset.warnings().iter().filter(|warning| warning.file == name).map(ToString::to_string);
-    json!({"version": version, "rules": rules.collect::<Vec<&str>>(), "warnings": warnings.collect::<Vec<String>>()})
+    Applied { version, rules: rules.collect(), warnings: warnings.collect() }
 }
 
 fn unknown(name: &str) -> CommandError {
     CommandError::not_found(format!("there is no script {name:?}: `primer rules ls` shows those that there are"))
 }
 
-fn script(shared: &Shared, name: &str, version: Option<u32>) -> Result<Value, CommandError> {
-    let active = shared.active.lock();
-    let (current, before) = active.library.standing(name).ok_or_else(|| unknown(name))?;
-    let Some(number) = version.or(current).or(before) else { return Err(unknown(name)) };
-    let text = active.library.text(name, number);
-    let text = text.ok_or_else(|| format!("the script {name:?} has no version {number}, or not any more"))?;
-    Ok(json!({"name": name, "version": number, "text": text}))
+async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptText, CommandError> {
+    let name = folder::name(&request.name)?;
+    let read = move |shared: &Arc<Shared>| {
+        let active = shared.active.lock();
+        let (current, before) = active.library.standing(&name).ok_or_else(|| unknown(&name))?;
+        let version = request.version.or(current).or(before).ok_or_else(|| unknown(&name))?;
+        let text = active.library.text(&name, version);
+        let text = text.ok_or_else(|| format!("the script {name:?} has no version {version}, or not any more"))?;
+        Ok(ScriptText { name, version, text })
+    };
+    beside(&shared, read).await?
 }
 
 /// Returns the given version, or by default the version before the active version.
@@ -225,145 +121,124 @@ fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, Stri
     Ok((number, text.ok_or_else(|| format!("the script {name:?} has no version {number}, or not any more"))?))
 }
 
-async fn rollback(shared: &Arc<Shared>, name: String, version: Option<u32>) -> Result<Value, CommandError> {
+async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<RolledBack, CommandError> {
+    let name = folder::name(&request.name)?;
     let wanted = name.clone();
-    let found = beside(shared, move |shared| older(shared, &wanted, version)).await?;
-    let (number, text) = found?;
-    switch(shared, Candidate { name, wish: Wish::Version(number, text) }).await?;
-    Ok(json!({"version": number}))
+    let (version, text) = beside(&shared, move |shared| older(shared, &wanted, request.version)).await??;
+    switch(&shared, Candidate { name, wish: Wish::Version(version, text) }).await?;
+    Ok(RolledBack { version })
 }
 
-async fn remove(shared: &Arc<Shared>, name: String) -> Result<Value, CommandError> {
+async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, CommandError> {
+    let name = folder::name(&request.name)?;
     let wanted = name.clone();
-    let standing = beside(shared, move |shared| shared.active.lock().library.standing(&wanted)).await?;
+    let standing = beside(&shared, move |shared| shared.active.lock().library.standing(&wanted)).await?;
     if standing.and_then(|(active, _)| active).is_none() {
         return Err(unknown(&name));
     }
-    switch(shared, Candidate { name, wish: Wish::Gone }).await?;
-    Ok(json!({}))
+    switch(&shared, Candidate { name, wish: Wish::Gone }).await?;
+    Ok(Empty {})
 }
 
-async fn reload_now(shared: &Arc<Shared>) -> Result<Value, CommandError> {
+async fn dry_run(shared: Arc<Shared>, request: TryScript) -> Result<Difference, CommandError> {
+    let trial = Trial::new(request)?;
+    Ok(beside(&shared, move |shared| trial.run(shared)).await??)
+}
+
+async fn reload_now(shared: Arc<Shared>, _: Reload) -> Result<ReloadReport, CommandError> {
     if shared.folder.lock().is_none() {
         return Err("the node has no directory of rules: start it with --rules DIR, or apply scripts".into());
     }
-    let reloaded = reload::beside(shared).await;
+    let reloaded = reload::beside(&shared).await;
     reload::tell(&reloaded);
-    durable(shared).await?;
-    let failed: Vec<Value> =
-        reloaded.failed.iter().map(|(name, error)| json!({"name": name, "error": error})).collect();
-    Ok(json!({"loaded": reloaded.loaded, "removed": reloaded.removed, "failed": failed}))
+    stored(&shared.node).await?;
+    let failed = reloaded.failed.into_iter().map(|(name, error)| FailedFile { name, error }).collect();
+    Ok(ReloadReport { loaded: reloaded.loaded, removed: reloaded.removed, failed })
 }
 
-fn list(shared: &Shared) -> Value {
-    let active = shared.active.lock();
-    let rules = shared.members().iter().map(|member| Value::Object(shown(shared, member))).collect::<Vec<Value>>();
-    let warnings: Vec<String> = active.ruleset.warnings().iter().map(ToString::to_string).collect();
-    let directory = shared.folder.lock().as_ref().map(|folder| folder.directory().display().to_string());
-    let wrong = shared.table_errors.lock().clone();
-    let table_errors: Vec<String> = wrong.iter().map(|(file, why)| format!("{file}: {why}")).collect();
-    json!({
-        "rules": rules,
-        "scripts": active.library.view(),
-        "tables": shared.lookups.names(),
-        "table_errors": table_errors,
-        "warnings": warnings,
-        "directory": directory,
-    })
-}
-
-/// Returns a rule with its figures.
-fn shown(shared: &Shared, member: &Member) -> Map<String, Value> {
-    let mut all = view::rule(&member.rule());
-    all.extend(figures(shared, member));
-    let current = Arc::clone(&shared.guards.current.read());
-    let targets = current.ruleset.destinations.get(&*member.id).into_iter().flatten().map(|one| match one {
-        Destination::Topic(topic) => topic.clone(),
-        Destination::Queue(queue) => queue_topic(queue),
-    });
-    all.insert("targets".to_owned(), targets.collect());
-    all
-}
-
-fn figures(shared: &Shared, member: &Member) -> Map<String, Value> {
-    let place = super::rule_queue::RuleQueue::of(&member.rule());
-    let waiting = place.and_then(|place| {
-        let info = shared.node.find_queue(&place.queue)?.info();
-        let group = info.groups.into_iter().find(|group| group.name == place.group)?;
-        Some(group.figures.pending)
-    });
-    Map::from_iter([
-        ("waiting".to_owned(), json!(waiting)),
-        ("is_resting".to_owned(), json!(member.breaker.is_on(shared.node.backend().clock().now_ms()))),
-        ("stats".to_owned(), member.stats.view()),
-        ("last_failure".to_owned(), json!(*member.last_failure.lock())),
-    ])
-}
-
-fn stats(shared: &Shared, rule: Option<&str>) -> Result<Value, CommandError> {
-    let members = match rule {
-        Some(rule) => vec![shared.member(rule)?],
-        None => shared.members(),
+async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, CommandError> {
+    let (rules, missing) = figures::of_cluster(&shared, request.node.as_deref()).await?;
+    let complete = move |shared: &Arc<Shared>| {
+        let directory = shared.folder.lock().as_ref().map(|folder| folder.directory().display().to_string());
+        let table_errors = shared.table_errors.lock().iter().map(|(file, why)| format!("{file}: {why}")).collect();
+        let active = shared.active.lock();
+        let warnings = active.ruleset.warnings().iter().map(ToString::to_string).collect();
+        let scripts = active.library.view();
+        RuleList { rules, scripts, tables: shared.lookups.names(), table_errors, warnings, directory, missing }
     };
-    let all = members.iter().map(|member| (member.id.to_string(), Value::Object(figures(shared, member))));
-    Ok(json!({"rules": all.collect::<Map<String, Value>>()}))
+    beside(&shared, complete).await
 }
 
-/// Returns the last messages of a rule, as many as fit into `room` bytes.
-fn history_of(member: &Member, last: usize, room: usize) -> Result<Value, CommandError> {
-    let messages = member.history.lock().last(last);
-    let mut shown = Vec::new();
+async fn list_resting(shared: Arc<Shared>, _: ListResting) -> Result<Resting, CommandError> {
+    let now_ms = shared.node.backend().clock().now_ms();
+    let resting = shared.members().into_iter().filter(|one| one.breaker.is_on(now_ms));
+    Ok(Resting { rules: resting.map(|one| one.id.to_string()).collect() })
+}
+
+async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<FiguresByRule, CommandError> {
+    let (mut rows, missing) = figures::of_cluster(&shared, request.node.as_deref()).await?;
+    if let Some(rule) = &request.rule {
+        rows.retain(|row| row.id == *rule);
+        if rows.is_empty() {
+            shared.member(rule)?; // names the rules that there are
+            return Err(CommandError::not_found(format!("that node has no rule {rule:?}")));
+        }
+    }
+    Ok(FiguresByRule { rules: rows.into_iter().map(|row| (row.id, row.figures)).collect(), missing })
+}
+
+/// Returns the last messages of a rule, as many as fit into the answer.
+async fn get_history(shared: Arc<Shared>, request: GetHistory, call: Call) -> Result<RuleHistory, CommandError> {
+    let last = within("last", request.last, 100, 1..=history::MESSAGES_MAX)?;
+    let all = shared.member(&request.rule)?.history.lock().last(last);
+    let mut messages = Vec::new();
     let mut bytes = SPARE;
-    for message in messages.iter().rev() {
+    for message in all.iter().rev() {
         let one = record::to_json(message);
         bytes += one.to_string().len();
-        if bytes > room && !shown.is_empty() {
+        if bytes > call.room && !messages.is_empty() {
             break;
         }
-        shown.push(one);
+        messages.push(one);
     }
-    shown.reverse();
-    Ok(json!({"messages": shown}))
+    messages.reverse();
+    Ok(RuleHistory { messages })
 }
 
-async fn trace(shared: &Arc<Shared>, mut fields: Fields, room: usize) -> Result<Value, CommandError> {
-    let rule = fields.text_if_any("rule")?;
-    let filter = fields.text_if_any("topic")?;
-    let calls_max = fields.count("calls", 10, CALLS_MAX)?;
-    let seconds = fields.number_if_any("seconds", &(1..=SECONDS_MAX))?.unwrap_or(30);
-    fields.finish()?;
-    if let Some(rule) = &rule {
+async fn trace(shared: Arc<Shared>, request: TraceRules, call: Call) -> Result<RuleCalls, CommandError> {
+    let calls_max = within("calls", request.calls, 10, 1..=CALLS_MAX)?;
+    let seconds = within("seconds", request.seconds, 30, 1..=SECONDS_MAX)?;
+    if let Some(rule) = &request.rule {
         shared.member(rule)?;
     }
-    if let Some(filter) = &filter {
+    if let Some(filter) = &request.topic {
         topic::check_filter(filter).map_err(|error| format!("`topic` is to be a topic filter: {filter:?} {error}"))?;
     }
-    let wanted = Wanted { rule, topic: filter, calls_max, bytes_max: room.saturating_sub(SPARE) };
-    let calls = shared.tracers.watch(wanted, Duration::from_secs(seconds)).await?;
-    Ok(json!({"calls": calls}))
+    let bytes_max = call.room.saturating_sub(SPARE);
+    let wanted = Wanted { rule: request.rule, topic: request.topic, calls_max, bytes_max };
+    Ok(RuleCalls { calls: shared.tracers.watch(wanted, Duration::from_secs(seconds)).await? })
 }
 
-fn remembered(member: &Member, room: usize) -> Result<Value, CommandError> {
-    let all = member.entries();
-    let size: usize = all.iter().map(|(key, value)| key.len() + value.len()).sum();
-    let mut entries = Map::new();
-    let mut bytes = SPARE;
-    let mut left_out = 0_usize;
+async fn get_state(shared: Arc<Shared>, request: GetState, call: Call) -> Result<StateEntries, CommandError> {
+    let all = shared.member(&request.rule)?.entries();
+    let mut answer = StateEntries { entries: BTreeMap::new(), left_out: 0, bytes: 0 };
+    let mut shown_bytes = SPARE;
     for (key, value) in &all {
         let shown = state::shown(key, value);
-        bytes += key.len() + shown.to_string().len();
-        if bytes > room {
-            left_out += 1;
+        answer.bytes += key.len() + value.len();
+        shown_bytes += key.len() + shown.to_string().len();
+        if shown_bytes > call.room {
+            answer.left_out += 1;
         } else {
-            entries.insert(key.to_owned(), shown);
+            answer.entries.insert(key.to_owned(), shown);
         }
     }
-    Ok(json!({"entries": entries, "left_out": left_out, "bytes": size}))
+    Ok(answer)
 }
 
-async fn forget(shared: &Arc<Shared>, rule: &str) -> Result<Value, CommandError> {
-    let member = shared.member(rule)?;
-    let entries = beside(shared, move |_| member.forget()).await?;
-    durable(shared).await?;
-    Ok(json!({"entries": entries}))
+async fn reset_state(shared: Arc<Shared>, request: ResetState) -> Result<StateCleared, CommandError> {
+    let member = shared.member(&request.rule)?;
+    let entries = beside(&shared, move |_| member.forget()).await?;
+    stored(&shared.node).await?;
+    Ok(StateCleared { entries })
 }

@@ -6,8 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::face::Fields;
-use serde_json::{Value, json};
+use primer::face::within;
 use tokio::time::Instant;
 
 use super::{
@@ -15,11 +14,11 @@ use super::{
     active::{Candidate, Wish},
     folder, history,
     library::From,
-    trace::Traced,
     view,
 };
 use crate::{
     Msg, Rule, Ruleset,
+    commands::{Difference, DifferingCase, Outcome, RuleCall, RuleDifference, TryScript},
     dry_run::{DryRun, Given, To},
     record,
 };
@@ -43,23 +42,17 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    pub(super) fn read(mut fields: Fields) -> Result<Self, String> {
-        let name = folder::name(&fields.text("name")?)?;
-        let text = fields.text("text")?;
-        let last = fields.count("last", 500, history::MESSAGES_MAX)?;
-        let given = fields.any("messages").unwrap_or(json!([]));
-        let spare = given
-            .as_array()
-            .ok_or("`messages` is to be a list")?
-            .iter()
-            .map(record::from_json)
-            .collect::<Result<_, _>>()
-            .map_err(|error| format!("`messages`: {error}"))?;
-        fields.finish()?;
-        Ok(Self { name, text, last, spare })
+    pub(super) fn new(request: TryScript) -> Result<Self, String> {
+        let spare: Result<_, _> = request.messages.iter().flatten().map(record::from_json).collect();
+        Ok(Self {
+            name: folder::name(&request.name)?,
+            text: request.text,
+            last: within("last", request.last, 500, 1..=history::MESSAGES_MAX)?,
+            spare: spare.map_err(|error| format!("`messages`: {error}"))?,
+        })
     }
 
-    pub(super) fn run(&self, shared: &Shared) -> Result<Value, String> {
+    pub(super) fn run(&self, shared: &Shared) -> Result<Difference, String> {
         let active = shared.active.lock();
         let candidate = Candidate { name: self.name.clone(), wish: Wish::Text(self.text.clone(), From::Applied) };
         let old = Arc::clone(&active.ruleset);
@@ -69,9 +62,8 @@ impl Trial {
         let mut seen = BTreeSet::new();
         let rules =
             old.rules().iter().chain(new.rules()).filter(|rule| rule.file() == self.name && seen.insert(rule.id()));
-        let rules: Vec<Value> =
-            rules.map(|rule| compare(rule.id(), [&old, &new], self.messages(shared, rule), end)).collect();
-        Ok(json!({"rules": rules, "is_complete": Instant::now() < end}))
+        let rules = rules.map(|rule| compare(rule.id(), [&old, &new], self.messages(shared, rule), end)).collect();
+        Ok(Difference { rules, is_complete: Instant::now() < end })
     }
 
     /// Returns the history of a rule. A new rule gets the largest other source of matching messages.
@@ -92,7 +84,7 @@ impl Trial {
     }
 }
 
-fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> Value {
+fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> RuleDifference {
     let mut runs = sets.map(|set| DryRun::new(set, Some(id)));
     let mut outcomes = BTreeMap::<String, [u64; 2]>::new();
     let mut cases = Vec::new();
@@ -104,45 +96,33 @@ fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> V
         for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
             runs[side].is_traced = cases.len() < CASES_MAX;
             runs[side].take(&given, &mut |_, message, called| {
-                let call = view::call(&Traced {
-                    rule: id.into(),
-                    message,
-                    called,
-                    trace: called.trace.clone(),
-                    took: Duration::ZERO,
-                });
+                let call = view::call(id, message, called, called.trace.as_ref(), Duration::ZERO, view::message);
                 names_of(&call).for_each(|name| outcomes.entry(name).or_default()[side] += 1);
                 calls[side].push(call);
             });
         }
-        let effects = |calls: &[Value]| {
-            calls
-                .iter()
-                .map(|call| ["verdict", "changed", "outputs"].map(|name| call[name].clone()))
-                .collect::<Vec<_>>()
-        };
         tried += 1;
-        if effects(&calls[0]) != effects(&calls[1]) {
+        let [before, after] = calls;
+        if before.len() != after.len() || !before.iter().zip(&after).all(has_same_effects) {
             differing += 1;
-            cases.extend(
-                (differing <= CASES_MAX)
-                    .then(|| json!({"message": view::message(&given.message), "before": calls[0], "after": calls[1]})),
-            );
+            if cases.len() < CASES_MAX {
+                cases.push(DifferingCase { message: view::message(&given.message), before, after });
+            }
         }
     }
-    let mut outcomes = Vec::from_iter(outcomes);
-    outcomes.sort_by_key(|(_, [before, after])| std::cmp::Reverse(before.abs_diff(*after)));
-    let outcomes: Vec<Value> = outcomes
-        .iter()
-        .take(OUTCOMES_MAX)
-        .map(|(name, [before, after])| json!({"name": name, "before": before, "after": after}))
-        .collect();
-    json!({"id": id, "messages": tried, "differing": differing, "outcomes": outcomes, "cases": cases})
+    let mut outcomes =
+        Vec::from_iter(outcomes.into_iter().map(|(name, [before, after])| Outcome { name, before, after }));
+    outcomes.sort_by_key(|one| std::cmp::Reverse(one.before.abs_diff(one.after)));
+    outcomes.truncate(OUTCOMES_MAX);
+    RuleDifference { id: id.to_owned(), messages: tried, differing, outcomes, cases }
+}
+
+fn has_same_effects((one, other): (&RuleCall, &RuleCall)) -> bool {
+    one.verdict == other.verdict && one.changed == other.changed && one.outputs == other.outputs
 }
 
 /// Returns the verdict and the targets of a call, as the rest of a sentence about messages.
-fn names_of(call: &Value) -> impl Iterator<Item = String> {
-    let verdict = call["verdict"].as_str().and_then(|text| text.split([' ', ':']).next());
-    let targets = call["outputs"].as_array().into_iter().flatten().filter_map(|output| output["to"].as_str());
-    targets.map(|to| format!("go to {to}")).chain(verdict.map(|verdict| format!("end as {verdict}")))
+fn names_of(call: &RuleCall) -> impl Iterator<Item = String> {
+    let verdict = call.verdict.split([' ', ':']).next().map(|verdict| format!("end as {verdict}"));
+    call.outputs.iter().map(|output| format!("go to {}", output.to)).chain(verdict)
 }

@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 
 use primer::{Table, error::TableError};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use crate::functions::fnv;
+use crate::{
+    commands::{self, ScriptVersion},
+    functions::fnv,
+};
 
 /// Name of the scripts among the values that all nodes of a cluster have.
 pub(super) const COMMON: &str = "rules";
@@ -212,23 +214,21 @@ impl Library {
         self.table.set(&standing_key(name), Some(&value)).map(drop)
     }
 
-    /// Returns all scripts with their versions as JSON.
-    pub(crate) fn view(&self) -> Value {
-        let version = |version: &Version| {
-            let from = if version.from == From::File { "file" } else { "applied" };
-            json!({
-                "version": version.number,
-                "from": from,
-                "time": version.unix_ms,
-                "bytes": version.text.len(),
-            })
+    /// Returns all scripts with their versions.
+    pub(crate) fn view(&self) -> Vec<commands::Script> {
+        let version = |version: &Version| ScriptVersion {
+            version: version.number,
+            from: if version.from == From::File { "file" } else { "applied" }.to_owned(),
+            time: version.unix_ms,
+            bytes: version.text.len(),
         };
-        let all = self.scripts.iter().map(|(name, script)| {
-            let versions: Vec<Value> = script.versions.iter().map(version).collect();
-            let Standing { active, error, .. } = &script.standing;
-            json!({"name": name, "active": active, "versions": versions, "error": error})
+        let all = self.scripts.iter().map(|(name, script)| commands::Script {
+            name: name.clone(),
+            active: script.standing.active,
+            versions: script.versions.iter().map(version).collect(),
+            error: script.standing.error.clone(),
         });
-        Value::Array(all.collect())
+        all.collect()
     }
 }
 

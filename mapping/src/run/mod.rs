@@ -11,6 +11,7 @@ mod commands;
 mod common_scripts;
 mod convert;
 mod difference;
+mod figures;
 mod folder;
 mod group;
 mod history;
@@ -36,7 +37,6 @@ use parking_lot::Mutex;
 use primer::{Node, face::CommandError};
 use tokio::runtime::Handle;
 
-pub use self::reload::Reloaded;
 use self::{
     active::Active,
     folder::Folder,
@@ -45,7 +45,8 @@ use self::{
     member::Member,
     trace::Tracers,
 };
-use crate::{host::Host, lookup::Lookups};
+pub use self::{reload::Reloaded, stats::RuleStats};
+use crate::{commands::ApplyScript, host::Host, lookup::Lookups};
 
 /// Name prefix of the queues for rules on topics.
 pub const OWN_QUEUES: &str = "rules/";
@@ -148,7 +149,8 @@ impl Mapping {
         shared.active.lock().begin(&shared);
         reload::tell(&reload::now(&shared, true));
         node.backend().set_ingress(Arc::new(Gate { clock: node.backend().clock(), guards, tracers }));
-        node.backend().set_commands(COMMANDS, Arc::new(commands::Taker(Arc::downgrade(&shared))));
+        node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
+        figures::serve(&shared);
         node.backend()
             .set_common_values(library::COMMON, Arc::new(common_scripts::CommonScripts(Arc::downgrade(&shared))));
         let watch = tokio::spawn(watch(Arc::downgrade(&shared)));
@@ -162,7 +164,8 @@ impl Mapping {
     /// The script has an error, or conflicts with another script: the active rules are unchanged. Or the script is
     /// active, but could not be stored.
     pub async fn apply(&self, name: &str, text: &str) -> Result<(), String> {
-        commands::apply(&self.shared, name, text, false).await.map(drop).map_err(|error| error.message)
+        let request = ApplyScript { name: name.to_owned(), text: text.to_owned(), check: None };
+        commands::apply(Arc::clone(&self.shared), request).await.map(drop).map_err(|error| error.message)
     }
 
     /// Reads the directory now. Scripts with errors are tried again.

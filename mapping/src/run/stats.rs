@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::FailureReason,
@@ -24,10 +24,34 @@ macro_rules! counters {
             failures: [AtomicU64; FailureReason::ALL.len()],
         }
 
+        /// Counters of a rule since the start of the nodes.
+        #[derive(Debug, Default, Serialize, Deserialize)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+        pub struct RuleStats {
+            $(#[doc = $text] pub $field: u64,)*
+            /// Failed calls by reason.
+            pub failures: BTreeMap<String, u64>,
+        }
+
         impl Stats {
-            /// Returns the counters by name.
-            pub(crate) fn each(&self) -> impl Iterator<Item = (&'static str, u64)> {
-                [$((stringify!($field), self.$field.load(Ordering::Relaxed)),)*].into_iter()
+            fn read(&self) -> RuleStats {
+                let counts = self.failures.iter().map(|counter| counter.load(Ordering::Relaxed));
+                let reasons = FailureReason::ALL.map(|reason| reason.as_str().to_owned());
+                let failures = reasons.into_iter().zip(counts).collect();
+                RuleStats { $($field: self.$field.load(Ordering::Relaxed),)* failures }
+            }
+        }
+
+        impl RuleStats {
+            /// Adds the counters of other threads, or of another node.
+            pub(crate) fn absorb(&mut self, other: Self) {
+                let micros_max = self.micros_max.max(other.micros_max);
+                $(self.$field = self.$field.saturating_add(other.$field);)*
+                self.micros_max = micros_max;
+                for (reason, count) in other.failures {
+                    let sum = self.failures.entry(reason).or_default();
+                    *sum = sum.saturating_add(count);
+                }
             }
         }
     };
@@ -103,20 +127,10 @@ impl Counted {
         self.0.iter().flat_map(|stats| &stats.failures).map(|counter| counter.load(Ordering::Relaxed)).sum()
     }
 
-    pub(crate) fn view(&self) -> Value {
-        let mut all: BTreeMap<&str, u64> = BTreeMap::new();
-        for (name, count) in self.0.iter().flat_map(Stats::each) {
-            let sum = all.entry(name).or_default();
-            *sum = if name == "micros_max" { count.max(*sum) } else { *sum + count };
-        }
-        let mut all: Map<String, Value> =
-            all.into_iter().map(|(name, count)| (name.to_owned(), json!(count))).collect();
-        let failures = FailureReason::ALL.iter().enumerate().map(|(at, reason)| {
-            let count: u64 = self.0.iter().map(|stats| stats.failures[at].load(Ordering::Relaxed)).sum();
-            (reason.as_str().to_owned(), json!(count))
-        });
-        all.insert("failures".to_owned(), Value::Object(failures.collect()));
-        Value::Object(all)
+    pub(crate) fn view(&self) -> RuleStats {
+        let mut all = RuleStats::default();
+        self.0.iter().for_each(|shard| all.absorb(shard.read()));
+        all
     }
 }
 
@@ -136,8 +150,8 @@ mod tests {
         });
         threads.collect::<Vec<_>>().into_iter().for_each(|thread| thread.join().expect("no panic"));
         let view = stats.view();
-        assert_eq!((&view["calls"], &view["operations"], &view["micros"]), (&json!(6), &json!(60), &json!(21)));
-        assert_eq!((&view["micros_max"], &view["failures"]["size"]), (&json!(6), &json!(6)));
+        assert_eq!((view.calls, view.operations, view.micros), (6, 60, 21));
+        assert_eq!((view.micros_max, view.failures["size"]), (6, 6));
         assert_eq!(stats.failures(), 6);
     }
 }

@@ -11,11 +11,11 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::topic;
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::view;
 use crate::{
+    commands::RuleCall,
     message::Msg,
     rule::{Called, Trace},
 };
@@ -38,7 +38,7 @@ pub(crate) struct Wanted {
 struct Tracer {
     wanted: Wanted,
     /// Recorded calls, with their total size in bytes.
-    seen: Mutex<(Vec<Value>, usize)>,
+    seen: Mutex<(Vec<RuleCall>, usize)>,
     is_full: Notify,
 }
 
@@ -73,10 +73,11 @@ impl Tracers {
 
     /// Adds a call to all matching traces.
     pub(crate) fn add(&self, traced: &Traced<'_>) {
-        let shown = view::call(traced);
-        let len = shown.to_string().len();
-        let topic = &traced.message.content().topic;
-        for tracer in self.all.lock().iter().filter(|tracer| tracer.wants(&traced.rule, topic)) {
+        let Traced { rule, message, called, trace, took } = traced;
+        let shown = view::call(rule, message, called, trace.as_ref(), *took, view::message);
+        let len = serde_json::to_vec(&shown).map_or(0, |json| json.len());
+        let topic = &message.content().topic;
+        for tracer in self.all.lock().iter().filter(|tracer| tracer.wants(rule, topic)) {
             let (seen, bytes) = &mut *tracer.seen.lock();
             let fits = *bytes + len <= tracer.wanted.bytes_max && seen.len() < tracer.wanted.calls_max;
             if fits {
@@ -90,7 +91,7 @@ impl Tracers {
     }
 
     /// Records calls until the trace is full or the time is over. Returns the recorded calls.
-    pub(crate) async fn watch(&self, wanted: Wanted, patience: Duration) -> Result<Value, String> {
+    pub(crate) async fn watch(&self, wanted: Wanted, patience: Duration) -> Result<Vec<RuleCall>, String> {
         struct Leaves<'t>(&'t Tracers, Arc<Tracer>);
         impl Drop for Leaves<'_> {
             fn drop(&mut self) {
@@ -112,6 +113,6 @@ impl Tracers {
         let _ = tokio::time::timeout(patience, tracer.is_full.notified()).await;
         drop(leaves);
         let (seen, _) = std::mem::take(&mut *tracer.seen.lock());
-        Ok(json!(seen))
+        Ok(seen)
     }
 }

@@ -1,4 +1,4 @@
-//! Rules, calls and messages as JSON, for commands and for `primer rules`.
+//! Calls and messages, for commands and for `primer rules`.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use primer_core::{
 };
 use serde_json::{Map, Value, json};
 
-use super::trace::Traced;
 use crate::{
+    commands::{RuleCall, RuleOutput},
     message::{Msg, Stage},
     output::{Output, Target, Verdict},
-    rule::{Called, Rule, Source},
+    rule::{Called, Rule, Source, Trace},
 };
 
 /// Maximum number of payload bytes shown.
@@ -74,19 +74,16 @@ pub fn message(message: &Msg) -> Value {
     Value::Object(all)
 }
 
-/// Returns an output of a rule as JSON.
-#[must_use]
-pub fn output(output: &Output) -> Value {
+fn output(output: &Output, show: fn(&Msg) -> Value) -> RuleOutput {
     let to = match &output.target {
         Target::Topic => output.message.content().topic.to_string(),
         Target::Queue(queue) => queue_topic(queue),
     };
-    json!({"to": to, "delay_ms": output.delay.map(millis), "message": message(&output.message)})
+    RuleOutput { to, delay_ms: output.delay.map(millis), message: show(&output.message) }
 }
 
 /// Returns the verdict or the failure of a call as a short text.
-#[must_use]
-pub fn verdict(called: &Called) -> String {
+fn verdict(called: &Called) -> String {
     match &called.result {
         Ok(Verdict::Ok) => "ok".to_owned(),
         Ok(Verdict::Drop) => "drop".to_owned(),
@@ -97,43 +94,28 @@ pub fn verdict(called: &Called) -> String {
     }
 }
 
-/// Returns a traced call as JSON.
-pub(crate) fn call(traced: &Traced<'_>) -> Value {
-    let Traced { rule, message: given, called, trace, took } = traced;
-    let changed = (!called.message.is_same(given)).then(|| message(&called.message));
-    json!({
-        "rule": &**rule,
-        "message": message(given),
-        "verdict": verdict(called),
-        "changed": changed,
-        "outputs": called.outputs.iter().map(output).collect::<Vec<Value>>(),
-        "state": called.changes.iter().map(|change| change.key.clone()).collect::<Vec<String>>(),
-        "variables": trace.as_ref().map(|trace| Map::from_iter(
-            trace.variables.iter().map(|(name, value)| (name.clone(), json!(value))),
-        )),
-        "prints": trace.as_ref().map(|trace| trace.prints.clone()),
-        "operations": called.operations,
-        "micros": took.as_micros() as u64,
-    })
-}
-
-/// Returns the declaration of a rule as JSON.
-pub(crate) fn rule(rule: &Rule) -> Map<String, Value> {
-    let options = rule.options();
-    let limits = rule.limits();
-    let is_ingress = rule.stage() == Stage::Ingress;
-    Map::from_iter([
-        ("id".to_owned(), json!(rule.id())),
-        ("source".to_owned(), json!(rule.source().to_string())),
-        ("silence_ms".to_owned(), json!(rule.silence().map(|silence| millis(silence.after)))),
-        ("stage".to_owned(), json!(if is_ingress { "ingress" } else { "group" })),
-        ("script".to_owned(), json!(rule.file())),
-        ("line".to_owned(), json!(rule.line())),
-        ("queue".to_owned(), json!(queue_of(rule))),
-        ("on_error".to_owned(), json!(format!("{:?}", options.on_error))),
-        ("operations_max".to_owned(), json!(limits.operations)),
-        ("wall_ms_max".to_owned(), json!(millis(limits.wall))),
-    ])
+/// Returns a call step by step. `show` turns a message into JSON.
+#[must_use]
+pub fn call(
+    rule: &str,
+    given: &Msg,
+    called: &Called,
+    trace: Option<&Trace>,
+    took: Duration,
+    show: fn(&Msg) -> Value,
+) -> RuleCall {
+    RuleCall {
+        rule: rule.to_owned(),
+        message: show(given),
+        verdict: verdict(called),
+        changed: (!called.message.is_same(given)).then(|| show(&called.message)),
+        outputs: called.outputs.iter().map(|one| output(one, show)).collect(),
+        state: called.changes.iter().map(|change| change.key.clone()).collect(),
+        variables: trace.map(|trace| trace.variables.iter().cloned().collect()),
+        prints: trace.map(|trace| trace.prints.clone()),
+        operations: called.operations,
+        micros: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+    }
 }
 
 /// Returns the queue consumed by a rule of stage `group`.

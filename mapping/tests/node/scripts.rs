@@ -85,13 +85,13 @@ async fn commands_say_what_is_wrong_with_them() {
     let node = memory().await;
     let _rules = with_script(&node, &script("one")).await;
     for (command, fields, words) in [
-        ("lsRules", json!({}), "there is no command \"lsRules\""),
+        ("lsRules", json!({}), "there is no command `lsRules`"),
         ("stats", json!({"rule": "nobody"}), "there is no rule \"nobody\": there are r"),
         ("stats", json!({"rules": "r"}), "`rules`"),
         ("getScript", json!({"name": "nothing"}), "no script \"nothing.rhai\""),
         ("getScript", json!({"name": "test", "version": 9}), "no version 9"),
         ("removeScript", json!({"name": "nothing"}), "no script \"nothing.rhai\""),
-        ("applyScript", json!({"name": "x"}), "`text` is missing"),
+        ("applyScript", json!({"name": "x"}), "missing field `text`"),
         ("trace", json!({"topic": "a/#/b"}), "a topic filter"),
         ("trace", json!({"calls": 1000}), "1 to 100"),
         ("reload", json!({}), "--rules DIR"),

@@ -4,17 +4,17 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Args, Subcommand};
-use primer_broker::cluster::Secret;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use primer_broker::cluster::{
+    Secret,
+    commands::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
+};
+use serde_json::json;
 
 use crate::{
-    control::{self, Channel, Control, Target, text},
+    control::{self, Target, show},
     table::{Align, Table, plain},
     units,
 };
-
-const CONTROL: Channel = Channel { name: "cluster", about: "clusters" };
 
 /// Commands of `primer cluster`.
 #[derive(Debug, Subcommand)]
@@ -122,95 +122,70 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
     match cluster {
         Cluster::Create(Create { offline: true, target }) => {
             let secret = Secret::generate().map_err(|_| anyhow::anyhow!("the system gives no random bytes"))?;
-            control::print(&target, &json!({"secret": secret.reveal()}), |data| {
-                format!("[cluster]\nsecret = {}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n", data["secret"])
+            let secret = secret.reveal();
+            control::print(&target, &json!({"secret": secret}), |_| {
+                format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
             })
         }
-        Cluster::Create(Create { target, .. }) => tell(&target, "create", &json!({}), created),
-        Cluster::Status(Only { target }) => tell(&target, "status", &json!({}), status),
+        Cluster::Create(Create { target, .. }) => show(&target, &commands::Create {}, created),
+        Cluster::Status(Only { target }) => show(&target, &GetStatus {}, status),
         Cluster::Ready(Ready { node, target }) => ready(&target, node),
-        Cluster::Drain(Only { target }) => tell(&target, "drain", &json!({}), |data| {
+        Cluster::Drain(Only { target }) => show(&target, &commands::Drain {}, |left| {
             format!(
                 "the other nodes have all sessions and queues: stop the broker, or run `primer cluster resume`\n{}",
-                only_here(data)
+                only_here(left.only_here)
             )
         }),
         Cluster::Resume(Only { target }) => {
-            tell(&target, "resume", &json!({}), |_| "the broker takes sessions again\n".to_owned())
+            show(&target, &commands::Resume {}, |_| "the broker takes sessions again\n".to_owned())
         }
-        Cluster::Heals(Only { target }) => tell(&target, "heals", &json!({}), heals),
+        Cluster::Heals(Only { target }) => show(&target, &commands::ListHeals {}, heals),
         Cluster::Promote(Promote { accept_loss, target }) => {
-            tell(&target, "promote", &json!({"accept_loss": accept_loss}), |_| {
+            show(&target, &commands::Promote { accept_loss: Some(accept_loss) }, |_| {
                 "the broker is the only voter, and the logs continue\n".to_owned()
             })
         }
-        Cluster::Zones(Only { target }) => tell(&target, "status", &json!({}), zones),
-        Cluster::Join(join) => join.run(),
-        Cluster::Rotate(Only { target }) => tell(&target, "rotate", &json!({}), rotated),
-        Cluster::Leave(Only { target }) => tell(&target, "leave", &json!({}), |data| {
-            let rest = match data["is_configured"].as_bool() {
-                Some(true) => "; remove the secret from its configuration, or it joins again at the next start",
-                _ => "",
-            };
-            format!("the broker has left the cluster{rest}\n")
+        Cluster::Zones(Only { target }) => show(&target, &GetStatus {}, zones),
+        Cluster::Join(Join { invitation, with_messages, target }) => {
+            show(&target, &commands::Join { join: invitation, with_messages }, |_| {
+                "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
+            })
+        }
+        Cluster::Rotate(Only { target }) => show(&target, &commands::Rotate {}, rotated),
+        Cluster::Leave(Only { target }) => show(&target, &commands::Leave {}, |left| {
+            let advice = "; remove the secret from its configuration, or it joins again at the next start";
+            format!("the broker has left the cluster{}\n", if left.is_configured { advice } else { "" })
         }),
         Cluster::Forget(Forget { node, undo: true, target, .. }) => {
-            tell(&target, "readmit", &json!({"node": node}), |_| "the node may be started again\n".to_owned())
+            show(&target, &commands::Readmit { node }, |_| "the node may be started again\n".to_owned())
         }
         Cluster::Forget(Forget { node, force, target, .. }) => {
-            // Older brokers refuse a field that they do not know.
-            let fields = if force { json!({"node": node, "force": true}) } else { json!({"node": node}) };
-            tell(&target, "forget", &fields, |data| {
-                format!("the cluster has forgotten the node {}\n", plain(text(&data["name"])))
+            show(&target, &commands::Forget { node, force }, |forgotten| {
+                format!("the cluster has forgotten the node {}\n", plain(&forgotten.name))
             })
         }
     }
 }
 
-fn tell(target: &Target, command: &str, fields: &Value, people: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
-    control::tell(target, &CONTROL, command, fields, people)
-}
-
-fn created(data: &Value) -> String {
-    let kept = match data["is_kept"].as_bool() {
-        Some(false) => {
-            "\nThis broker keeps nothing on disk, and forgets the cluster when it stops: start it with the same \
-                        line next time.\n"
-        }
-        _ => "",
-    };
-    let join = text(&data["join"]);
+fn created(Invited { join, is_kept }: &Invited) -> String {
+    const UNKEPT: &str = "\nThis broker keeps nothing on disk, and forgets the cluster when it stops: start it with \
+        the same line next time.\n";
+    let kept = if *is_kept { "" } else { UNKEPT };
     format!("Start each other node with this line. Whoever has it can join:\n\n  primer serve --join {join}\n{kept}")
 }
 
-impl Join {
-    fn run(&self) -> anyhow::Result<()> {
-        let mut fields = json!({"join": self.invitation});
-        if self.with_messages {
-            fields["with_messages"] = json!(true); // older brokers do not know the field
-        }
-        tell(&self.target, "join", &fields, |_| {
-            "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
-        })
-    }
-}
-
-fn rotated(data: &Value) -> String {
+fn rotated(Rotated { invited, absent }: &Rotated) -> String {
     let mut shown = "The cluster has a new secret. Members with a data directory need no change.\n".to_owned();
     shown.push_str("A node that starts with an empty disk or from a dump needs the new secret.\n");
-    if data["absent"].get(0).is_some() {
-        let absent = joined(&data["absent"], ", ");
+    if !absent.is_empty() {
+        let absent = plain(&absent.join(", "));
         shown.push_str(&format!("These nodes accept the old secret until they reach another member: {absent}\n"));
     }
-    shown.push_str(&created(data));
+    shown.push_str(&created(invited));
     shown
 }
 
-fn nodes(data: &Value) -> &[Value] {
-    data["nodes"].as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn status(data: &Value) -> String {
+fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> String {
     let mut table = Table::new(&[
         ("NODE", Align::Left),
         ("ZONE", Align::Left),
@@ -219,56 +194,33 @@ fn status(data: &Value) -> String {
         ("VERSION", Align::Left),
         ("ADDRESSES", Align::Left),
     ]);
-    for node in nodes(data) {
-        let mut state = match (text(&node["state"]), node["through"].as_str(), node["heard_ms_ago"].as_u64()) {
-            ("connected", Some(through), _) => format!("connected through {}", plain(through)),
-            ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
-            (state, ..) => state.to_owned(),
-        };
-        for flag in ["witness", "program", "draining", "full", "unwritable", "unsteady", "slow"]
-            .into_iter()
-            .filter(|flag| node["state"] != "lost" && node[format!("is_{flag}")] == true)
-        {
-            state = format!("{state}, {flag}");
-        }
-        if let Some(side) = node["clock"].as_str() {
-            state = format!("{state}, clock {}", plain(side));
-        }
-
-        table.row(vec![
-            plain(text(&node["name"])),
-            plain(text(&node["zone"])),
-            state,
-            // A node that answers has some messages on their way all the time.
-            node["waiting_bytes"]
-                .as_u64()
-                .filter(|_| node["state"] != "connected" || node["is_slow"] == true)
-                .map_or_else(String::new, units::bytes),
-            plain(text(&node["version"])),
-            joined(&node["addresses"], " "),
-        ]);
+    for node in nodes {
+        // A node that answers has some messages on their way all the time.
+        let waiting = node.waiting_bytes.filter(|_| node.state != "connected" || node.is_slow);
+        let waiting = waiting.map_or_else(String::new, units::bytes);
+        let cells = [&node.name, &node.zone, &state(node), &waiting, &node.version, &node.addresses.join(" ")];
+        table.row(cells.map(|cell| plain(cell)).into());
     }
     let mut shown = table.print(None);
-    if data["voters"].get(0).is_some() {
-        let rest = if data["are_voters_known"] == true { "" } else { "; not all nodes know that yet" };
-        shown.push_str(&format!(
-            "\nvoters about logs: {}{rest}\n",
-            crate::log::nodes(&Vec::deserialize(&data["voters"]).unwrap_or_default())
-        ));
-        let voters = data["voters"].as_array().map(Vec::as_slice).unwrap_or_default();
-        if voters.iter().filter(|voter| voter["is_up"] == true).count() * 2 <= voters.len() {
+    if !voters.is_empty() {
+        let rest = if *are_voters_known { "" } else { "; not all nodes know that yet" };
+        shown.push_str(&format!("\nvoters about logs: {}{rest}\n", crate::log::nodes(voters)));
+        if voters.iter().filter(|voter| voter.is_up).count() * 2 <= voters.len() {
             shown.push_str(
                 "too few answer: start them, or if their data is gone, `primer cluster promote --accept-loss`\n",
             );
         }
     }
-    for (node, address) in nodes(data).iter().filter_map(|node| Some((node, node["copy_at"].as_str()?))) {
-        let [name, address] = [text(&node["name"]), address].map(plain);
-        shown.push_str(&format!("\ntwo machines run as {name}, the second one at {address}:\n"));
+    for (node, address) in nodes.iter().filter_map(|node| Some((node, node.copy_at.as_ref()?))) {
+        shown.push_str(&format!(
+            "\ntwo machines run as {}, the second one at {}:\n",
+            plain(&node.name),
+            plain(address)
+        ));
         shown.push_str("stop the one whose data directory is a copy, and restart the other one if it stays alone\n");
     }
-    for pair in data["blocked"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let [from, to] = ["from", "to"].map(|end| plain(text(&pair[end])));
+    for pair in blocked {
+        let [from, to] = [&pair.from, &pair.to].map(|name| plain(name));
         shown.push_str(&format!(
             "\n{from} does not reach {to} directly: check the firewall between them, and the cluster port\n"
         ));
@@ -276,10 +228,31 @@ fn status(data: &Value) -> String {
     shown
 }
 
-fn zones(data: &Value) -> String {
+fn state(node: &Member) -> String {
+    let mut words = vec![match (&*node.state, &node.through, node.heard_ms_ago) {
+        ("connected", Some(through), _) => format!("connected through {through}"),
+        ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
+        (state, ..) => state.to_owned(),
+    }];
+    let flags = [
+        ("witness", node.is_witness),
+        ("program", node.is_program),
+        ("draining", node.is_draining),
+        ("full", node.is_full),
+        ("unwritable", node.is_unwritable),
+        ("unsteady", node.is_unsteady),
+        ("slow", node.is_slow),
+    ];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set && node.state != "lost");
+    words.extend(flags.map(|(word, _)| word.to_owned()));
+    words.extend(node.clock.as_ref().map(|side| format!("clock {side}")));
+    words.join(", ")
+}
+
+fn zones(members: &Members) -> String {
     let mut zones: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for node in nodes(data) {
-        zones.entry(text(&node["zone"])).or_default().push(plain(text(&node["name"])));
+    for node in &members.nodes {
+        zones.entry(&node.zone).or_default().push(plain(&node.name));
     }
     let mut table = Table::new(&[("ZONE", Align::Left), ("NODES", Align::Left)]);
     for (zone, nodes) in zones {
@@ -290,59 +263,42 @@ fn zones(data: &Value) -> String {
 }
 
 fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
-    let mut control = Control::connect(target, &CONTROL)?;
-    let data = control.ask("ready", &node.map_or_else(|| json!({}), |node| json!({"node": node})))?;
-    control.end()?;
-    let is_ready = data["is_ready"] == true;
-    control::print(target, &data, |data| {
-        if is_ready { format!("the broker may be stopped\n{}", only_here(data)) } else { String::new() }
+    let readiness = control::call(target, &commands::Ready { node })?;
+    control::print(target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
+        true => format!("the broker may be stopped\n{}", only_here(count.unwrap_or(0))),
+        false => String::new(),
     })?;
-    anyhow::ensure!(is_ready, "do not stop the broker now: {}", joined(&data["objections"], "; "));
+    anyhow::ensure!(readiness.is_ready, "do not stop the broker now: {}", plain(&readiness.objections.join("; ")));
     Ok(())
 }
 
-fn only_here(data: &Value) -> String {
-    match data["only_here"].as_u64() {
-        Some(count @ 1..) => format!("{count} messages in local queues, or delayed before the cluster, have no copy\n"),
-        _ => String::new(),
+fn only_here(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!("{count} messages in local queues, or delayed before the cluster, have no copy\n"),
     }
 }
 
-fn joined(texts: &Value, separator: &str) -> String {
-    texts.as_array().into_iter().flatten().map(|one| plain(text(one))).collect::<Vec<_>>().join(separator)
-}
-
-fn heals(data: &Value) -> String {
-    const COUNTS: [(&str, &str); 5] = [
-        ("MERGED", "merged"),
-        ("SHORT", "short"),
-        ("CONFLICTS", "conflicts"),
-        ("WILLS", "wills_adopted"),
-        ("WITHDRAWN", "wills_withdrawn"),
-    ];
-    let Some(heals) = data["heals"].as_array().filter(|heals| !heals.is_empty()) else {
+fn heals(Heals { heals }: &Heals) -> String {
+    if heals.is_empty() {
         return "no lost node has returned since the start of the broker\n".to_owned();
-    };
-    let mut columns = vec![("ID", Align::Left), ("OTHER SIDE", Align::Left), ("APART", Align::Right)];
-    columns.extend(COUNTS.map(|(title, _)| (title, Align::Right)));
+    }
+    let mut columns = vec![("ID", Align::Left), ("OTHER SIDE", Align::Left)];
+    columns.extend(["APART", "MERGED", "SHORT", "CONFLICTS", "WILLS", "WITHDRAWN"].map(|title| (title, Align::Right)));
     let mut table = Table::new(&columns);
+    let mut notes = String::new();
     for heal in heals {
-        let mut row = vec![
-            heal["id"].to_string(),
-            joined(&heal["other_side"], ", "),
-            units::span(heal["duration_ms"].as_u64().unwrap_or(0)),
-        ];
-        row.extend(COUNTS.map(|(_, key)| heal[key].to_string()));
+        let id = heal.id;
+        let mut row = vec![id.to_string(), plain(&heal.other_side.join(", ")), units::span(heal.duration_ms)];
+        let counts = [heal.merged, heal.short, heal.conflicts, heal.wills_adopted, heal.wills_withdrawn];
+        row.extend(counts.map(|count| count.to_string()));
         table.row(row);
-    }
-    let mut shown = table.print(None);
-    for heal in heals {
-        for (queue, count) in heal["merged_by_queue"].as_object().into_iter().flatten() {
-            shown.push_str(&format!("{}: {count} messages merged into the queue {}\n", heal["id"], plain(queue)));
+        for (queue, count) in &heal.merged_by_queue {
+            notes.push_str(&format!("{id}: {count} messages merged into the queue {}\n", plain(queue)));
         }
-        for conflict in heal["changed_on_both_sides"].as_array().into_iter().flatten() {
-            shown.push_str(&format!("{}: changed on both sides: {}\n", heal["id"], plain(&conflict.to_string())));
+        for conflict in &heal.changed_on_both_sides {
+            notes.push_str(&format!("{id}: changed on both sides: {}\n", plain(&conflict.to_string())));
         }
     }
-    shown
+    format!("{}{notes}", table.print(None))
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::json;
+use primer_admin::logging::{GetLevel, LogLevel};
 
 use crate::{
-    control::{self, Channel, Target},
+    control::{self, Target},
     units,
 };
 
@@ -24,12 +24,12 @@ pub(crate) struct Level {
 }
 
 pub(crate) fn run(log: &Level) -> anyhow::Result<()> {
-    let (command, fields) = match &log.level {
-        Some(level) => ("setLevel", json!({"level": level, "seconds": log.duration.as_secs()})),
-        None => ("getLevel", json!({})),
-    };
-    control::tell(&log.target, &Channel { name: "logging", about: "the log" }, command, &fields, |data| {
-        let rest = data["seconds"].as_u64().map_or_else(String::new, |seconds| format!(" for {seconds} s"));
-        format!("the log level is {}{rest}\n", data["level"].as_str().unwrap_or_default())
+    let present = match log.level.clone() {
+        Some(level) => control::call(&log.target, &LogLevel { level, seconds: Some(log.duration.as_secs()) }),
+        None => control::call(&log.target, &GetLevel {}),
+    }?;
+    control::print(&log.target, &present, |LogLevel { level, seconds }| {
+        let rest = seconds.map_or_else(String::new, |seconds| format!(" for {seconds} s"));
+        format!("the log level is {level}{rest}\n")
     })
 }

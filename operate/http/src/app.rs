@@ -10,10 +10,13 @@ use std::{
 
 use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::RwLock;
-use primer::face::{self, Command};
+use primer::{
+    Node,
+    face::{self, Command},
+};
 use primer_broker::console::{Console, WebEntrance};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -127,6 +130,19 @@ impl App {
             false => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
         }
     }
+}
+
+/// Returns the request whose field `field` is in the path, and whose other fields are in the body.
+pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, value: String) -> Result<C, ApiError> {
+    if body.insert(field.to_owned(), value.into()).is_some() {
+        return Err(ApiError::bad(format!("`{field}` is in the path: leave it out of the body")));
+    }
+    Ok(face::read_request(body)?)
+}
+
+/// Returns the name with which a command answers for this node alone, and causes no traffic between nodes.
+pub(crate) fn this_node(node: &Node) -> Option<String> {
+    node.cluster().map(|cluster| cluster.name().to_owned())
 }
 
 /// Returns the maximum size of the body of a publish, whose payload may be in Base64.

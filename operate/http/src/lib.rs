@@ -12,6 +12,7 @@ mod csv_export;
 mod error;
 mod guard;
 mod limits;
+pub mod logging;
 mod metrics;
 mod monitor;
 mod options;

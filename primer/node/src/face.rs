@@ -25,8 +25,8 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Call, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, ErrorCode, Router, call, execute,
-        refuse, stored,
+        Call, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty, ErrorCode, Router, call,
+        execute, read_request, refuse, stored, within,
     },
     delayed::{DelayedStore, delayed_note},
     drops::Drops,

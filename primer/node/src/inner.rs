@@ -12,7 +12,7 @@ use crate::{
     budget::Budget,
     calls::Calls,
     clock::Clock,
-    cluster::{Channels, Cluster, saved_rows::SavedRows},
+    cluster::{self, Channels, Cluster, saved_rows::SavedRows},
     commands::CommandHandlers,
     common_values::Commons,
     drops::Drops,
@@ -47,6 +47,7 @@ pub(crate) struct Inner {
     cluster: OnceLock<Cluster>,
     pub(crate) saved_rows: Mutex<SavedRows>,
     pub(crate) channels: Channels,
+    pub(crate) node_calls: cluster::Calls,
     pub(crate) commons: Commons,
     pub(crate) logs: OnceLock<Box<dyn LogPort>>,
     /// True if any log is bound to topics.
@@ -57,6 +58,7 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) fn new(memory_bytes_max: usize) -> Self {
+        let channels = Channels::default();
         Self {
             clock: Clock::start(),
             budget: Arc::new(Budget::new(memory_bytes_max)),
@@ -75,7 +77,8 @@ impl Inner {
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
             saved_rows: Mutex::default(),
-            channels: Channels::default(),
+            node_calls: cluster::Calls::new(&channels),
+            channels,
             commons: Commons::default(),
             logs: OnceLock::new(),
             has_bound_logs: AtomicBool::new(false),

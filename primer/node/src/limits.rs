@@ -15,6 +15,9 @@ pub const COPIES_DISK_PERCENT: u64 = 60;
 /// move may take longer once it has begun.
 pub const QUERY_PATIENCE: Duration = Duration::from_secs(15);
 
+/// Time after which an answer about the cluster goes without a node. The first overview of a node takes a second.
+pub const CALL_PATIENCE: Duration = Duration::from_secs(3);
+
 /// Size of an allocation that the copies of small messages share on their way to another node.
 pub(crate) const COPIES_BUFFER_BYTES: usize = 1024;
 

@@ -2,20 +2,25 @@
 
 use std::time::Instant;
 
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, http::Http, ran::against};
+use serde_json::{Value, json};
 
 use crate::{
     bridge::database::Database,
     cluster::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker},
 };
 
+/// Returns the bridge as one node sees it; `null` while the node does not know the bridge.
+pub(super) fn status_at(nodes: &[Broker], at: usize) -> Value {
+    let shown = against(&nodes[at], &format!("bridge show up --json --node node{at}"));
+    serde_json::from_str(&shown.stdout).unwrap_or_default()
+}
+
 /// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
 fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {
     let address = format!("mqtt://{}", far.addr());
     json(&nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], keys].concat());
-    let status =
-        |node| serde_json::from_slice(&primer(node, &["bridge", "show", "up", "--json"]).stdout).unwrap_or_default();
-    let all = || nodes.iter().map(status).collect::<Vec<serde_json::Value>>();
+    let all = || (0..nodes.len()).map(|at| status_at(nodes, at)).collect::<Vec<Value>>();
     eventually("all nodes see the connection", || all().iter().all(|one| one["is_connected"] == true));
     let states: Vec<_> = all().iter().map(|one| one["state"] == "connected").collect();
     assert_eq!(states.iter().filter(|is| **is).count(), 1);
@@ -39,6 +44,39 @@ fn the_messages_of_all_nodes_cross_one_connection_once() {
 }
 
 #[test]
+fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
+    let mut cluster = Cluster::start_with(3, DATA);
+    let far = Broker::start();
+    let first = create(&cluster.nodes, &far, &[]);
+    let asked = (first + 1) % 3;
+    let shown = |cluster: &Cluster| json(&cluster.nodes[asked], &["bridge", "show", "up"]);
+    publish_numbers(&cluster.nodes[asked], "a/1", 0..10);
+    eventually("the counters of the runner", || shown(&cluster)["counters"]["acknowledged"] == 10);
+    let all = shown(&cluster);
+    assert_eq!(json!([all["state"], all["node"], all["missing"]]), json!(["connected", format!("node{first}"), []]));
+    let own = status_at(&cluster.nodes, asked);
+    assert_eq!(json!([own["state"], own["counters"]["acknowledged"]]), json!(["standby", 0]));
+    let http = Http::as_role(&cluster.nodes[asked], "viewer");
+    http.expect("GET bridges", 200, &[r#""state":"connected""#, r#""acknowledged":10"#]);
+    http.expect(&format!("GET bridges/up?node=node{asked}"), 200, &[r#""state":"standby""#]);
+    http.expect("GET bridges?node=node9", 404, &["there is no node"]);
+    http.expect("GET bridges/up/metrics", 200, &[r#""success":0"#]);
+    http.await_words("/metrics", &["primer_bridge_acked_total{bridge=\"up\"} 0\n"]);
+
+    // The bridge moves, and its first node still has the first ten.
+    let pinned = (first + 2) % 3;
+    json(&cluster.nodes[asked], &["bridge", "update", "up", &format!("node=node{pinned}")]);
+    eventually("the bridge has moved", || status_at(&cluster.nodes, first)["state"] == "standby");
+    publish_numbers(&cluster.nodes[asked], "a/1", 10..15);
+    eventually("the sum of two nodes", || shown(&cluster)["counters"]["acknowledged"] == 15);
+    assert_eq!(shown(&cluster)["node"], format!("node{pinned}"));
+    cluster.nodes[first].kill9();
+    against(&cluster.nodes[asked], "bridge ls").printed(0, &[&format!("no answer from node{first}")]);
+    let listed = http.expect("GET bridges", 200, &[r#""acknowledged":5"#]);
+    assert_eq!(listed.header("x-missing-nodes"), format!("node{first}"));
+}
+
+#[test]
 fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     let mut cluster = Cluster::start_with(2, DATA);
     let far = Broker::start();
@@ -53,7 +91,7 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     let mut next = 1_000;
     let mut twice = 0;
     publish_numbers(&far, "do/1", 0..100);
-    eventually("the take-over", || json(&cluster.nodes[1 - first], &["bridge", "show", "up"])["state"] == "connected");
+    eventually("the take-over", || status_at(&cluster.nodes, 1 - first)["state"] == "connected");
     let took = silent_since.elapsed();
     expect_numbers(&mut here, 0..100);
     while next < 3_000 {
@@ -72,7 +110,7 @@ fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
     let sites = Sites::start(2);
     let far = Broker::start();
     let first = create(&sites.nodes, &far, &["retry=[1,600]"]);
-    let is = |at: usize, state: &str| json(&sites.nodes[at], &["bridge", "show", "up"])["state"] == state;
+    let is = |at: usize, state: &str| status_at(&sites.nodes, at)["state"] == state;
     let mut there = worker(&far, "a/#");
     sites.split(&[0, 1]);
     eventually("the other side has taken the session", || is(1 - first, "connected") && is(first, "disconnected"));
@@ -92,11 +130,7 @@ fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and
     let mut sites = Sites::start(2);
     let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "batch=20", "rate=500"];
     json(&sites.nodes[0], &create);
-    let status = |node: &Broker| -> serde_json::Value {
-        serde_json::from_slice(&primer(node, &["bridge", "show", "up", "--json"]).stdout).unwrap_or_default()
-    };
-    let are_all =
-        |nodes: &[Broker], key: &str, value: serde_json::Value| nodes.iter().all(|one| status(one)[key] == value);
+    let are_all = |nodes: &[Broker], key: &str, value: Value| (0..2).all(|at| status_at(nodes, at)[key] == value);
     eventually("all nodes see the connection", || are_all(&sites.nodes, "is_connected", true.into()));
     publish_numbers(&sites.nodes[0], "a/1", 0..2_000);
     publish_numbers(&sites.nodes[1], "a/1", 2_000..4_000);
@@ -104,12 +138,12 @@ fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and
     eventually("both sides write", || are_all(&sites.nodes, "state", "connected".into()));
     database.await_rows("messages", 4_000);
     sites.heal();
-    eventually("one node rests", || sites.nodes.iter().any(|node| status(node)["state"] == "standby"));
-    let writer = usize::from(status(&sites.nodes[0])["state"] == "standby");
+    eventually("one node rests", || (0..2).any(|at| status_at(&sites.nodes, at)["state"] == "standby"));
+    let writer = usize::from(status_at(&sites.nodes, 0)["state"] == "standby");
     publish_numbers(&sites.nodes[1 - writer], "a/1", 4_000..6_000);
     sites.nodes[writer].kill9();
     database.await_rows("messages", 6_000);
-    eventually("the outbox is empty", || status(&sites.nodes[1 - writer])["backlog"] == 0);
+    eventually("the outbox is empty", || status_at(&sites.nodes, 1 - writer)["backlog"] == 0);
     database.expect_each_once(6_000);
     assert!(database.log().contains("duplicate key"), "no message has come twice");
 }

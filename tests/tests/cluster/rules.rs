@@ -1,9 +1,11 @@
 //! Rules, which run at one node and go on at another.
 
-use primer_harness::SILENCE;
+use primer_harness::{SILENCE, http::Http, ran::against};
+use serde_json::json;
 
 use crate::cluster::fixture::{
-    Cluster, DATA, Sites, apply, await_messages, await_ready, expect_numbers, home_of, primer, publish_numbers, worker,
+    Cluster, DATA, Sites, apply, await_messages, await_ready, eventually, expect_numbers, home_of, json, primer,
+    publish_numbers, worker,
 };
 
 fn start(script: &str) -> Cluster {
@@ -26,6 +28,33 @@ fn a_rule_counts_on_at_the_next_node() {
         cluster.nodes[home].start_again();
         cluster.nodes.iter().for_each(await_ready);
     }
+}
+
+#[test]
+fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
+    let mut cluster = Cluster::start(3);
+    let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("late", "in", |msg| { ok });"#;
+    apply(&cluster.nodes, script);
+    for (node, count) in cluster.nodes.iter().zip([1, 20, 300]) {
+        publish_numbers(node, "in", 0..count);
+    }
+    let first = &cluster.nodes[0];
+    eventually("each call counts once", || {
+        let all = &json(first, &["rules", "stats"])["rules"];
+        json!([all["gate"]["calls"], all["late"]["calls"], all["late"]["waiting"]]) == json!([321, 321, 0])
+    });
+    assert_eq!(json(first, &["rules", "stats", "gate", "--node", "node1"])["rules"]["gate"]["calls"], 20);
+    against(first, "rules ls --node node9").failed(1, &["there is no node"]);
+    let http = Http::as_role(first, "viewer");
+    http.expect("GET rules/gate", 200, &[r#""calls":321"#]);
+    http.expect("GET rules?node=node2", 200, &[r#""calls":300"#]);
+    http.expect("GET rules/gate/metrics", 200, &[r#""matched":1,"#]);
+    http.await_words("/metrics", &["primer_rule_calls_total{rule=\"gate\",verdict=\"ok\"} 1\n"]);
+
+    cluster.nodes[2].kill9();
+    against(&cluster.nodes[0], "rules stats gate").printed(0, &[" 21\n", "no answer from node2"]);
+    assert_eq!(http.expect("GET rules/gate", 200, &[r#""calls":21"#]).header("x-missing-nodes"), "node2");
+    http.expect("GET rules?node=node2", 503, &["does not answer"]);
 }
 
 #[test]

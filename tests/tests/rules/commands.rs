@@ -16,9 +16,11 @@ fn run(broker: &Answering, words: &[&str]) -> (Ran, Vec<Value>) {
 fn rule(id: &str) -> Value {
     json!({
         "id": id, "source": "yard/+", "stage": "group", "script": "units.rhai", "line": 8, "queue": null,
-        "on_error": "DeadLetter", "operations_max": 500_000, "wall_ms_max": 250, "waiting": 12,
-        "stats": {"calls": 2, "ok": 1, "operations": 60, "micros": 30, "micros_max": 20, "failures": {"error": 1}},
-        "last_failure": "9:21: error: no",
+        "on_error": "DeadLetter", "operations_max": 500_000, "wall_ms_max": 250, "waiting": 12, "targets": [],
+        "stats": {"calls": 2, "ok": 1, "dropped": 0, "retried": 0, "dead": 0, "refused": 0, "passed": 0, "outputs": 0,
+            "outputs_refused": 0, "commits_failed": 0, "rested": 0, "operations": 60, "micros": 30, "micros_max": 20,
+            "failures": {"error": 1}},
+        "is_resting": false, "last_failure": "9:21: error: no",
     })
 }
 
@@ -70,9 +72,9 @@ fn rules_are_listed_and_counted() {
     let broker = Answering::start(json!({
         "listRules": {"rules": [rule("units")], "scripts": [{"name": "units.rhai", "active": 1, "error": null,
             "versions": [{"version": 1, "from": "applied", "time": 0, "bytes": 40}]}],
-            "tables": ["devices"], "warnings": [], "directory": null},
-        "stats": {"rules": {"units": rule("units")["stats"]}},
-        "getState": {"entries": {"alarm/7": true}},
+            "tables": ["devices"], "table_errors": [], "warnings": [], "directory": null},
+        "stats": {"rules": {"units": rule("units")}},
+        "getState": {"entries": {"alarm/7": true}, "left_out": 0, "bytes": 8},
         "resetState": {"entries": 1},
     }));
     let (ran, asked) = run(&broker, &["ls"]);
@@ -81,7 +83,7 @@ fn rules_are_listed_and_counted() {
     assert_eq!(shown[..2], ["RULE STAGE SOURCE SCRIPT CALLS FAILED WAITING", "units group yard/+ units.rhai:8 2 1 12"]);
     assert!(shown.contains(&"tables: devices".to_owned()), "{ran:?}");
     let (ran, asked) = run(&broker, &["stats"]);
-    assert_eq!(asked, [json!({"command": "stats"}), json!({"command": "listRules"})]);
+    assert_eq!(asked, [json!({"command": "stats"})]);
     assert_eq!(lines(ran.text())[1], "units 2 1 0 0 0 30 15 µs 20 µs 12");
     let (ran, asked) = run(&broker, &["stats", "units"]);
     assert_eq!(asked[0], json!({"command": "stats", "rule": "units"}));
@@ -129,7 +131,8 @@ fn the_last_messages_of_a_broker_are_tried_on_its_rules_alone() {
     let file = place.file("units.rhai", script);
     let message = |payload: &str| json!({"topic": "yard/7", "payload": payload, "time": 5, "queue": "rules/units"});
     let broker = Answering::start(json!({
-        "listRules": {"rules": [rule("units"), rule("other")]},
+        "listRules": {"rules": [rule("units"), rule("other")], "scripts": [], "tables": [], "table_errors": [],
+            "warnings": []},
         "history": {"messages": [message("a"), message("b")]},
     }));
     let (ran, asked) = run(&broker, &["test", &file, "--last", "50", "--json"]);

@@ -39,6 +39,7 @@ const TABLE: &[(&str, Allowed)] = &[
             "primer-core",
             "primer-dump",
             "primer-fleet",
+            "primer-mapping",
             "primer-mqtt",
         ]),
     ),

@@ -28,7 +28,7 @@ use crate::{
     access::Guard,
     hub::Hub,
     inspect::inspector::Inspector,
-    limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, QUESTION_PATIENCE, USER_NAME_BYTES_MAX},
+    limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
 };
 
 /// Topic of these commands.
@@ -62,7 +62,7 @@ pub(crate) fn serve(hub: &Arc<Hub>, inspector: Inspector) {
     let weak = Arc::downgrade(hub);
     Calls::serve(backend.channels(), move |call: AwaitEntry| {
         let hub = weak.upgrade();
-        async move { timeout(QUESTION_PATIENCE, await_entry(&*hub?, &call)).await.ok() }
+        async move { timeout(primer::limits::CALL_PATIENCE, await_entry(&*hub?, &call)).await.ok() }
     });
     let weak = Arc::downgrade(hub);
     let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone(), inspector: inspector.clone() });

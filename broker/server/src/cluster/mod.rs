@@ -5,9 +5,10 @@
 
 mod arrivals;
 pub(crate) mod client_ids;
-pub(crate) mod commands;
+pub mod commands;
 mod corrections;
 mod delayed;
+pub(crate) mod handler;
 pub(crate) mod older_rows;
 pub(crate) mod options;
 pub(crate) mod questions;
@@ -30,7 +31,6 @@ use primer::{
     face::name,
     tls::{self, KEY_ENTRY, TlsTransport},
 };
-use serde_json::{Value, json};
 
 use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored, sys::events};
 
@@ -232,7 +232,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
 }
 
 /// Leaves the cluster for good.
-async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
+async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), String> {
     if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
         return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
@@ -254,5 +254,5 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<Value, String> {
                 .to_owned());
         }
     }
-    Ok(json!({"is_configured": hub.options.cluster.secret.is_some()}))
+    Ok(())
 }

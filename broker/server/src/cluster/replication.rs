@@ -54,7 +54,7 @@ pub(crate) struct Replication {
     pub(super) kept_wills: Mutex<KeptWills<Awaited>>,
     pub(super) last_values: Mutex<LastValues>,
     /// Latest reports of healed partitions, oldest first.
-    pub(super) heals: Mutex<VecDeque<serde_json::Value>>,
+    pub(super) heals: Mutex<VecDeque<super::commands::Heal>>,
     /// Conflicts for the next report.
     pub(super) conflicts: Mutex<Vec<serde_json::Value>>,
     /// Number of the view in which all holders had their messages at the last turn; 0 if they had not.

@@ -32,7 +32,8 @@ use crate::{
     },
 };
 
-pub use crate::{inspect::inspector::Replies, pulls::PullError};
+pub use crate::pulls::PullError;
+pub use primer::cluster::Replies;
 
 pub use self::{
     entrance::WebEntrance,

@@ -1,111 +1,119 @@
 //! Commands that look into a broker and its cluster: `$CONTROL/broker/v1`. [`model`](super::model) has the answers.
-//!
-//! ```text
-//! {"command":"getOverview","sort":"in","filter":"plc","limit":100,"node":"gate-2"}   all fields are optional
-//! {"command":"why","client":"ID","topic":"TOPIC"}                    the topic is optional
-//! {"command":"listIncidents","client":"ID","kind":"drop","limit":9}  all fields are optional
-//! {"command":"listAudit","user":"NAME","kind":"change","skip":0,"limit":9}   all fields are optional
-//! {"command":"trace","client":"ID","topic":"TOPIC","trace":7}        repeat with the number from the first answer
-//! {"command":"disconnect","client":"ID"}
-//! ```
 
 use primer::{
-    face::{Carrying, CommandError, Commands, Fields},
+    face::{CommandError, Router, within},
     system::random,
 };
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::{
     inspector::Inspector,
-    model::{AuditSelection, Selection, cut},
-    questions::{AskWhy, ListIncidents, Trace},
+    model::{AuditKind, AuditPage, AuditSelection, Incident, Kind, Overview, Selection, Sort, Traced, Why, cut},
+    questions,
 };
 
-const COMMANDS: &str = "getOverview, why, listIncidents, listAudit, trace, disconnect";
 /// Default and maximum number of rows of a list.
 const ROWS: (usize, usize) = (100, 1_000);
 
-/// Handler of the commands.
-#[derive(Debug)]
-pub(crate) struct BrokerCommands(pub(crate) Inspector);
-
-impl Commands for BrokerCommands {
-    fn unaudited(&self) -> &'static [&'static str] {
-        &["getOverview", "why", "listIncidents", "listAudit", "trace"]
-    }
-
-    fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
-        Box::pin(async move {
-            let inspector = &self.0;
-            match command {
-                "getOverview" => {
-                    let selection = Selection {
-                        sort: choice(&mut fields, "sort")?.unwrap_or_default(),
-                        filter: fields.text_if_any("filter")?.unwrap_or_default(),
-                        limit: fields.count("limit", ROWS.0, ROWS.1)?,
-                        node: fields.text_if_any("node")?,
-                    };
-                    fields.finish()?;
-                    Ok(json!(inspector.overview(&selection).await?))
-                }
-                "trace" => {
-                    let client = fields.text("client")?;
-                    let topic = topic(&mut fields)?;
-                    // The number has to be unique among the viewers at all nodes, and exact in JavaScript.
-                    let trace = fields.number_if_any("trace", &(1..=u64::MAX))?.unwrap_or_else(|| 1 + (random() >> 16));
-                    fields.finish()?;
-                    Ok(json!(inspector.trace(Trace { trace, client, topic }).await?))
-                }
-                "why" => {
-                    let question = AskWhy { client: fields.text("client")?, topic: topic(&mut fields)? };
-                    fields.finish()?;
-                    Ok(json!(inspector.why(question).await?))
-                }
-                "listIncidents" => {
-                    let question = ListIncidents {
-                        kind: choice(&mut fields, "kind")?,
-                        client: fields.text_if_any("client")?,
-                        limit: fields.count("limit", ROWS.0, ROWS.1)?,
-                    };
-                    let node = fields.text_if_any("node")?;
-                    fields.finish()?;
-                    let (incidents, missing) = inspector.incidents(question, node.as_deref()).await?;
-                    Ok(json!({"incidents": incidents, "missing": missing}))
-                }
-                "listAudit" => list_audit(inspector, fields).await,
-                "disconnect" => {
-                    let client = fields.text("client")?;
-                    fields.finish()?;
-                    inspector.disconnect(&client).await?;
-                    Ok(json!({"name": client}))
-                }
-                other => Err(format!("there is no command `{other}`: use one of {COMMANDS}").into()),
-            }
-        })
-    }
+primer::commands! {
+    handler "broker";
+    Reads "getOverview": GetOverview => Overview;
+    Reads "why": AskWhy => Why;
+    Reads "listIncidents": ListIncidents => Incidents;
+    Reads "listAudit": ListAudit => AuditPage;
+    Reads "trace": Trace => Traced;
+    Changes "disconnect": Disconnect => Disconnected;
 }
 
-async fn list_audit(inspector: &Inspector, mut fields: Fields) -> Result<Value, CommandError> {
-    let selection = AuditSelection {
-        kind: choice(&mut fields, "kind")?,
-        user: fields.text_if_any("user")?,
-        node: fields.text_if_any("node")?,
-        skip: fields.number_if_any("skip", &(0..=u32::MAX.into()))?.unwrap_or(0) as usize,
-        limit: fields.count("limit", ROWS.0, ROWS.1)?,
+primer::requests! {
+    /// Returns the figures and the first rows of the cluster, or of one `node`. `filter` is a part of a name.
+    GetOverview { sort: Option<Sort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
+    /// Follows a message of `topic` to a client.
+    AskWhy { client: String, topic: Option<String> }
+    /// Lists the last incidents of all nodes, or of one `node`.
+    ListIncidents { kind: Option<Kind>, client: Option<String>, node: Option<String>, limit: Option<usize> }
+    /// Lists the audit trail, without its `skip` newest entries.
+    ListAudit {
+        kind: Option<AuditKind>, user: Option<String>, node: Option<String>, skip: Option<usize>, limit: Option<usize>
+    }
+    /// Begins a trace of a client. With the number `trace` from the first answer, returns the next lines.
+    Trace { client: String, topic: Option<String>, trace: Option<u64> }
+    /// Closes the connection of a client.
+    Disconnect { client: String }
+}
+
+/// Last incidents.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Incidents {
+    /// Incidents, newest first.
+    pub incidents: Vec<Incident>,
+    /// Nodes that have not answered, and so do not count.
+    #[serde(default)]
+    pub missing: Vec<String>,
+}
+
+/// Client whose connection is closed.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Disconnected {
+    /// Client identifier.
+    pub name: String,
+}
+
+pub(crate) fn router(inspector: Inspector) -> Router<Inspector> {
+    Router::new(move || Some(inspector.clone()))
+        .on(get_overview)
+        .on(why)
+        .on(list_incidents)
+        .on(list_audit)
+        .on(trace)
+        .on(disconnect)
+}
+
+async fn get_overview(inspector: Inspector, request: GetOverview) -> Result<Overview, CommandError> {
+    let selection = Selection {
+        sort: request.sort.unwrap_or_default(),
+        filter: request.filter.unwrap_or_default(),
+        limit: rows(request.limit)?,
+        node: request.node,
     };
-    fields.finish()?;
-    Ok(json!(inspector.audit(&selection).await?))
+    inspector.overview(&selection).await
 }
 
-fn topic(fields: &mut Fields) -> Result<Option<String>, String> {
-    let Some(topic) = fields.text_if_any("topic")? else { return Ok(None) };
-    primer_core::topic::check_topic(&topic)
-        .map_err(|error| format!("{:?} {error}: give the topic of one message", cut(&topic)))?;
-    Ok(Some(topic))
+async fn why(inspector: Inspector, AskWhy { client, topic }: AskWhy) -> Result<Why, CommandError> {
+    check_topic(topic.as_deref())?;
+    inspector.why(questions::AskWhy { client, topic }).await
 }
 
-/// Takes an optional field whose value is one of some words.
-fn choice<T: DeserializeOwned>(fields: &mut Fields, name: &'static str) -> Result<Option<T>, String> {
-    fields.any(name).map(serde_json::from_value).transpose().map_err(|error| format!("`{name}`: {error}"))
+async fn list_incidents(inspector: Inspector, request: ListIncidents) -> Result<Incidents, CommandError> {
+    let question = questions::ListIncidents { kind: request.kind, client: request.client, limit: rows(request.limit)? };
+    let (incidents, missing) = inspector.incidents(question, request.node.as_deref()).await?;
+    Ok(Incidents { incidents, missing })
+}
+
+async fn list_audit(inspector: Inspector, request: ListAudit) -> Result<AuditPage, CommandError> {
+    let ListAudit { kind, user, node, skip, limit } = request;
+    let skip = within("skip", skip, 0, 0..=u32::MAX as usize)?;
+    inspector.audit(&AuditSelection { kind, user, node, skip, limit: rows(limit)? }).await
+}
+
+async fn trace(inspector: Inspector, Trace { client, topic, trace }: Trace) -> Result<Traced, CommandError> {
+    check_topic(topic.as_deref())?;
+    // The number has to be unique among the viewers at all nodes, and exact in JavaScript.
+    let trace = within("trace", trace, 1 + (random() >> 16), 1..=u64::MAX)?;
+    inspector.trace(questions::Trace { trace, client, topic }).await
+}
+
+async fn disconnect(inspector: Inspector, Disconnect { client }: Disconnect) -> Result<Disconnected, CommandError> {
+    inspector.disconnect(&client).await?;
+    Ok(Disconnected { name: client })
+}
+
+fn rows(limit: Option<usize>) -> Result<usize, String> {
+    within("limit", limit, ROWS.0, 1..=ROWS.1)
+}
+
+fn check_topic(topic: Option<&str>) -> Result<(), String> {
+    let Some(topic) = topic else { return Ok(()) };
+    primer_core::topic::check_topic(topic)
+        .map_err(|error| format!("{:?} {error}: give the topic of one message", cut(topic)))
 }

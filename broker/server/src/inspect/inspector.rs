@@ -6,9 +6,9 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use primer::{
-    cluster::{Call, Calls, Cluster, Peer},
+    cluster::{Call, Cluster, Peer, Replies},
     face::CommandError,
 };
 
@@ -22,26 +22,13 @@ use super::{
         Trace, WhyReply,
     },
 };
-use crate::{
-    hub::Hub,
-    limits::{QUESTION_PATIENCE, TRACES_MAX},
-};
+use crate::{hub::Hub, limits::TRACES_MAX};
 
 /// Means to ask all brokers of a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Inspector {
     hub: Weak<Hub>,
     pub(crate) observer: Observer,
-    calls: Calls,
-}
-
-/// Replies of nodes to one call.
-#[derive(Debug)]
-pub struct Replies<R> {
-    /// Replies, each with the name of its node.
-    pub by_node: Vec<(String, R)>,
-    /// Nodes that are silent, slow, or of a version without the call.
-    pub missing: Vec<String>,
 }
 
 impl Inspector {
@@ -49,7 +36,7 @@ impl Inspector {
     pub(crate) fn start(hub: &Arc<Hub>) -> Self {
         let observer = Observer::default();
         questions::serve_all(hub, &observer);
-        Self { hub: Arc::downgrade(hub), observer, calls: Calls::new(hub.plane.node.backend().channels()) }
+        Self { hub: Arc::downgrade(hub), observer }
     }
 
     pub(crate) async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
@@ -149,26 +136,8 @@ impl Inspector {
 
     /// Calls the other brokers that are wanted, all at once.
     pub(crate) async fn call_others<C: Call>(&self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
-        let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
-        let cluster = self.hub.upgrade().and_then(|hub| hub.plane.node.cluster().cloned());
-        let Some(cluster) = cluster.as_ref() else { return replies };
-        let mut peers = other_brokers(cluster);
-        peers.retain(|peer| is_wanted(&peer.member.name));
-        let call_one = |peer: Peer| async move {
-            // On a link that is too thin, the replies would hold up the messages of devices.
-            if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
-                return (peer.member.name, None);
-            }
-            (peer.member.name, self.calls.call(cluster, peer.id, call.clone(), QUESTION_PATIENCE).await)
-        };
-        for (node, reply) in join_all(peers.into_iter().map(call_one)).await {
-            match reply {
-                Some(reply) => replies.by_node.push((node, reply)),
-                None => replies.missing.push(node),
-            }
-        }
-        replies.missing.sort();
-        replies
+        let Some(hub) = self.hub.upgrade() else { return Replies { by_node: Vec::new(), missing: Vec::new() } };
+        hub.plane.node.backend().call_others(call, is_wanted).await
     }
 
     pub(super) fn hub(&self) -> Result<Arc<Hub>, CommandError> {

@@ -5,7 +5,7 @@
 
 pub(crate) mod alarms;
 pub(crate) mod audit;
-pub(crate) mod commands;
+pub mod commands;
 mod flows;
 pub(crate) mod incidents;
 pub(crate) mod inspector;

@@ -8,13 +8,18 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use primer_bridge::status::{BridgeStatus, LaneStatus, Phase, TrialStep};
-use serde_json::{Value, json};
+use primer::face::Command;
+use primer_bridge::{
+    commands::{
+        BridgeDetails, CreateBridge, DeleteBridge, GetBridge, ListBridges, PauseBridge, ResumeBridge, RetryBridge,
+        SyncBridge, TestBridge, UpdateBridge,
+    },
+    status::{BridgeStatus, LaneStatus, Phase},
+};
+use serde_json::{Map, Value};
 
 use self::define::Define;
-use crate::control::{self, Channel, Target, read};
-
-const CONTROL: Channel = Channel { name: "bridge", about: "bridges" };
+use crate::control::{self, Target, missing_nodes};
 
 /// Exit code of a command that has worked, and has found a bridge in trouble.
 const IN_TROUBLE: u8 = 3;
@@ -52,6 +57,9 @@ pub(crate) struct Ls {
     /// Exit with 3 if a bridge lacks a connection or has a problem. Paused, idle and disabled bridges pass.
     #[arg(long)]
     check: bool,
+    /// Show one node in place of the whole cluster.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -71,6 +79,9 @@ pub(crate) struct Show {
     /// Exit with 3 if the bridge lacks a connection or has a problem.
     #[arg(long)]
     check: bool,
+    /// Show one node in place of the whole cluster.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
     #[command(flatten)]
     bridge: Named,
 }
@@ -88,89 +99,85 @@ pub(crate) struct Retry {
 pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match command {
-        BridgeCommand::Ls(Ls { check, target }) => {
-            let data = ask(&target, "listBridges", &json!({}))?;
-            let all: Vec<BridgeStatus> = read(&data["bridges"])?;
-            is_in_trouble = check && all.iter().any(has_trouble);
-            control::print(&target, &data, |_| show::list(&all))
+        BridgeCommand::Ls(Ls { check, node, target }) => {
+            let list = control::call(&target, &ListBridges { node })?;
+            is_in_trouble = check && list.bridges.iter().any(has_trouble);
+            control::print(&target, &list, |list| {
+                format!("{}{}", show::list(&list.bridges), missing_nodes(&list.missing))
+            })
         }
-        BridgeCommand::Show(Show { check, bridge }) => {
-            let data = bridge.ask("getBridge")?;
-            is_in_trouble = check && has_trouble(&read(&data)?);
-            print_bridge(&bridge.target, &data)
+        BridgeCommand::Show(Show { check, node, bridge: Named { name, target } }) => {
+            let bridge = control::call(&target, &GetBridge { name, node })?;
+            let definition = control::read(&bridge.definition.clone().into())?;
+            is_in_trouble = check && has_trouble(&bridge.status);
+            control::print(&target, &bridge, |bridge| {
+                format!("{}{}", show::bridge(&bridge.status, &definition), missing_nodes(&bridge.missing))
+            })
         }
-        BridgeCommand::Create(define) => define.send("createBridge", "is created"),
-        BridgeCommand::Update(define) => define.send("updateBridge", "is changed"),
-        BridgeCommand::Rm(bridge) => remove(&bridge),
+        BridgeCommand::Create(define) => {
+            define.send(|name, definition| CreateBridge { name, definition }, "is created")
+        }
+        BridgeCommand::Update(define) => {
+            define.send(|name, definition| UpdateBridge { name, definition }, "is changed")
+        }
+        BridgeCommand::Rm(bridge) => bridge.tell(|name| DeleteBridge { name }, removed),
         BridgeCommand::Pause(bridge) => {
-            bridge.tell(&bridge.ask("pauseBridge")?, "is paused, and its outbox keeps filling")
+            bridge.tell(|name| PauseBridge { name }, |_| "is paused, and its outbox keeps filling".to_owned())
         }
-        BridgeCommand::Resume(bridge) => bridge.tell(&bridge.ask("resumeBridge")?, "is not paused any more"),
-        BridgeCommand::Retry(Retry { dead_letters, bridge }) => {
-            let data = ask(&bridge.target, "retryBridge", &json!({"name": bridge.name, "dead_letters": dead_letters}))?;
-            let moved =
-                if dead_letters { format!("; dead letters moved back: {}", data["moved"]) } else { String::new() };
-            bridge.tell(&data, &format!("tries again now{moved}"))
+        BridgeCommand::Resume(bridge) => {
+            bridge.tell(|name| ResumeBridge { name }, |_| "is not paused any more".to_owned())
         }
-        BridgeCommand::Sync(bridge) => {
-            let data = bridge.ask("syncBridge")?;
-            bridge.tell(&data, &format!("sends the retained messages again; queued: {}", data["queued"]))
-        }
-        BridgeCommand::Test(bridge) => {
-            let data = bridge.ask("testBridge")?;
-            let steps: Vec<TrialStep> = read(&data["steps"])?;
-            is_in_trouble = steps.iter().any(|step| !step.is_fine);
-            control::print(&bridge.target, &data, |_| show::steps(&steps))
+        BridgeCommand::Retry(Retry { dead_letters, bridge }) => bridge.tell(
+            |name| RetryBridge { name, dead_letters: Some(dead_letters) },
+            |answer| match dead_letters {
+                true => format!("tries again now; dead letters moved back: {}", answer.outcome.moved),
+                false => "tries again now".to_owned(),
+            },
+        ),
+        BridgeCommand::Sync(bridge) => bridge.tell(
+            |name| SyncBridge { name },
+            |answer| format!("sends the retained messages again; queued: {}", answer.outcome.queued),
+        ),
+        BridgeCommand::Test(Named { name, target }) => {
+            let trial = control::call(&target, &TestBridge { name })?;
+            is_in_trouble = trial.steps.iter().any(|step| !step.is_fine);
+            control::print(&target, &trial, |trial| show::steps(&trial.steps))
         }
     }?;
     Ok(if is_in_trouble { ExitCode::from(IN_TROUBLE) } else { ExitCode::SUCCESS })
 }
 
 impl Named {
-    fn ask(&self, command: &str) -> anyhow::Result<Value> {
-        ask(&self.target, command, &json!({"name": self.name}))
-    }
-
-    /// Prints the answer, or a sentence about the bridge.
-    fn tell(&self, data: &Value, predicate: &str) -> anyhow::Result<()> {
-        control::print(&self.target, data, |_| format!("the bridge {:?} {predicate}\n", self.name))
+    /// Sends a command, and prints the answer or a sentence about the bridge.
+    fn tell<C: Command>(
+        &self,
+        request: impl FnOnce(String) -> C,
+        predicate: impl FnOnce(&C::Answer) -> String,
+    ) -> anyhow::Result<()> {
+        let sentence = |answer: &C::Answer| format!("the bridge {:?} {}\n", self.name, predicate(answer));
+        control::show(&self.target, &request(self.name.clone()), sentence)
     }
 }
 
 impl Define {
-    fn send(&self, command: &str, predicate: &str) -> anyhow::Result<()> {
+    fn send<C: Command>(&self, request: fn(String, Map<String, Value>) -> C, predicate: &str) -> anyhow::Result<()> {
         let name = &self.name;
         let keys = self.keys()?;
         if keys.is_empty() {
             bail!("no setting is given: add an address, --out, --in, KEY=VALUE or --file");
         }
-        control::tell(&self.target, &CONTROL, command, &json!({"name": name, "definition": keys}), |_| {
+        control::show(&self.target, &request(name.clone(), keys), |_| {
             format!("the bridge {name:?} {predicate}; `primer bridge test {name}` checks the connection\n")
         })
     }
 }
 
-fn ask(target: &Target, command: &str, fields: &Value) -> anyhow::Result<Value> {
-    control::ask(target, &CONTROL, command, fields)
-}
-
-fn print_bridge(target: &Target, data: &Value) -> anyhow::Result<()> {
-    let status = read(data)?;
-    let definition = read(&data["definition"])?;
-    control::print(target, data, |_| show::bridge(&status, &definition))
-}
-
-fn remove(bridge: &Named) -> anyhow::Result<()> {
-    let data = bridge.ask("deleteBridge")?;
-    let lanes = read::<BridgeStatus>(&data)?.lanes.into_iter().filter(|lane| lane.messages > 0);
-    let staying = lanes.map(|lane| {
-        let LaneStatus { queue, messages, .. } = lane;
-        format!(
-            "
-the queue {queue} stays with its messages ({messages}); `primer queue rm {queue}` deletes them"
-        )
+fn removed(bridge: &BridgeDetails) -> String {
+    let lanes = bridge.status.lanes.iter().filter(|lane| lane.messages > 0);
+    let staying = lanes.map(|LaneStatus { queue, messages, .. }| {
+        format!("\nthe queue {queue} stays with its messages ({messages}); `primer queue rm {queue}` deletes them")
     });
-    bridge.tell(&data, &staying.fold("is gone".to_owned(), |text, line| text + line.as_str()))
+    format!("is gone{}", staying.collect::<String>())
 }
 
 fn has_trouble(status: &BridgeStatus) -> bool {

@@ -23,6 +23,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use self::client::Client;
+use crate::table::plain;
 
 /// Maximum time to wait for an answer; enough to move millions of messages.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -108,7 +109,10 @@ impl Control {
     /// Sends one command to the broker, and returns the answer.
     pub(crate) fn call<C: Command>(&mut self, request: &C) -> anyhow::Result<C::Answer> {
         self.channel = Channel { name: C::HANDLER, about: subject(C::HANDLER) };
-        read(&self.ask(C::NAME, &serde_json::to_value(request)?)?)
+        let mut fields = serde_json::to_value(request)?;
+        // An older broker refuses a field that it does not know, also without a value.
+        fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+        read(&self.ask(C::NAME, &fields)?)
     }
 
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
@@ -237,6 +241,11 @@ pub(crate) fn unless_unread(result: anyhow::Result<ExitCode>) -> anyhow::Result<
 pub(crate) fn print<T: Serialize>(target: &Target, data: &T, people: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
     let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { people(data) };
     write(text.as_bytes())
+}
+
+/// Returns a line about the nodes that an answer leaves out; empty if there are none.
+pub(crate) fn missing_nodes(missing: &[String]) -> String {
+    if missing.is_empty() { String::new() } else { format!("\nno answer from {}\n", plain(&missing.join(", "))) }
 }
 
 /// Error of a write to a closed standard output.

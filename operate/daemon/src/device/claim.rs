@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use primer_fleet::status::ClaimRow;
-use serde_json::json;
+use primer_fleet::commands::{CreateClaim, DeleteClaim, ListClaims};
 
-use super::{CONTROL, ask, show};
+use super::show;
 use crate::{
-    control::{self, Target, read, text},
+    control::{self, Target},
     units,
 };
 
@@ -62,27 +61,17 @@ pub(crate) struct Create {
 pub(super) fn run(command: ClaimCommand) -> anyhow::Result<()> {
     match command {
         ClaimCommand::Create(Create { names, count, duration, groups, approve, key, secret, target }) => {
-            let fields = json!({
-                "names": names, "count": count, "seconds": duration.as_secs(), "groups": groups, "approve": approve,
-                "key": key, "secret": secret,
-            });
-            control::tell(&target, &CONTROL, "createClaim", &fields, |claim| {
-                format!(
-                    "provisionDeviceKey     {}\nprovisionDeviceSecret  {}\n",
-                    text(&claim["key"]),
-                    text(&claim["secret"])
-                )
+            let seconds = Some(duration.as_secs());
+            let request =
+                CreateClaim { names, count, seconds, groups: Some(groups), approve: Some(approve), key, secret };
+            control::show(&target, &request, |claim| {
+                let secret = claim.secret.as_deref().unwrap_or_default();
+                format!("provisionDeviceKey     {}\nprovisionDeviceSecret  {secret}\n", claim.key)
             })
         }
-        ClaimCommand::Ls(target) => {
-            let data = ask(&target, "listClaims", &json!({}))?;
-            let claims: Vec<ClaimRow> = read(&data["claims"])?;
-            control::print(&target, &data, |_| show::claims(&claims))
-        }
+        ClaimCommand::Ls(target) => control::show(&target, &ListClaims {}, |list| show::claims(&list.claims)),
         ClaimCommand::Rm { key, target } => {
-            control::tell(&target, &CONTROL, "deleteClaim", &json!({"key": key}), |_| {
-                format!("the claim {key:?} is gone\n")
-            })
+            control::show(&target, &DeleteClaim { key }, |deleted| format!("the claim {:?} is gone\n", deleted.key))
         }
     }
 }

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use primer_fleet::status::DevicePage;
-use serde_json::json;
+use primer_fleet::{commands::ListDevices, status::DevicePage};
 
-use super::{CONTROL, show};
+use super::show;
 use crate::{
-    control::{self, Control, Target, read},
+    control::{self, Control, Target},
     units,
 };
 
@@ -56,23 +55,25 @@ pub(crate) struct Ls {
 
 impl Ls {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let mut fields = json!({
-            "match": self.pattern,
-            "online": (self.online || self.offline).then_some(self.online),
-            "registered": self.registered.then_some(true),
-            "pending": self.pending,
-            "group": self.group,
-            "tag": self.tag,
-            "seen_within_s": self.since.map(|time| time.as_secs()),
-            "silent_for_s": self.silent.map(|time| time.as_secs()),
-        });
-        let mut control = Control::connect(&self.target, &CONTROL)?;
+        let mut request = ListDevices {
+            r#match: self.pattern.clone(),
+            online: (self.online || self.offline).then_some(self.online),
+            registered: self.registered.then_some(true),
+            pending: Some(self.pending),
+            group: self.group.clone(),
+            tag: self.tag.clone(),
+            seen_within_s: self.since.map(|time| time.as_secs()),
+            silent_for_s: self.silent.map(|time| time.as_secs()),
+            after: None,
+            max: None,
+        };
+        let mut control = Control::open(&self.target)?;
         let mut all = DevicePage::default();
         let wanted = if self.all { usize::MAX } else { self.max as usize };
         loop {
-            fields["after"] = json!(all.next);
-            fields["max"] = json!(PAGE_MAX.min(wanted - all.devices.len()));
-            let page: DevicePage = read(&control.ask("listDevices", &fields)?)?;
+            request.after = all.next.take();
+            request.max = Some(PAGE_MAX.min(wanted - all.devices.len()));
+            let page = control.call(&request)?;
             all.devices.extend(page.devices);
             all.next = page.next;
             if all.next.is_none() || all.devices.len() >= wanted {

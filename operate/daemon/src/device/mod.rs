@@ -9,14 +9,13 @@ mod twin;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use primer_broker::bans::BanKind;
+use primer_fleet::commands::{AddBan, ApproveDevice, EndBan, GetDevice, ListBans, Rebirth, RemoveDevice};
 
 use crate::{
-    control::{self, Channel, Target, read},
+    control::{self, Target},
     units,
 };
-
-const CONTROL: Channel = Channel { name: "device", about: "devices" };
 
 /// Commands about devices.
 #[derive(Debug, Subcommand)]
@@ -91,56 +90,47 @@ pub(crate) struct Ban {
 pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
     match command {
         DeviceCommand::Ls(ls) => ls.run(),
-        DeviceCommand::Show(Named { id, target }) => {
-            let data = ask(&target, "getDevice", &json!({"id": id}))?;
-            let details = read(&data)?;
-            control::print(&target, &data, |_| show::device(&details))
-        }
+        DeviceCommand::Show(Named { id, target }) => control::show(&target, &GetDevice { id }, show::device),
         DeviceCommand::Add(add) => add.run(),
         DeviceCommand::Update(update) => update.run(),
-        DeviceCommand::Approve(device) => device.tell("approveDevice", |_| "is approved".to_owned()),
-        DeviceCommand::Rm(device) => device.tell("removeDevice", |data| match data["cleared"].as_u64() {
-            Some(0) | None => "is gone".to_owned(),
-            Some(count) => format!("is gone; retained announcements cleared: {count}"),
-        }),
+        DeviceCommand::Approve(Named { id, target }) => {
+            control::show(&target, &ApproveDevice { id }, |device| format!("the device {:?} is approved\n", device.id))
+        }
+        DeviceCommand::Rm(Named { id, target }) => {
+            control::show(&target, &RemoveDevice { id }, |device| match device.cleared {
+                0 => format!("the device {:?} is gone\n", device.id),
+                count => format!("the device {:?} is gone; retained announcements cleared: {count}\n", device.id),
+            })
+        }
         DeviceCommand::Ban(Ban { duration, reason, banned }) => {
-            let predicate = format!("is banned for {}", units::span(units::millis(duration)));
-            banned.tell("ban", json!({"seconds": duration.as_secs(), "reason": reason}), &predicate)
+            let (kind, subject) = banned.describe();
+            let request = AddBan { r#as: Some(kind), who: banned.who, reason, seconds: Some(duration.as_secs()) };
+            let span = units::span(units::millis(duration));
+            control::show(&banned.target, &request, |_| format!("{subject} is banned for {span}\n"))
         }
-        DeviceCommand::Unban(banned) => banned.tell("unban", json!({}), "is not banned any more"),
-        DeviceCommand::Bans(target) => {
-            let data = ask(&target, "listBans", &json!({}))?;
-            let bans: Vec<_> = read(&data["bans"])?;
-            control::print(&target, &data, |_| show::bans(&bans))
+        DeviceCommand::Unban(banned) => {
+            let (kind, subject) = banned.describe();
+            let request = EndBan { r#as: Some(kind), who: banned.who };
+            control::show(&banned.target, &request, |_| format!("{subject} is not banned any more\n"))
         }
+        DeviceCommand::Bans(target) => control::show(&target, &ListBans {}, |list| show::bans(&list.bans)),
         DeviceCommand::Claim(command) => claim::run(command),
         DeviceCommand::Twin(twin) => twin.run(),
-        DeviceCommand::Rebirth(node) => node.tell("rebirth", |_| "is asked for a rebirth".to_owned()),
-    }
-}
-
-impl Named {
-    /// Sends a command, and prints the answer or a sentence about the device.
-    fn tell(&self, command: &str, predicate: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
-        let sentence = |data: &Value| format!("the device {:?} {}\n", self.id, predicate(data));
-        control::tell(&self.target, &CONTROL, command, &json!({"id": self.id}), sentence)
+        DeviceCommand::Rebirth(Named { id, target }) => {
+            control::show(&target, &Rebirth { id }, |node| format!("the device {:?} is asked for a rebirth\n", node.id))
+        }
     }
 }
 
 impl Banned {
-    fn tell(&self, command: &str, mut fields: Value, predicate: &str) -> anyhow::Result<()> {
+    /// Returns the kind of the ban, and the subject of a sentence about it.
+    fn describe(&self) -> (BanKind, String) {
         let (kind, noun) = match (self.user, self.address) {
-            (true, _) => ("username", "user"),
-            (_, true) if self.who.contains('/') => ("peerhost_net", "network"),
-            (_, true) => ("peerhost", "address"),
-            _ => ("clientid", "client"),
+            (true, _) => (BanKind::Username, "user"),
+            (_, true) if self.who.contains('/') => (BanKind::Network, "network"),
+            (_, true) => (BanKind::PeerHost, "address"),
+            _ => (BanKind::ClientId, "client"),
         };
-        fields["as"] = json!(kind);
-        fields["who"] = json!(self.who);
-        control::tell(&self.target, &CONTROL, command, &fields, |_| format!("the {noun} {:?} {predicate}\n", self.who))
+        (kind, format!("the {noun} {:?}", self.who))
     }
-}
-
-fn ask(target: &Target, command: &str, fields: &Value) -> anyhow::Result<Value> {
-    control::ask(target, &CONTROL, command, fields)
 }

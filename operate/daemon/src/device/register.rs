@@ -1,14 +1,16 @@
 //! `primer device add` and `update`.
 
-use std::{io, path::PathBuf};
+use std::{collections::BTreeMap, io, path::PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use primer_fleet::status::DeviceSecret;
-use serde_json::{Map, Value, json};
+use primer_fleet::{
+    commands::{AddDevices, AddedDevices, UpdateDevice},
+    status::DeviceSecret,
+};
 
-use super::{CONTROL, Named};
-use crate::control::{self, Control, Target, read};
+use super::Named;
+use crate::control::{self, Control, Target};
 
 /// Number of devices in one command. The secrets of each command are printed before the next one.
 const BATCH: usize = 1_000;
@@ -30,15 +32,17 @@ struct Labels {
 }
 
 impl Labels {
-    fn fields(&self) -> anyhow::Result<Value> {
-        let mut tags = Map::new();
+    fn tags(&self) -> anyhow::Result<BTreeMap<String, Option<String>>> {
+        let mut tags = BTreeMap::new();
         for tag in &self.tags {
             let (name, value) = tag.split_once('=').with_context(|| format!("the tag {tag:?} is not NAME=VALUE"))?;
-            tags.insert(name.to_owned(), json!(Some(value).filter(|value| !value.is_empty())));
+            tags.insert(name.to_owned(), (!value.is_empty()).then(|| value.to_owned()));
         }
-        let groups: Vec<&String> = self.groups.iter().filter(|group| !group.is_empty()).collect();
-        let groups = (!self.groups.is_empty()).then_some(groups);
-        Ok(json!({"groups": groups, "tags": tags, "user": self.user, "secret": self.no_secret.then_some(false)}))
+        Ok(tags)
+    }
+
+    fn groups(&self) -> Option<Vec<String>> {
+        (!self.groups.is_empty()).then(|| self.groups.iter().filter(|group| !group.is_empty()).cloned().collect())
     }
 }
 
@@ -65,24 +69,31 @@ impl Add {
             let text = text.with_context(|| format!("cannot read {}", path.display()))?;
             self.ids.extend(text.lines().map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned));
         }
-        let mut fields = self.labels.fields()?;
-        let mut control = Control::connect(&self.target, &CONTROL)?;
+        let mut request = AddDevices {
+            ids: Vec::new(),
+            user: self.labels.user.clone(),
+            groups: self.labels.groups(),
+            tags: Some(self.labels.tags()?),
+            secret: self.labels.no_secret.then_some(false),
+        };
+        let mut control = Control::open(&self.target)?;
         let mut added: Vec<DeviceSecret> = Vec::new();
         let result = self.ids.chunks(BATCH).try_for_each(|ids| {
-            fields["ids"] = json!(ids);
-            let new: Vec<DeviceSecret> = read(&control.ask("addDevices", &fields)?["devices"])?;
+            request.ids = ids.to_vec();
+            let new = control.call(&request)?.devices;
             if !self.target.json {
                 control::write(new.iter().map(line).collect::<String>().as_bytes())?;
             }
             added.extend(new);
             anyhow::Ok(())
         });
+        let count = added.len();
         // The secrets of the earlier batches must not be lost with an error.
-        if self.target.json && (result.is_ok() || !added.is_empty()) {
-            control::write(format!("{}\n", json!({"devices": added})).as_bytes())?;
+        if result.is_ok() || count > 0 {
+            control::print(&self.target, &AddedDevices { devices: added }, |_| String::new())?;
         }
         match result {
-            Err(error) if !added.is_empty() => bail!("only the first {} devices were added: {error:#}", added.len()),
+            Err(error) if count > 0 => bail!("only the first {count} devices were added: {error:#}"),
             result => result.and_then(|()| control.end()),
         }
     }
@@ -102,15 +113,17 @@ pub(crate) struct Update {
 
 impl Update {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let mut fields = self.labels.fields()?;
         let Named { id, target } = &self.device;
-        fields["id"] = json!(id);
-        if self.new_secret {
-            fields["secret"] = json!(true);
-        }
-        control::tell(target, &CONTROL, "updateDevice", &fields, |data| match read::<DeviceSecret>(data) {
-            Ok(changed) if changed.secret.is_some() => line(&changed),
-            _ => format!("the device {id:?} is changed\n"),
+        let request = UpdateDevice {
+            id: id.clone(),
+            user: self.labels.user.clone(),
+            groups: self.labels.groups(),
+            tags: Some(self.labels.tags()?),
+            secret: (self.new_secret || self.labels.no_secret).then_some(self.new_secret),
+        };
+        control::show(target, &request, |changed| match changed.secret {
+            Some(_) => line(changed),
+            None => format!("the device {id:?} is changed\n"),
         })
     }
 }

@@ -2,11 +2,14 @@
 
 use anyhow::bail;
 use clap::Args;
-use primer_fleet::status::TwinAnswer;
+use primer_fleet::{
+    commands::{DeleteTwin, GetTwin, UpdateTwin},
+    status::TwinAnswer,
+};
 use serde_json::{Map, Value, json};
 
-use super::{Named, ask};
-use crate::control::{self, read, text};
+use super::Named;
+use crate::control::{self, text};
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
@@ -41,13 +44,12 @@ impl Twin {
         let Named { id, target } = self.device;
         let mut document = json!({"state": state});
         self.if_version.into_iter().for_each(|version| document["version"] = json!(version));
-        let (command, document) = match self.delete {
-            true => ("deleteTwin", None),
-            false if state.is_empty() => ("getTwin", None),
-            false => ("updateTwin", Some(document)),
-        };
-        let TwinAnswer { status, body, .. } =
-            read(&ask(&target, command, &json!({"id": id, "name": self.name, "document": document}))?)?;
+        let name = self.name;
+        let TwinAnswer { status, body, .. } = match self.delete {
+            true => control::call(&target, &DeleteTwin { id, name }),
+            false if state.is_empty() => control::call(&target, &GetTwin { id, name }),
+            false => control::call(&target, &UpdateTwin { id, name, document: Some(document) }),
+        }?;
         if status != 200 {
             bail!("{} ({status})", text(&body["message"]));
         }

@@ -3,10 +3,13 @@
 use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
-use primer_broker::inspect::model::{AuditEntry, AuditPage};
+use primer_broker::inspect::{
+    commands::ListAudit,
+    model::{AuditEntry, AuditKind},
+};
+use serde::Deserialize;
 use serde_json::json;
 
-use super::{CHANNEL, ask};
 use crate::{
     control::{Control, Target, print},
     table::{Align, Table, plain},
@@ -36,13 +39,19 @@ pub(crate) struct Audit {
 }
 
 pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
-    let mut control = Control::connect(&audit.target, &CHANNEL)?;
+    let mut control = Control::open(&audit.target)?;
+    let kind = Option::<AuditKind>::deserialize(json!(audit.kind))?;
     let mut entries = Vec::new();
     let mut missing = BTreeSet::new();
     for skip in (0..audit.limit).step_by(PAGE) {
-        let limit = PAGE.min(audit.limit - skip);
-        let fields = json!({"kind": audit.kind, "user": audit.by, "node": audit.node, "skip": skip, "limit": limit});
-        let page: AuditPage = ask(&mut control, "listAudit", fields)?;
+        let limit = Some(PAGE.min(audit.limit - skip));
+        let page = control.call(&ListAudit {
+            kind,
+            user: audit.by.clone(),
+            node: audit.node.clone(),
+            skip: Some(skip),
+            limit,
+        })?;
         missing.extend(page.missing);
         if page.entries.is_empty() {
             break;

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use primer_broker::inspect::model::{Finding, Flow, NodeShare, Overview};
-use serde_json::Value;
+use primer_mapping::commands::FiguresByRule;
 
 use crate::{
     table::{
@@ -23,7 +23,7 @@ pub(super) enum Page {
 
 impl Page {
     /// Returns the page, beginning with a header. `stats` are the figures of the rules.
-    pub(super) fn text(self, all: &Overview, stats: &Value) -> String {
+    pub(super) fn text(self, all: &Overview, stats: &FiguresByRule) -> String {
         match self {
             Self::Clients => clients(all),
             Self::Flows => flows(all.flows.iter()),
@@ -126,16 +126,14 @@ fn queues(all: &Overview) -> String {
     table("<QUEUE MESSAGES OLDEST IN/s OUT/s CONSUMERS LEASED FULL-IN", rows)
 }
 
-fn rules(stats: &Value) -> String {
-    let rows = stats.get("rules").and_then(Value::as_object).into_iter().flatten().map(|(id, rule)| {
-        let figure = |path| count(rule.pointer(path).and_then(Value::as_u64).unwrap_or(0));
-        let state = if rule.get("is_resting") == Some(&Value::Bool(true)) { " (resting)" } else { "" };
+fn rules(stats: &FiguresByRule) -> String {
+    let rows = stats.rules.iter().map(|(id, rule)| {
         [
-            format!("{id}{state}"),
-            figure("/waiting"),
-            figure("/stats/calls"),
-            figure("/stats/outputs"),
-            figure("/stats/dead"),
+            format!("{id}{}", if rule.is_resting { " (resting)" } else { "" }),
+            count(rule.waiting.unwrap_or(0)),
+            count(rule.stats.calls),
+            count(rule.stats.outputs),
+            count(rule.stats.dead),
         ]
     });
     table("<RULE WAIT CALLS OUTPUTS DEAD", rows)

@@ -3,7 +3,11 @@
 use std::{collections::VecDeque, io::IsTerminal, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use primer_broker::inspect::model::Overview;
+use primer_broker::inspect::{
+    commands::{AskWhy, Disconnect, GetOverview},
+    model::Overview,
+};
+use primer_mapping::commands::{FiguresByRule, GetStats};
 use ratatui::{
     DefaultTerminal, Frame,
     crossterm::event::{self, KeyCode, KeyModifiers},
@@ -15,10 +19,8 @@ use ratatui::{
     text::Text,
     widgets::{List, ListState, Paragraph, Wrap},
 };
-use serde_json::{Value, json};
 
 use super::{
-    CHANNEL, ask,
     pages::{self, Page},
     trace::{self, Tracer},
     why,
@@ -76,7 +78,6 @@ enum Mode {
 struct Screen<'t> {
     top: &'t Top,
     control: Control,
-    rules: Option<Control>,
     page: Page,
     sort: &'t str,
     filter: String,
@@ -84,14 +85,13 @@ struct Screen<'t> {
     is_paused: bool,
     cursor: ListState,
     overview: Overview,
-    stats: Value,
+    stats: FiguresByRule,
 }
 
 pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
     let mut screen = Screen {
         top,
-        control: Control::connect(&top.target, &CHANNEL)?,
-        rules: None,
+        control: Control::open(&top.target)?,
         page: top.page,
         sort: &top.sort,
         filter: top.filter.clone().unwrap_or_default(),
@@ -99,22 +99,23 @@ pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
         is_paused: false,
         cursor: ListState::default(),
         overview: Overview::default(),
-        stats: Value::Null,
+        stats: FiguresByRule::default(),
     };
     screen.refresh()?;
     if top.once || top.target.json || !std::io::stdout().is_terminal() {
         let all = &screen.overview;
         let alarms: String = all.alarms.iter().map(pages::alarm).collect();
-        let data = if top.page == Page::Rules { screen.stats.clone() } else { json!(all) };
-        print(&top.target, &data, |_| {
-            format!("{}{alarms}\n{}", pages::summary(all), top.page.text(all, &screen.stats))
-        })?;
+        let text = format!("{}{alarms}\n{}", pages::summary(all), top.page.text(all, &screen.stats));
+        match top.page {
+            Page::Rules => print(&top.target, &screen.stats, |_| text),
+            _ => print(&top.target, all, |_| text),
+        }?;
     } else {
         let shown = screen.show(&mut ratatui::try_init()?);
         ratatui::restore();
         shown?;
     }
-    screen.rules.into_iter().chain([screen.control]).try_for_each(Control::end).map(|()| ExitCode::SUCCESS)
+    screen.control.end().map(|()| ExitCode::SUCCESS)
 }
 
 impl Screen<'_> {
@@ -135,16 +136,16 @@ impl Screen<'_> {
     }
 
     fn refresh(&mut self) -> anyhow::Result<()> {
-        // Also during a pause, so that the connections stay alive.
-        let mut fields = json!({"sort": self.sort, "filter": self.filter, "limit": self.top.limit});
-        if let Some(node) = &self.top.node {
-            fields["node"] = json!(node);
+        // Also during a pause, so that the connection stays alive.
+        let overview = self.control.call(&GetOverview {
+            sort: Some(serde_json::from_value(self.sort.into())?),
+            filter: Some(self.filter.clone()),
+            limit: Some(self.top.limit.into()),
+            node: self.top.node.clone(),
+        })?;
+        if self.page == Page::Rules && (!self.is_paused || self.stats.rules.is_empty()) {
+            self.stats = self.control.call(&GetStats { rule: None, node: self.top.node.clone() })?;
         }
-        let overview: Overview = ask(&mut self.control, "getOverview", fields)?;
-        if self.page == Page::Rules && self.rules.is_none() {
-            self.rules = Some(Control::connect(&self.top.target, &crate::rules::CONTROL)?);
-        }
-        let stats = self.rules.as_mut().map(|rules| rules.ask("stats", &json!({}))).transpose()?.unwrap_or_default();
         if let Mode::Trace(tracer, lines) = &mut self.mode {
             lines.extend(tracer.poll(&mut self.control)?.iter().map(trace::line));
             lines.drain(..lines.len().saturating_sub(LINES_MAX));
@@ -154,7 +155,6 @@ impl Screen<'_> {
                 self.cursor.select(overview.clients.iter().position(|row| row.id == id));
             }
             self.overview = overview;
-            self.stats = stats;
         }
         Ok(())
     }
@@ -178,13 +178,14 @@ impl Screen<'_> {
                 Mode::Filter
             }
             (Mode::Confirm(client), KeyCode::Char('y'), _) => {
-                self.control.ask("disconnect", &json!({"client": client})).map(|_| Mode::Table)?
+                self.control.call(&Disconnect { client: client.clone() }).map(|_| Mode::Table)?
             }
             (Mode::Table, KeyCode::Char('/'), _) => Mode::Filter,
             (Mode::Table, KeyCode::Char('k'), Some(client)) => Mode::Confirm(client),
             (Mode::Table, KeyCode::Char('t'), Some(client)) => Mode::Trace(Tracer::new(&client, None), VecDeque::new()),
             (Mode::Table, KeyCode::Enter, Some(client)) => {
-                Mode::Notice(why::text(&client, None, &ask(&mut self.control, "why", json!({"client": client}))?))
+                let answer = self.control.call(&AskWhy { client: client.clone(), topic: None })?;
+                Mode::Notice(why::text(&client, None, &answer))
             }
             (Mode::Table, key, _) => {
                 self.navigate(key);

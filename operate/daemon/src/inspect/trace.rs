@@ -6,10 +6,9 @@ use std::{
 };
 
 use clap::Args;
-use primer_broker::inspect::model::Traced;
+use primer_broker::inspect::{commands, model::Traced};
 use serde_json::json;
 
-use super::{CHANNEL, ask};
 use crate::{
     control::{Control, Target, print},
     table::plain,
@@ -33,7 +32,7 @@ pub(crate) struct Trace {
 }
 
 pub(crate) fn run(trace: &Trace) -> anyhow::Result<ExitCode> {
-    let mut control = Control::connect(&trace.target, &CHANNEL)?;
+    let mut control = Control::open(&trace.target)?;
     Tracer::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
     control.end().map(|()| ExitCode::SUCCESS)
 }
@@ -54,8 +53,8 @@ impl Tracer {
 
     /// Returns the new lines, each with its time in milliseconds since 1970.
     pub(super) fn poll(&mut self, control: &mut Control) -> anyhow::Result<Vec<(u64, String)>> {
-        let fields = json!({"client": self.client, "topic": self.topic, "trace": self.number});
-        let Traced { trace, mut lines, left_out, similar } = ask(control, "trace", fields)?;
+        let request = commands::Trace { client: self.client.clone(), topic: self.topic.clone(), trace: self.number };
+        let Traced { trace, mut lines, left_out, similar } = control.call(&request)?;
         let mut remark = |text| lines.push((units::now_unix_ms(), text));
         if self.number.replace(trace).is_none() {
             remark(format!("     tracing {}", self.client));

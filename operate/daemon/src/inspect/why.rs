@@ -3,10 +3,12 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
-use primer_broker::inspect::model::{self, Severity};
-use serde_json::json;
+use primer_broker::inspect::{
+    commands::AskWhy,
+    model::{self, Severity},
+};
 
-use super::{CHANNEL, ask, trace::Tracer};
+use super::trace::Tracer;
 use crate::{
     control::{Control, Target, print},
     table::plain,
@@ -32,10 +34,10 @@ pub(crate) struct Why {
 }
 
 pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
-    let mut control = Control::connect(&why.target, &CHANNEL)?;
+    let mut control = Control::open(&why.target)?;
     let topic = why.topic.as_deref();
-    let answer: model::Why = ask(&mut control, "why", json!({"client": why.client, "topic": topic}))?;
-    print(&why.target, &json!(answer), |_| text(&why.client, topic, &answer))?;
+    let answer = control.call(&AskWhy { client: why.client.clone(), topic: why.topic.clone() })?;
+    print(&why.target, &answer, |_| text(&why.client, topic, &answer))?;
     if why.follow {
         Tracer::new(&why.client, topic).print(&mut control, &why.target, why.duration)?;
     }

@@ -3,10 +3,11 @@
 
 use std::fmt::Write as _;
 
+use primer_mapping::commands::RuleCall;
 use serde_json::Value;
 
-use super::{diff, list, micros, number, text};
-use crate::{table::plain, units};
+use super::{diff, micros};
+use crate::{control::text, table::plain, units};
 
 /// Maximum number of characters shown of a payload.
 const PAYLOAD_SHOWN: usize = 500;
@@ -34,40 +35,33 @@ const MEMBERS: [&str; 15] = [
 ];
 
 /// Returns the text of the call, which ends with a newline.
-pub(super) fn shown(index: u64, call: &Value) -> String {
-    let mut shown = format!("{index}. rule {}: {}\n", plain(text(&call["rule"])), plain(text(&call["verdict"])));
+pub(super) fn shown(index: u64, call: &RuleCall) -> String {
+    let mut shown = format!("{index}. rule {}: {}\n", plain(&call.rule), plain(&call.verdict));
     let mut line = |name: &str, value: &str| {
         let _ = writeln!(shown, "   {name:<10} {value}");
     };
-    let given = &call["message"];
-    message(given, &mut |value| line("message", value));
-    let new = &call["changed"];
-    if !new.is_null() {
-        let changes = diff::lines(&diff::messages(given, new));
+    message(&call.message, &mut |value| line("message", value));
+    if let Some(new) = &call.changed {
+        let changes = diff::lines(&diff::messages(&call.message, new));
         changes.iter().for_each(|change| line("change", change));
     }
-    for (name, value) in call["variables"].as_object().into_iter().flatten() {
-        line("variable", &format!("{} = {}", plain(name), cut(&plain(text(value)))));
+    for (name, value) in call.variables.iter().flatten() {
+        line("variable", &format!("{} = {}", plain(name), cut(&plain(value))));
     }
-    list(&call["prints"]).iter().for_each(|printed| line("print", &cut(&plain(text(printed)))));
-    let outputs = list(&call["outputs"]);
+    call.prints.iter().flatten().for_each(|printed| line("print", &cut(&plain(printed))));
+    let outputs = &call.outputs;
     for output in outputs.iter().take(OUTPUTS_SHOWN) {
-        let delay = output["delay_ms"].as_u64().map(|ms| format!(", after {}", units::span(ms))).unwrap_or_default();
-        let to = plain(text(&output["to"]));
-        let payload = payload(&output["message"]);
-        line("output", &format!("to {to}{delay}: {payload}"));
-        members(&output["message"], &mut |value| line("", &format!("  {value}")));
+        let delay = output.delay_ms.map(|ms| format!(", after {}", units::span(ms))).unwrap_or_default();
+        line("output", &format!("to {}{delay}: {}", plain(&output.to), payload(&output.message)));
+        members(&output.message, &mut |value| line("", &format!("  {value}")));
     }
     if outputs.len() > OUTPUTS_SHOWN {
         line("output", &format!("... and {} more", outputs.len() - OUTPUTS_SHOWN));
     }
-    let keys: Vec<String> = list(&call["state"]).iter().map(|key| plain(text(key))).collect();
-    if !keys.is_empty() {
-        line("state", &format!("changed: {}", cut(&keys.join(", "))));
+    if !call.state.is_empty() {
+        line("state", &format!("changed: {}", cut(&plain(&call.state.join(", ")))));
     }
-    let operations = units::count(number(&call["operations"]));
-    let time = micros(number(&call["micros"]) as f64);
-    line("took", &format!("{operations} operations, {time}"));
+    line("took", &format!("{} operations, {}", units::count(call.operations), micros(call.micros as f64)));
     shown
 }
 
@@ -102,7 +96,7 @@ fn payload(message: &Value) -> String {
         Value::String(text) => cut(&plain(text)),
         other => {
             let hex = other["hex"].as_str().unwrap_or_default();
-            format!("({}, hex) {}", units::bytes(number(&other["bytes"])), cut(hex))
+            format!("({}, hex) {}", units::bytes(other["bytes"].as_u64().unwrap_or(0)), cut(hex))
         }
     }
 }
@@ -154,7 +148,7 @@ mod tests {
    state      changed: alarm/7
    took       1,234 operations, 85 µs
 ";
-        assert_eq!(shown(1, &call), wanted);
+        assert_eq!(shown(1, &serde_json::from_value(call).unwrap()), wanted);
     }
 
     #[test]
@@ -166,6 +160,6 @@ mod tests {
         });
         let wanted = "7. rule r: failed: 2:5: error: no\n   message    t (QoS 0): (no payload)\n   \
                       took       3 operations, 2.0 µs\n";
-        assert_eq!(shown(7, &call), wanted);
+        assert_eq!(shown(7, &serde_json::from_value(call).unwrap()), wanted);
     }
 }

@@ -13,16 +13,12 @@ mod trace;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
 
 use crate::{
-    control::{self, Channel, Target, text},
+    control::{self, Target},
     table::plain,
     units,
 };
-
-/// Control channel for commands on rules.
-pub(crate) const CONTROL: Channel = Channel { name: "rules", about: "rules" };
 
 /// Commands of `primer rules`.
 #[derive(Debug, Subcommand)]
@@ -33,7 +29,7 @@ pub(crate) enum Rules {
     Test(Box<test::Test>),
     /// List the rules and scripts of a broker.
     #[command(visible_alias = "list")]
-    Ls(Plain),
+    Ls(show::Ls),
     /// Print the text of a script.
     Show(script::Show),
     /// Load a script into a broker. Replaces the script of the same name, unless the new one has errors.
@@ -68,7 +64,7 @@ fn carry_out(rules: Rules) -> anyhow::Result<ExitCode> {
     match rules {
         Rules::Check(check) => return check::run(&check),
         Rules::Test(test) => return test::run(&test),
-        Rules::Ls(Plain { target }) => show::rules(&target)?,
+        Rules::Ls(ls) => show::rules(ls)?,
         Rules::Show(show) => script::show(&show)?,
         Rules::Apply(apply) => script::apply(&apply)?,
         Rules::Rollback(rollback) => script::rollback(&rollback)?,
@@ -81,28 +77,8 @@ fn carry_out(rules: Rules) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends one command to the broker and prints the answer.
-fn tell(target: &Target, command: &str, fields: &Value, people: impl FnOnce(&Value) -> String) -> anyhow::Result<()> {
-    control::tell(target, &CONTROL, command, fields, people)
-}
-
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-/// Returns a JSON object of the members that have a value.
-fn fields(all: &[(&str, Option<Value>)]) -> Value {
-    let said = all.iter().filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
-    json!(said.collect::<serde_json::Map<String, Value>>())
-}
-
 /// Returns a list of names: `a`, `a, b`, or `none`.
-fn names(value: &Value) -> String {
-    let all: Vec<&str> = list(value).iter().map(text).collect();
+fn names(all: &[String]) -> String {
     if all.is_empty() { "none".to_owned() } else { all.join(", ") }
 }
 
@@ -136,8 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_said_is_left_out() {
-        assert_eq!(fields(&[("a", Some(json!(1))), ("b", None)]), json!({"a": 1}));
-        assert_eq!((names(&json!(["x", "y"])), names(&json!([]))), ("x, y".to_owned(), "none".to_owned()));
+    fn names_stand_in_a_line() {
+        assert_eq!(names(&["x".to_owned(), "y".to_owned()]), "x, y");
+        assert_eq!(names(&[]), "none");
     }
 }

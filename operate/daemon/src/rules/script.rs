@@ -9,12 +9,14 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use primer_mapping::SCRIPT_BYTES_MAX;
-use serde_json::{Value, json};
+use primer_mapping::{
+    SCRIPT_BYTES_MAX,
+    commands::{Applied, ApplyScript, FailedFile, GetScript, Reload, ReloadReport, RemoveScript, RollbackScript},
+};
 
-use super::{CONTROL, fields, list, names, tell, text};
+use super::names;
 use crate::{
-    control::{Control, Target, print},
+    control::{self, Target, print},
     table::plain,
 };
 
@@ -72,10 +74,8 @@ pub(crate) struct Rm {
 }
 
 pub(super) fn show(show: &Show) -> anyhow::Result<()> {
-    let asked = fields(&[("name", Some(json!(show.name))), ("version", show.version.map(|version| json!(version)))]);
-    tell(&show.target, "getScript", &asked, |data| {
-        let script = text(&data["text"]);
-        format!("{script}{}", if script.ends_with('\n') { "" } else { "\n" })
+    control::show(&show.target, &GetScript { name: show.name.clone(), version: show.version }, |script| {
+        format!("{}{}", script.text, if script.text.ends_with('\n') { "" } else { "\n" })
     })
 }
 
@@ -92,14 +92,12 @@ pub(super) fn apply(apply: &Apply) -> anyhow::Result<()> {
         let opened = File::open(&apply.file).map_err(anyhow::Error::from);
         opened.and_then(|mut file| read(&mut file)).with_context(|| format!("the file {}", apply.file.display()))?
     };
-    let asked = json!({"name": name, "text": script, "check": apply.check});
-    let mut control = Control::connect(&apply.target, &CONTROL)?;
-    let data = control.ask("applyScript", &asked)?;
-    control.end()?;
+    let request = ApplyScript { name, text: script, check: Some(apply.check) };
+    let answer = control::call(&apply.target, &request)?;
     if !apply.target.json {
-        list(&data["warnings"]).iter().for_each(|warning| eprintln!("primer: {}", text(warning)));
+        answer.warnings.iter().for_each(|warning| eprintln!("primer: {warning}"));
     }
-    print(&apply.target, &data, |data| applied(&name, data))
+    print(&apply.target, &answer, |answer| applied(&request.name, answer))
 }
 
 fn read(from: &mut dyn Read) -> anyhow::Result<String> {
@@ -111,57 +109,56 @@ fn read(from: &mut dyn Read) -> anyhow::Result<String> {
     Ok(text)
 }
 
-fn applied(name: &str, data: &Value) -> String {
-    let rules = names(&data["rules"]);
-    match data["version"].as_u64() {
+fn applied(name: &str, answer: &Applied) -> String {
+    let rules = names(&answer.rules);
+    match answer.version {
         Some(version) => format!("the script {name:?} is active as version {version}; its rules: {rules}\n"),
         None => format!("the broker would take the script {name:?}; its rules: {rules}\n"),
     }
 }
 
 pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
-    let version = rollback.version.map(|version| json!(version));
-    let asked = fields(&[("name", Some(json!(rollback.name))), ("version", version)]);
-    tell(&rollback.target, "rollbackScript", &asked, |data| {
-        format!("the script {:?} is active again as version {}\n", rollback.name, data["version"])
+    let request = RollbackScript { name: rollback.name.clone(), version: rollback.version };
+    control::show(&rollback.target, &request, |answer| {
+        format!("the script {:?} is active again as version {}\n", rollback.name, answer.version)
     })
 }
 
 pub(super) fn rm(rm: &Rm) -> anyhow::Result<()> {
-    tell(&rm.target, "removeScript", &json!({"name": rm.name}), |_| {
+    control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
         format!("the script {:?} is gone, with its rules\n", rm.name)
     })
 }
 
 /// Makes the broker reload its directory of scripts. Returns a failure if a script has errors.
 pub(super) fn reload(target: &Target) -> anyhow::Result<ExitCode> {
-    let mut control = Control::connect(target, &CONTROL)?;
-    let data = control.ask("reload", &json!({}))?;
-    control.end()?;
-    print(target, &data, reloaded)?;
-    Ok(if list(&data["failed"]).is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let report = control::call(target, &Reload {})?;
+    print(target, &report, reloaded)?;
+    Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn reloaded(data: &Value) -> String {
-    let mut shown = format!("loaded: {}\nremoved: {}\n", names(&data["loaded"]), names(&data["removed"]));
-    for failed in list(&data["failed"]) {
-        let name = plain(text(&failed["name"]));
-        shown.push_str(&format!("not loaded, and as it was before: {name}\n{}\n", text(&failed["error"])));
+fn reloaded(report: &ReloadReport) -> String {
+    let mut shown = format!("loaded: {}\nremoved: {}\n", names(&report.loaded), names(&report.removed));
+    for FailedFile { name, error } in &report.failed {
+        shown.push_str(&format!("not loaded, and as it was before: {}\n{error}\n", plain(name)));
     }
     shown
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
     fn what_became_of_a_script_is_said() {
-        let data = json!({"version": 3, "rules": ["a", "b"], "warnings": []});
+        let data = from_value(json!({"version": 3, "rules": ["a", "b"], "warnings": []})).unwrap();
         assert_eq!(applied("x.rhai", &data), "the script \"x.rhai\" is active as version 3; its rules: a, b\n");
-        let data = json!({"version": null, "rules": [], "warnings": []});
+        let data = from_value(json!({"version": null, "rules": [], "warnings": []})).unwrap();
         assert_eq!(applied("x", &data), "the broker would take the script \"x\"; its rules: none\n");
-        let data = json!({"loaded": ["a"], "removed": [], "failed": [{"name": "b", "error": "b:1:2: no"}]});
+        let data = from_value(json!({"loaded": ["a"], "removed": [], "failed": [{"name": "b", "error": "b:1:2: no"}]}))
+            .unwrap();
         let wanted = "loaded: a\nremoved: none\nnot loaded, and as it was before: b\nb:1:2: no\n";
         assert_eq!(reloaded(&data), wanted);
     }

@@ -1,16 +1,31 @@
 //! Output of a broker's rules, scripts and statistics for people.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use clap::Args;
-use serde_json::{Value, json};
+use primer_mapping::{
+    RuleStats,
+    commands::{GetStats, ListRules, RuleFigures, RuleList, RuleRow, Script},
+};
+use serde::Serialize;
 
-use super::{CONTROL, fields, list, micros, number, text};
+use super::micros;
 use crate::{
-    control::{Control, Target, print},
+    control::{self, Target, missing_nodes},
     table::{Align, Table, plain},
     units,
 };
+
+/// Options of `primer rules ls`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Ls {
+    /// Count one node in place of the whole cluster.
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
 
 /// Options of `primer rules stats`.
 #[derive(Debug, Args)]
@@ -19,41 +34,53 @@ pub(crate) struct Stats {
     /// Identifier of the rule; all rules if not given.
     rule: Option<String>,
     #[command(flatten)]
-    target: Target,
+    scope: Ls,
+}
+
+/// JSON of `primer rules stats`.
+#[derive(Serialize)]
+struct FlatStats<'f> {
+    rules: BTreeMap<&'f str, FlatFigures<'f>>,
+    missing: &'f [String],
+}
+
+/// Figures of a rule, with the counters among them.
+#[derive(Serialize)]
+struct FlatFigures<'f> {
+    #[serde(flatten)]
+    stats: &'f RuleStats,
+    waiting: Option<u64>,
+    is_resting: bool,
+    last_failure: Option<&'f str>,
+}
+
+pub(super) fn rules(Ls { node, target }: Ls) -> anyhow::Result<()> {
+    control::show(&target, &ListRules { node }, list_rules)
 }
 
 /// Returns the tables of all rules and scripts, with all warnings and errors.
-pub(super) fn list_rules(data: &Value) -> String {
-    let mut shown = rules_table(list(&data["rules"]));
-    let scripts = list(&data["scripts"]);
-    if !scripts.is_empty() {
+fn list_rules(list: &RuleList) -> String {
+    let mut shown = rules_table(&list.rules);
+    if !list.scripts.is_empty() {
         shown.push('\n');
-        shown.push_str(&scripts_table(scripts));
+        shown.push_str(&scripts_table(&list.scripts));
     }
-    if let Some(directory) = data["directory"].as_str() {
+    if let Some(directory) = &list.directory {
         let _ = writeln!(shown, "\ndirectory: {}", plain(directory));
     }
-    let tables = list(&data["tables"]);
-    if !tables.is_empty() {
-        let _ = writeln!(shown, "tables: {}", super::names(&data["tables"]));
+    if !list.tables.is_empty() {
+        let _ = writeln!(shown, "tables: {}", super::names(&list.tables));
     }
-    for (what, texts) in [
-        ("warning", list(&data["warnings"]).iter().map(text).collect::<Vec<&str>>()),
-        ("error", scripts.iter().filter_map(|script| script["error"].as_str()).collect()),
-        ("error", list(&data["table_errors"]).iter().map(text).collect()),
-    ] {
-        for one in texts {
-            let _ = write!(shown, "\n{what}: {one}\n");
-        }
+    for warning in &list.warnings {
+        let _ = write!(shown, "\nwarning: {warning}\n");
     }
-    shown
+    for error in list.scripts.iter().filter_map(|script| script.error.as_ref()).chain(&list.table_errors) {
+        let _ = write!(shown, "\nerror: {error}\n");
+    }
+    format!("{shown}{}", missing_nodes(&list.missing))
 }
 
-pub(super) fn rules(target: &Target) -> anyhow::Result<()> {
-    super::tell(target, "listRules", &json!({}), list_rules)
-}
-
-fn rules_table(rules: &[Value]) -> String {
+fn rules_table(rules: &[RuleRow]) -> String {
     if rules.is_empty() {
         return "no rules yet: run `primer rules apply FILE`, or give the broker a directory of scripts\n".to_owned();
     }
@@ -68,19 +95,19 @@ fn rules_table(rules: &[Value]) -> String {
     ]);
     for rule in rules {
         table.row(vec![
-            plain(text(&rule["id"])),
-            text(&rule["stage"]).to_owned(),
-            super::source(text(&rule["source"]), rule["silence_ms"].as_u64()),
-            format!("{}:{}", plain(text(&rule["script"])), rule["line"]),
-            units::count(number(&rule["stats"]["calls"])),
-            units::count(failed(&rule["stats"])),
-            waiting(&rule["waiting"]) + if rule["is_resting"] == true { ", rests" } else { "" },
+            plain(&rule.id),
+            rule.stage.clone(),
+            super::source(&rule.source, rule.silence_ms),
+            format!("{}:{}", plain(&rule.script), rule.line),
+            units::count(rule.figures.stats.calls),
+            failed(&rule.figures.stats),
+            waiting(&rule.figures) + if rule.figures.is_resting { ", rests" } else { "" },
         ]);
     }
     table.print(None)
 }
 
-fn scripts_table(scripts: &[Value]) -> String {
+fn scripts_table(scripts: &[Script]) -> String {
     let mut table = Table::new(&[
         ("SCRIPT", Align::Left),
         ("ACTIVE", Align::Right),
@@ -89,51 +116,39 @@ fn scripts_table(scripts: &[Value]) -> String {
         ("VERSIONS", Align::Left),
     ]);
     for script in scripts {
-        let versions = list(&script["versions"]);
-        let active = versions.iter().find(|version| version["version"] == script["active"]);
-        let numbers: Vec<String> = versions.iter().map(|version| version["version"].to_string()).collect();
+        let active = script.versions.iter().find(|version| Some(version.version) == script.active);
+        let numbers: Vec<String> = script.versions.iter().map(|version| version.version.to_string()).collect();
         table.row(vec![
-            plain(text(&script["name"])),
-            script["active"].as_u64().map_or_else(|| "-".to_owned(), |number| number.to_string()),
-            active.map_or("-", |version| text(&version["from"])).to_owned(),
-            units::age(active.and_then(|version| version["time"].as_u64())),
+            plain(&script.name),
+            script.active.map_or_else(|| "-".to_owned(), |number| number.to_string()),
+            active.map_or("-", |version| &version.from).to_owned(),
+            units::age(active.map(|version| version.time)),
             numbers.join(" "),
         ]);
     }
     table.print(None)
 }
 
-/// Prints the statistics of rules. Only the answer to `listRules` has the number of waiting messages.
-pub(super) fn stats(stats: &Stats) -> anyhow::Result<()> {
-    let mut control = Control::connect(&stats.target, &CONTROL)?;
-    let asked = fields(&[("rule", stats.rule.as_ref().map(|rule| json!(rule)))]);
-    let mut data = control.ask("stats", &asked)?;
-    let all = control.ask("listRules", &json!({}))?;
-    control.end()?;
-    complete(&mut data["rules"], list(&all["rules"]));
-    print(&stats.target, &data, |data| match &stats.rule {
-        None => figures(&data["rules"]),
-        Some(rule) => one(rule, &data["rules"][rule]),
+/// Prints the statistics of rules.
+pub(super) fn stats(Stats { rule, scope }: &Stats) -> anyhow::Result<()> {
+    let all = control::call(&scope.target, &GetStats { rule: rule.clone(), node: scope.node.clone() })?;
+    let flat = all.rules.iter().map(|(id, RuleFigures { waiting, is_resting, stats, last_failure })| {
+        let last_failure = last_failure.as_deref();
+        (&**id, FlatFigures { stats, waiting: *waiting, is_resting: *is_resting, last_failure })
+    });
+    control::print(&scope.target, &FlatStats { rules: flat.collect(), missing: &all.missing }, |_| {
+        let text = match rule {
+            None => figures(&all.rules),
+            Some(_) => all.rules.iter().map(|(id, figures)| one(id, figures)).collect(),
+        };
+        format!("{text}{}", missing_nodes(&all.missing))
     })
 }
 
-/// Adds the members that only the answer to `listRules` has.
-fn complete(stats: &mut Value, rules: &[Value]) {
-    for rule in rules {
-        let Some(known) = stats.get_mut(text(&rule["id"])).and_then(Value::as_object_mut) else { continue };
-        if let Some(Value::Object(figures)) = known.remove("stats") {
-            known.extend(figures);
-        }
-        for name in ["waiting", "last_failure"] {
-            known.entry(name).or_insert_with(|| rule[name].clone());
-        }
-    }
-}
-
-fn figures(rules: &Value) -> String {
-    let Some(rules) = rules.as_object().filter(|rules| !rules.is_empty()) else {
+fn figures(rules: &BTreeMap<String, RuleFigures>) -> String {
+    if rules.is_empty() {
         return rules_table(&[]);
-    };
+    }
     let mut table = Table::new(&[
         ("RULE", Align::Left),
         ("CALLS", Align::Right),
@@ -146,91 +161,112 @@ fn figures(rules: &Value) -> String {
         ("MAX", Align::Right),
         ("WAITING", Align::Right),
     ]);
-    for (id, stats) in rules {
+    for (id, figures) in rules {
+        let stats = &figures.stats;
+        let [operations, mean, max] = costs(stats).unwrap_or_else(|| ["-"; 3].map(str::to_owned));
         table.row(vec![
             plain(id),
-            units::count(number(&stats["calls"])),
-            units::count(failed(stats)),
-            units::count(number(&stats["dropped"])),
-            units::count(number(&stats["dead"])),
-            units::count(number(&stats["outputs"])),
-            a_call(stats, "operations").map_or_else(|| "-".to_owned(), |mean| units::count(mean.round() as u64)),
-            a_call(stats, "micros").map_or_else(|| "-".to_owned(), micros),
-            a_call(stats, "micros").map_or_else(|| "-".to_owned(), |_| micros(number(&stats["micros_max"]) as f64)),
-            waiting(&stats["waiting"]),
+            units::count(stats.calls),
+            failed(stats),
+            units::count(stats.dropped),
+            units::count(stats.dead),
+            units::count(stats.outputs),
+            operations,
+            mean,
+            max,
+            waiting(figures),
         ]);
     }
     table.print(None)
 }
 
 /// Returns all statistics of one rule.
-fn one(rule: &str, stats: &Value) -> String {
+fn one(rule: &str, figures: &RuleFigures) -> String {
+    let stats = &figures.stats;
     let mut shown = format!("rule {}\n", plain(rule));
     let mut line = |name: &str, value: String| {
         let _ = writeln!(shown, "  {name:<17} {value}");
     };
-    for name in ["calls", "ok", "dropped", "retried", "dead", "refused", "passed", "outputs"] {
-        line(name, units::count(number(&stats[name])));
+    line("calls", units::count(stats.calls));
+    line("ok", units::count(stats.ok));
+    line("dropped", units::count(stats.dropped));
+    line("retried", units::count(stats.retried));
+    line("dead", units::count(stats.dead));
+    line("refused", units::count(stats.refused));
+    line("passed", units::count(stats.passed));
+    line("outputs", units::count(stats.outputs));
+    let rare = [
+        ("outputs refused", stats.outputs_refused),
+        ("commits failed", stats.commits_failed),
+        ("rested", stats.rested),
+    ];
+    for (name, count) in rare.into_iter().filter(|(_, count)| *count > 0) {
+        line(name, units::count(count));
     }
-    for name in ["outputs_refused", "commits_failed", "rested"] {
-        let count = number(&stats[name]);
-        if count > 0 {
-            line(&name.replace('_', " "), units::count(count));
-        }
+    for (reason, count) in stats.failures.iter().filter(|(_, count)| **count > 0) {
+        line(&format!("failed: {}", reason.replace('_', " ")), units::count(*count));
     }
-    for (reason, count) in stats["failures"].as_object().into_iter().flatten() {
-        if number(count) > 0 {
-            line(&format!("failed: {}", reason.replace('_', " ")), units::count(number(count)));
-        }
+    if let Some([operations, mean, max]) = costs(stats) {
+        line("operations/call", operations);
+        line("time, mean", mean);
+        line("time, max", max);
     }
-    if let (Some(operations), Some(time)) = (a_call(stats, "operations"), a_call(stats, "micros")) {
-        line("operations/call", units::count(operations.round() as u64));
-        line("time, mean", micros(time));
-        line("time, max", micros(number(&stats["micros_max"]) as f64));
-    }
-    line("waiting", waiting(&stats["waiting"]));
-    if let Some(failure) = stats["last_failure"].as_str() {
+    line("waiting", waiting(figures));
+    if let Some(failure) = &figures.last_failure {
         line("last failure", plain(failure));
     }
     shown
 }
 
-fn failed(stats: &Value) -> u64 {
-    stats["failures"].as_object().into_iter().flatten().map(|(_, count)| number(count)).sum()
+fn failed(stats: &RuleStats) -> String {
+    units::count(stats.failures.values().sum())
 }
 
-/// Returns the mean per call, or `None` before the first call.
-fn a_call(stats: &Value, name: &str) -> Option<f64> {
-    let calls = number(&stats["calls"]);
-    (calls > 0).then(|| number(&stats[name]) as f64 / calls as f64)
+/// Returns the mean operations, the mean time and the longest time of a call; `None` before the first call.
+fn costs(stats: &RuleStats) -> Option<[String; 3]> {
+    let mean = |sum: u64| sum as f64 / stats.calls as f64;
+    let operations = units::count(mean(stats.operations).round() as u64);
+    (stats.calls > 0).then(|| [operations, micros(mean(stats.micros)), micros(stats.micros_max as f64)])
 }
 
-fn waiting(value: &Value) -> String {
-    value.as_u64().map_or_else(|| "-".to_owned(), units::count)
+fn waiting(figures: &RuleFigures) -> String {
+    figures.waiting.map_or_else(|| "-".to_owned(), units::count)
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
-    fn stats() -> Value {
-        json!({
-            "calls": 4, "ok": 3, "dropped": 0, "dead": 1, "outputs": 3, "operations": 401, "micros": 120,
-            "micros_max": 1500, "failures": {"error": 1, "fan_out": 0}, "waiting": 1200,
-            "last_failure": "3:5: error: no",
-        })
+    fn busy() -> RuleFigures {
+        let failures = [("error".to_owned(), 1), ("fan_out".to_owned(), 0)].into();
+        let stats = RuleStats {
+            calls: 4,
+            ok: 3,
+            dead: 1,
+            outputs: 3,
+            operations: 401,
+            micros: 120,
+            micros_max: 1500,
+            failures,
+            ..RuleStats::default()
+        };
+        RuleFigures { waiting: Some(1200), is_resting: false, stats, last_failure: Some("3:5: error: no".to_owned()) }
     }
 
     #[test]
     fn rules_and_scripts_are_listed() {
         let data = json!({
             "rules": [{"id": "units", "stage": "group", "source": "yard/+", "script": "u.rhai", "line": 8,
-                "stats": stats(), "waiting": null}],
-            "scripts": [{"name": "u.rhai", "active": 2, "error": "u.rhai:1:1: no",
-                "versions": [{"version": 1}, {"version": 2, "from": "file", "time": u64::MAX}]}],
-            "tables": ["devices"], "warnings": ["two rules see it"], "directory": "rules",
+                "on_error": "Retry", "operations_max": 9, "wall_ms_max": 9, "targets": [], "is_resting": false,
+                "stats": busy().stats, "waiting": null}],
+            "scripts": [{"name": "u.rhai", "active": 2, "error": "u.rhai:1:1: no", "versions": [
+                {"version": 1, "from": "applied", "time": 0, "bytes": 9},
+                {"version": 2, "from": "file", "time": u64::MAX, "bytes": 9}]}],
+            "tables": ["devices"], "table_errors": [], "warnings": ["two rules see it"], "directory": "rules",
         });
-        let shown = list_rules(&data);
+        let shown = list_rules(&from_value(data).unwrap());
         let lines: Vec<String> =
             shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[1], "units group yard/+ u.rhai:8 4 1 -");
@@ -238,25 +274,17 @@ mod tests {
         for line in ["directory: rules", "tables: devices", "warning: two rules see it", "error: u.rhai:1:1: no"] {
             assert!(lines.iter().any(|known| known == line), "no {line:?} in {shown}");
         }
-        assert!(list_rules(&json!({})).contains("primer rules apply"));
-    }
-
-    #[test]
-    fn what_is_in_the_list_alone_is_added() {
-        let rules = [json!({"id": "a", "waiting": 7, "last_failure": null}), json!({"id": "other"})];
-        for mut stats in [json!({"a": {"calls": 1}}), json!({"a": {"stats": {"calls": 1}}})] {
-            complete(&mut stats, &rules);
-            assert_eq!(stats, json!({"a": {"calls": 1, "waiting": 7, "last_failure": null}}));
-        }
+        assert!(list_rules(&RuleList::default()).contains("primer rules apply"));
     }
 
     #[test]
     fn figures_are_those_of_a_call() {
-        let all = figures(&json!({"units": stats(), "new": {"calls": 0}}));
+        let new = RuleFigures { waiting: None, stats: RuleStats::default(), ..busy() };
+        let all = figures(&[("units".to_owned(), busy()), ("new".to_owned(), new)].into());
         let lines: Vec<String> =
             all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[1..], ["new 0 0 0 0 0 - - - -", "units 4 1 0 1 3 100 30 µs 1.5 ms 1,200"]);
-        let shown = one("units", &stats());
+        let shown = one("units", &busy());
         assert!(shown.contains("failed: error     1\n") && !shown.contains("fan out"), "{shown}");
         assert!(shown.contains("last failure      3:5: error: no\n"), "{shown}");
     }

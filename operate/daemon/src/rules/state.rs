@@ -1,11 +1,10 @@
 //! `primer rules state`: shows or deletes the stored state of a rule.
 
 use clap::Args;
-use serde_json::{Value, json};
+use primer_mapping::commands::{GetState, ResetState, StateEntries};
 
-use super::{number, tell};
 use crate::{
-    control::Target,
+    control::{Target, show},
     table::{Align, Table, plain, terminal_width},
     units,
 };
@@ -24,25 +23,25 @@ pub(crate) struct Look {
 }
 
 pub(super) fn run(look: &Look) -> anyhow::Result<()> {
-    let asked = json!({"rule": look.rule});
+    let rule = look.rule.clone();
     if look.reset {
-        return tell(&look.target, "resetState", &asked, |data| {
-            let entries = match number(&data["entries"]) {
+        return show(&look.target, &ResetState { rule }, |cleared| {
+            let entries = match cleared.entries {
                 1 => "1 entry".to_owned(),
-                count => format!("{} entries", units::count(count)),
+                count => format!("{} entries", units::count(count as u64)),
             };
             format!("the rule {:?} has forgotten {entries}\n", look.rule)
         });
     }
-    tell(&look.target, "getState", &asked, entries)
+    show(&look.target, &GetState { rule }, entries)
 }
 
-fn entries(data: &Value) -> String {
-    let Some(all) = data["entries"].as_object().filter(|all| !all.is_empty()) else {
+fn entries(state: &StateEntries) -> String {
+    if state.entries.is_empty() {
         return "the rule remembers nothing\n".to_owned();
-    };
+    }
     let mut table = Table::new(&[("KEY", Align::Left), ("VALUE", Align::Left)]);
-    for (key, value) in all {
+    for (key, value) in &state.entries {
         table.row(vec![plain(key), plain(&value.to_string())]);
     }
     table.print(terminal_width())
@@ -50,12 +49,15 @@ fn entries(data: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn entries_stand_in_a_table() {
-        assert_eq!(entries(&json!({"entries": {}})), "the rule remembers nothing\n");
-        let data = json!({"entries": {"alarm/boiler": true, "n": {"a": 1}}});
+        let state = |entries| serde_json::from_value(json!({"entries": entries, "left_out": 0, "bytes": 9})).unwrap();
+        assert_eq!(entries(&state(json!({}))), "the rule remembers nothing\n");
+        let data = state(json!({"alarm/boiler": true, "n": {"a": 1}}));
         assert_eq!(entries(&data), "KEY           VALUE\nalarm/boiler  true\nn             {\"a\":1}\n");
     }
 }

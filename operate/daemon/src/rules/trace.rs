@@ -5,11 +5,11 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::bail;
 use clap::Args;
 use primer_core::topic::check_filter;
-use serde_json::json;
+use primer_mapping::commands::TraceRules;
 
-use super::{CONTROL, call, fields, list};
+use super::call;
 use crate::{
-    control::{Control, Target, print},
+    control::{self, Target, print},
     units,
 };
 
@@ -27,8 +27,8 @@ pub(crate) struct Watch {
     topic: Option<String>,
     /// Maximum number of calls, 1 to 100.
     #[arg(short = 'n', long = "calls", value_name = "CALLS", default_value_t = 10,
-        value_parser = clap::value_parser!(u64).range(1..=100))]
-    calls: u64,
+        value_parser = clap::value_parser!(u8).range(1..=100))]
+    calls: u8,
     /// Maximum time to wait for the calls, up to 5 minutes: seconds, or 2m.
     #[arg(long, value_name = "TIME", value_parser = units::time, default_value = "30")]
     seconds: Duration,
@@ -46,20 +46,17 @@ pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
     {
         bail!("--topic: the filter {filter:?} {why}");
     }
-    let asked = fields(&[
-        ("rule", watch.rule.as_ref().map(|rule| json!(rule))),
-        ("topic", watch.topic.as_ref().map(|topic| json!(topic))),
-        ("calls", Some(json!(watch.calls))),
-        ("seconds", Some(json!(seconds))),
-    ]);
-    let mut control = Control::connect(&watch.target, &CONTROL)?;
-    let data = control.ask("trace", &asked)?;
-    control.end()?;
-    print(&watch.target, &data, |data| {
-        let calls = (1_u64..).zip(list(&data["calls"]));
-        calls.map(|(number, one)| call::shown(number, one) + "\n").collect()
+    let request = TraceRules {
+        rule: watch.rule.clone(),
+        topic: watch.topic.clone(),
+        calls: Some(watch.calls.into()),
+        seconds: Some(seconds),
+    };
+    let traced = control::call(&watch.target, &request)?;
+    print(&watch.target, &traced, |traced| {
+        (1_u64..).zip(&traced.calls).map(|(number, one)| call::shown(number, one) + "\n").collect()
     })?;
-    if list(&data["calls"]).is_empty() {
+    if traced.calls.is_empty() {
         eprintln!("primer: no rule was called within {seconds} s with a matching message");
         return Ok(ExitCode::FAILURE);
     }

@@ -1,15 +1,10 @@
 //! Log level of a running broker, and the commands of `$CONTROL/logging/v1`.
-//!
-//! ```text
-//! getLevel
-//! setLevel   level, seconds?   the configured level returns after 600 seconds by default
-//! ```
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use primer::face::{Carrying, Commands, Fields};
-use serde_json::json;
+use primer::face::{CommandError, Router, within};
+use primer_admin::logging::{self, GetLevel};
 use tokio::{
     task::AbortHandle,
     time::{Instant, sleep_until},
@@ -59,6 +54,16 @@ impl LogLevel {
         levels.apply();
     }
 
+    pub(super) fn router(self) -> Router<Self> {
+        Router::new(move || Some(self.clone())).on(get_level).on(set_level)
+    }
+
+    fn at(&self, now: Instant) -> logging::LogLevel {
+        let levels = self.0.lock();
+        let seconds = levels.passing.as_ref().map(|(_, end, _)| end.duration_since(now).as_secs());
+        logging::LogLevel { level: levels.present().to_owned(), seconds }
+    }
+
     fn set(&self, level: String, end: Instant) -> Result<(), String> {
         // A filter would take a misspelt level for the name of a module.
         let is_valid = |part: &str| {
@@ -85,27 +90,13 @@ impl LogLevel {
     }
 }
 
-impl Commands for LogLevel {
-    fn unaudited(&self) -> &'static [&'static str] {
-        &["getLevel"]
-    }
+async fn get_level(log: LogLevel, _: GetLevel) -> Result<logging::LogLevel, CommandError> {
+    Ok(log.at(Instant::now()))
+}
 
-    fn carry_out<'c>(&'c self, command: &'c str, mut fields: Fields, _room: usize) -> Carrying<'c> {
-        Box::pin(async move {
-            let now = Instant::now();
-            match command {
-                "getLevel" => fields.finish()?,
-                "setLevel" => {
-                    let level = fields.text("level")?;
-                    let seconds = fields.count("seconds", 600, 24 * 3600)?;
-                    fields.finish()?;
-                    self.set(level, now + Duration::from_secs(seconds as u64))?;
-                }
-                other => return Err(format!("there is no command `{other}`: use getLevel or setLevel").into()),
-            }
-            let levels = self.0.lock();
-            let seconds = levels.passing.as_ref().map(|(_, end, _)| end.duration_since(now).as_secs());
-            Ok(json!({"level": levels.present(), "seconds": seconds}))
-        })
-    }
+async fn set_level(log: LogLevel, request: logging::LogLevel) -> Result<logging::LogLevel, CommandError> {
+    let seconds = within("seconds", request.seconds, 600, 1..=24 * 3600)?;
+    let now = Instant::now();
+    log.set(request.level, now + Duration::from_secs(seconds))?;
+    Ok(log.at(now))
 }

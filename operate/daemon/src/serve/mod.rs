@@ -89,7 +89,7 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
-        node.backend().set_commands("logging", Arc::new(log.level.clone()));
+        node.backend().set_commands("logging", Arc::new(log.level.clone().router()));
         let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes
         let fleet = settings.devices.as_ref().map(|devices| Fleet::start(bridging, &devices.options, authority));
         parts = Some((bridges, Mapping::start(node, Host::new(), settings.rules.clone()), fleet));

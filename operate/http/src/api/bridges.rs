@@ -8,19 +8,27 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer_bridge::status::{BridgeStatus, Phase, TrialStep};
+use primer_bridge::{
+    commands::{
+        BridgeDetails, BridgeRetried, BridgeSynced, BridgeTrial, CreateBridge, DeleteBridge, GetBridge, ListBridges,
+        PauseBridge, ResumeBridge, RetryBridge, SyncBridge, TestBridge, UpdateBridge,
+    },
+    status::{BridgeStatus, Phase},
+};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::routes::Routes;
+use super::{
+    gather::{ClusterAnswer, Gathered, Scope},
+    routes::Routes,
+};
 use crate::{
-    app::AppState,
+    app::{AppState, this_node},
     auth::caller::Caller,
     error::{Answer, ApiError, Done},
     guard::Audit,
-    monitor::AllBridges,
     options::Role,
 };
 
@@ -63,22 +71,6 @@ impl BridgeRow {
     }
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Bridge {
-    #[serde(flatten)]
-    figures: BridgeStatus,
-    /// Keys without a default value, with `***` for each secret. Only administrators get more than `out` and `in`.
-    definition: BTreeMap<String, Value>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewBridge {
-    name: String,
-    /// Keys as in the guide "Bridges".
-    definition: BTreeMap<String, Value>,
-}
-
 #[derive(Serialize, ToSchema)]
 struct BridgeMetrics {
     /// Counters of this node under the names of EMQX.
@@ -92,50 +84,41 @@ struct Retrying {
     dead_letters: Option<bool>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct BridgeRetried {
-    /// Number of dead letters that are back in the outbox.
-    moved: u64,
+/// Returns the name of a bridge. Tools for EMQX write it as `TYPE:NAME`.
+fn bare(id: &str) -> String {
+    id.strip_prefix("mqtt:").or_else(|| id.strip_prefix("http:")).unwrap_or(id).to_owned()
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct BridgeSynced {
-    /// Number of retained messages that were put into the outbox.
-    queued: u64,
+/// Lists the bridges by name, with the counters of all nodes.
+#[utoipa::path(get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>)))]
+async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
+    if app.console.node().backend().commands("bridge").is_none() {
+        return Ok(Gathered { body: Vec::new(), missing: Vec::new() });
+    }
+    let Json(list) = app.call(ListBridges { node: query.0.node }).await?;
+    Ok(Gathered { body: list.bridges.into_iter().map(BridgeRow::of).collect(), missing: list.missing })
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct BridgeTrial {
-    /// Steps for each address, up to the first failure.
-    steps: Vec<TrialStep>,
-}
-
-/// Returns the fields of a command about one bridge. Tools for EMQX write the name as `TYPE:NAME`.
-fn named(id: &str) -> Value {
-    json!({"name": id.strip_prefix("mqtt:").or_else(|| id.strip_prefix("http:")).unwrap_or(id)})
-}
-
-/// Lists the bridges by name.
-#[utoipa::path(get, path = "/api/v5/bridges", responses((status = 200, body = Vec<BridgeRow>)))]
-async fn list_bridges(app: AppState) -> Answer<Vec<BridgeRow>> {
-    Ok(Json(AllBridges::read(app.console.node()).await?.bridges.into_iter().map(BridgeRow::of).collect()))
-}
-
-/// Returns a bridge.
-#[utoipa::path(get, path = "/api/v5/bridges/{name}", responses((status = 200, body = Bridge)))]
-async fn get_bridge(app: AppState, caller: Extension<Caller>, name: Path<String>) -> Answer<Bridge> {
-    let mut bridge = app.ask::<Bridge>("bridge", "getBridge", named(&name)).await?;
+/// Returns a bridge, with the counters of all nodes.
+#[utoipa::path(get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails)))]
+async fn get_bridge(
+    app: AppState,
+    caller: Extension<Caller>,
+    name: Path<String>,
+    query: Query<Scope>,
+) -> ClusterAnswer<BridgeDetails> {
+    let Json(mut bridge) = app.call(GetBridge { name: bare(&name), node: query.0.node }).await?;
     if caller.require(Role::Administrator).is_err() {
         bridge.definition.retain(|key, _| key == "out" || key == "in");
     }
-    Ok(bridge)
+    Ok(Gathered { missing: bridge.missing.clone(), body: bridge })
 }
 
 /// Returns the counters of a bridge in the form for emqx-exporter.
 #[utoipa::path(get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics)))]
 async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeMetrics> {
-    let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } =
-        app.ask("bridge", "getBridge", named(&name)).await?.0;
+    let request = GetBridge { name: bare(&name), node: this_node(app.console.node()) };
+    let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } = app.call(request).await?.0.status;
     let metrics = BTreeMap::from([
         ("queuing", backlog as u64),
         ("inflight", in_flight as u64),
@@ -150,10 +133,12 @@ async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeM
 }
 
 /// Creates a bridge.
-#[utoipa::path(post, path = "/api/v5/bridges", request_body = NewBridge, responses((status = 201, body = Bridge)))]
-async fn create_bridge(app: AppState, Json(new): Json<NewBridge>) -> Result<impl IntoResponse, ApiError> {
-    let bridge = app.ask::<Bridge>("bridge", "createBridge", json!(new)).await?;
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name)), bridge))
+#[utoipa::path(
+    post, path = "/api/v5/bridges", request_body = CreateBridge,
+    responses((status = 201, body = BridgeDetails))
+)]
+async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<impl IntoResponse, ApiError> {
+    Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name.clone())), app.call(new).await?))
 }
 
 /// Changes the given keys of a definition. `null` stands for the default.
@@ -161,30 +146,28 @@ async fn create_bridge(app: AppState, Json(new): Json<NewBridge>) -> Result<impl
     put,
     path = "/api/v5/bridges/{name}",
     request_body = BTreeMap<String, Value>,
-    responses((status = 200, body = Bridge))
+    responses((status = 200, body = BridgeDetails))
 )]
-async fn update_bridge(app: AppState, name: Path<String>, Json(keys): Json<Value>) -> Answer<Bridge> {
-    let mut fields = named(&name);
-    fields["definition"] = keys;
-    app.ask("bridge", "updateBridge", fields).await
+async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> Answer<BridgeDetails> {
+    app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
 }
 
 /// Deletes a bridge. Lanes with messages stay as queues.
 #[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
-    app.tell("bridge", "deleteBridge", named(&name)).await
+    app.run(DeleteBridge { name: bare(&name) }).await
 }
 
 /// Closes the connection. The outbox keeps filling.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
-    app.tell("bridge", "pauseBridge", named(&name)).await
+    app.run(PauseBridge { name: bare(&name) }).await
 }
 
 /// Lets a paused bridge connect again.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
-    app.tell("bridge", "resumeBridge", named(&name)).await
+    app.run(ResumeBridge { name: bare(&name) }).await
 }
 
 /// Ends the backoff, so that the next attempt is made at once.
@@ -193,19 +176,18 @@ async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     responses((status = 200, body = BridgeRetried))
 )]
 async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>) -> Answer<BridgeRetried> {
-    let mut fields = named(&name);
-    fields["dead_letters"] = query.dead_letters.unwrap_or(false).into();
-    app.ask("bridge", "retryBridge", fields).await
+    let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
+    Ok(Json(answer.outcome))
 }
 
 /// Puts the retained messages of the outgoing topics into the outbox again.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced)))]
 async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> {
-    app.ask("bridge", "syncBridge", named(&name)).await
+    Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
 }
 
 /// Tries each address, without disturbing the bridge's connection. A failed step is no error of the request.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial)))]
 async fn test_bridge(app: AppState, name: Path<String>) -> Answer<BridgeTrial> {
-    app.ask("bridge", "testBridge", named(&name)).await
+    app.call(TestBridge { name: bare(&name) }).await
 }

@@ -7,13 +7,15 @@ use primer::{
 };
 use primer_broker::{
     console::Replies,
-    inspect::model::{
-        AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort,
-        Why,
+    inspect::{
+        commands::{AskWhy, ListIncidents},
+        model::{
+            AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection,
+            Sort, Why,
+        },
     },
 };
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
@@ -103,7 +105,7 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
     flows.iter_mut().flat_map(|flow| &mut flow.samples).for_each(|sample| sample.text = None);
 }
 
-#[derive(Serialize, Deserialize, IntoParams)]
+#[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Question {
     client: String,
@@ -113,7 +115,8 @@ struct Question {
 /// Follows a message to a client, up to the first step at which the message would stop.
 #[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
-    let mut why = app.ask::<Why>("broker", "why", json!(*question)).await?.0;
+    let Question { client, topic } = question.0;
+    let mut why = app.call(AskWhy { client, topic }).await?.0;
     // After these words, a step quotes the rule, which can quote a payload.
     const LAST_WORDS: &str = "the last such message";
     for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.sees_payloads()) {
@@ -132,12 +135,6 @@ struct Whose {
     client: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Incidents {
-    incidents: Vec<Incident>,
-    missing: Vec<String>,
-}
-
 /// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
 ///
 /// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
@@ -153,15 +150,9 @@ async fn list_incidents(
     query: Query<Whose>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Incident>> {
-    let limit = paging.rows_needed().min(ROWS_MAX as u64);
-    let all: Incidents = app
-        .ask(
-            "broker",
-            "listIncidents",
-            json!({"client": query.client, "kind": query.kind, "limit": limit, "node": scope.node}),
-        )
-        .await?
-        .0;
+    let Whose { kind, client } = query.0;
+    let limit = Some(paging.rows_needed().min(ROWS_MAX as u64) as usize);
+    let all = app.call(ListIncidents { kind, client, limit, node: scope.0.node }).await?.0;
     Ok(Gathered { body: paging.of(all.incidents, |one| one), missing: all.missing })
 }
 

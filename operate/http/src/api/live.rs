@@ -13,9 +13,11 @@ use axum::{
     response::{IntoResponse, Response, Sse, sse::Event},
 };
 use futures_util::{StreamExt, stream};
-use primer_broker::inspect::model::{Flow, Overview, Selection, Traced};
+use primer_broker::inspect::{
+    commands::Trace,
+    model::{Flow, Overview, Selection, Traced},
+};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tokio::{
     sync::{Mutex, OwnedSemaphorePermit},
     task::spawn_blocking,
@@ -179,7 +181,7 @@ impl View {
 }
 
 async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
-    app.ask("broker", "trace", json!({"client": client, "trace": number})).await
+    app.call(Trace { client: client.to_owned(), topic: None, trace: number }).await
 }
 
 /// Streams events, about once a second.

@@ -1,27 +1,29 @@
 //! Rules and their scripts, through the commands of `$CONTROL/rules/v1`.
 
-use std::collections::BTreeMap;
-
 use axum::{
     Extension, Json,
     extract::{Path, Query},
     response::IntoResponse,
 };
+use primer_mapping::commands::{
+    Applied, ApplyScript, Difference, GetHistory, GetScript, GetState, GetStats, ListRules, RemoveScript, ResetState,
+    RollbackScript, RuleCalls, RuleHistory, RuleRow, Script, ScriptText, StateEntries, TraceRules, TryScript,
+};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    gather::{ClusterAnswer, Gathered, Scope},
     page::{Page, Paging},
     routes::Routes,
 };
 use crate::{
-    app::{App, AppState},
+    app::{App, AppState, this_node, with_path},
     auth::caller::Caller,
     error::{Answer, ApiError, Done},
     guard::Audit,
-    monitor::series::RuleStats,
     options::Role,
 };
 
@@ -44,76 +46,53 @@ pub(super) fn add(all: &mut Routes<'_>) {
     );
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+/// Rule, with the fields of EMQX.
+#[derive(Serialize, ToSchema)]
 struct Rule {
-    id: String,
-    #[serde(default)]
     name: String,
-    #[serde(default)]
     enable: bool,
-    source: String,
-    stage: String,
-    script: String,
-    line: u64,
-    /// Topics and queues that the text of the rule names.
-    targets: Vec<String>,
-    queue: Option<String>,
-    waiting: Option<u64>,
-    is_resting: bool,
-    stats: RuleStats,
-    /// Missing for viewers, because a failure can quote a payload.
-    last_failure: Option<String>,
+    #[serde(flatten)]
+    row: RuleRow,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Script {
-    name: String,
-    active: Option<u32>,
-    versions: Vec<ScriptVersion>,
-    error: Option<String>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct ScriptVersion {
-    version: u32,
-    from: String,
-    bytes: u64,
-    /// Milliseconds since 1970.
-    time: u64,
-}
-
-#[derive(Deserialize)]
-struct Listing {
-    rules: Vec<Rule>,
-    scripts: Vec<Script>,
-}
-
-async fn listing(app: &App, caller: &Caller) -> Result<Listing, ApiError> {
-    let mut all: Listing = app.ask("rules", "listRules", json!({})).await?.0;
-    for rule in &mut all.rules {
-        rule.name = rule.id.clone();
-        rule.enable = true;
-        rule.last_failure.take_if(|_| !caller.sees_payloads());
+impl Rule {
+    fn of(mut row: RuleRow, caller: &Caller) -> Self {
+        row.figures.last_failure.take_if(|_| !caller.sees_payloads());
+        Self { name: row.id.clone(), enable: true, row }
     }
-    Ok(all)
 }
 
-/// Lists the active rules.
-#[utoipa::path(get, path = "/api/v5/rules", params(Paging), responses((status = 200, body = Page<Rule>)))]
-async fn list_rules(app: AppState, caller: Extension<Caller>, paging: Query<Paging>) -> Answer<Page<Rule>> {
-    Ok(Json(paging.of(listing(&app, &caller).await?.rules, |rule| rule)))
+async fn scripts(app: &App) -> Result<Vec<Script>, ApiError> {
+    Ok(app.call(ListRules { node: this_node(app.console.node()) }).await?.0.scripts)
 }
 
-/// Returns a rule.
-#[utoipa::path(get, path = "/api/v5/rules/{id}", responses((status = 200, body = Rule)))]
-async fn get_rule(app: AppState, caller: Extension<Caller>, id: Path<String>) -> Answer<Rule> {
-    listing(&app, &caller)
-        .await?
-        .rules
-        .into_iter()
-        .find(|rule| rule.id == *id)
-        .map(Json)
-        .ok_or_else(|| ApiError::missing("there is no such rule"))
+fn unknown() -> ApiError {
+    ApiError::missing("there is no such rule")
+}
+
+/// Lists the active rules, with the counters of all nodes.
+#[utoipa::path(get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>)))]
+async fn list_rules(
+    app: AppState,
+    caller: Extension<Caller>,
+    paging: Query<Paging>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Page<Rule>> {
+    let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
+    Ok(Gathered { body: paging.of(list.rules, |row| Rule::of(row, &caller)), missing: list.missing })
+}
+
+/// Returns a rule, with the counters of all nodes.
+#[utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))]
+async fn get_rule(
+    app: AppState,
+    caller: Extension<Caller>,
+    id: Path<String>,
+    scope: Query<Scope>,
+) -> ClusterAnswer<Rule> {
+    let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
+    let row = list.rules.into_iter().find(|row| row.id == *id).ok_or_else(unknown)?;
+    Ok(Gathered { body: Rule::of(row, &caller), missing: list.missing })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -125,10 +104,11 @@ struct RuleMetrics {
     node_metrics: Value,
 }
 
-/// Returns the counters of a rule under the names of EMQX.
+/// Returns the counters of a rule at this node, under the names of EMQX.
 #[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
-async fn get_rule_metrics(app: AppState, caller: Extension<Caller>, id: Path<String>) -> Answer<RuleMetrics> {
-    let Rule { id, stats, .. } = get_rule(app.clone(), caller, id).await?.0;
+async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
+    let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
+    let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
     let rate = app.monitor.history.lock().rules.get(&id).copied().unwrap_or_default();
     let failures = stats.failures.values().sum::<u64>();
     let metrics = json!({
@@ -147,82 +127,56 @@ async fn get_rule_metrics(app: AppState, caller: Extension<Caller>, id: Path<Str
     Ok(Json(RuleMetrics { id, node_metrics: json!([{"node": app.console.node_name(), "metrics": metrics}]), metrics }))
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct RuleState {
-    entries: BTreeMap<String, Value>,
-    left_out: u64,
-    bytes: u64,
-}
-
 /// Returns the state of a rule.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/state", responses((status = 200, body = RuleState)))]
-async fn get_state(app: AppState, id: Path<String>) -> Answer<RuleState> {
-    app.ask("rules", "getState", json!({"rule": *id})).await
+#[utoipa::path(get, path = "/api/v5/rules/{id}/state", responses((status = 200, body = StateEntries)))]
+async fn get_state(app: AppState, id: Path<String>) -> Answer<StateEntries> {
+    app.call(GetState { rule: id.0 }).await
 }
 
 /// Clears the state of a rule.
 #[utoipa::path(delete, path = "/api/v5/rules/{id}/state", responses((status = 204)))]
 async fn delete_state(app: AppState, id: Path<String>) -> Done {
-    app.tell("rules", "resetState", json!({"rule": *id})).await
+    app.run(ResetState { rule: id.0 }).await
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Last {
-    last: Option<u64>,
-}
-
-/// Messages in the format of `primer rules test --stdin`.
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Records {
-    messages: Vec<BTreeMap<String, Value>>,
+    last: Option<usize>,
 }
 
 /// Returns the last messages of a rule.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = Records)))]
-async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<Records> {
-    app.ask("rules", "history", json!({"rule": *id, "last": query.last})).await
+#[utoipa::path(get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory)))]
+async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<RuleHistory> {
+    app.call(GetHistory { rule: id.0, last: query.last }).await
 }
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Wanted {
     topic: Option<String>,
-    calls: Option<u64>,
+    calls: Option<usize>,
     /// Longest wait: 5 by default, 25 at most.
     seconds: Option<u64>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Calls {
-    calls: Vec<BTreeMap<String, Value>>,
-}
-
 /// Waits for the next calls of a rule, and returns their steps.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = Calls)))]
-async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<Calls> {
-    let seconds = query.seconds.unwrap_or(5).min(25);
-    app.ask("rules", "trace", json!({"rule": *id, "topic": query.topic, "calls": query.calls, "seconds": seconds}))
-        .await
+#[utoipa::path(get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls)))]
+async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<RuleCalls> {
+    let Wanted { topic, calls, seconds } = query.0;
+    app.call(TraceRules { rule: Some(id.0), topic, calls, seconds: Some(seconds.unwrap_or(5).min(25)) }).await
 }
 
 /// Lists the scripts.
 #[utoipa::path(get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>)))]
-async fn list_scripts(app: AppState, caller: Extension<Caller>, paging: Query<Paging>) -> Answer<Page<Script>> {
-    Ok(Json(paging.of(listing(&app, &caller).await?.scripts, |script| script)))
+async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Script>> {
+    Ok(Json(paging.of(scripts(&app).await?, |script| script)))
 }
 
 #[derive(Deserialize, IntoParams, ToSchema)]
 #[into_params(parameter_in = Query)]
 struct WhichVersion {
     version: Option<u32>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct ScriptText {
-    name: String,
-    version: u32,
-    text: String,
 }
 
 /// Returns the text of a script.
@@ -233,20 +187,15 @@ struct ScriptText {
     responses((status = 200, body = ScriptText))
 )]
 async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion>) -> Answer<ScriptText> {
-    app.ask("rules", "getScript", json!({"name": *name, "version": query.version})).await
+    app.call(GetScript { name: name.0, version: query.version }).await
 }
 
 /// Lists the versions of a script.
 #[utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))]
-async fn list_versions(app: AppState, caller: Extension<Caller>, name: Path<String>) -> Answer<Script> {
+async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
-    listing(&app, &caller)
-        .await?
-        .scripts
-        .into_iter()
-        .find(is_named)
-        .map(Json)
-        .ok_or_else(|| ApiError::missing("there is no such script"))
+    let script = scripts(&app).await?.into_iter().find(is_named);
+    script.map(Json).ok_or_else(|| ApiError::missing("there is no such script"))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -260,13 +209,6 @@ struct Check {
 #[serde(deny_unknown_fields)]
 struct NewText {
     text: String,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Applied {
-    version: Option<u32>,
-    rules: Vec<String>,
-    warnings: Vec<String>,
 }
 
 /// Activates a text as the next version of a script.
@@ -284,66 +226,34 @@ async fn apply_script(
     body: Json<NewText>,
 ) -> impl IntoResponse {
     let is_check = query.check.as_ref().is_some_and(|value| value != "false");
-    (
-        is_check.then_some(Extension(Audit::Nothing)),
-        app.ask::<Applied>("rules", "applyScript", json!({"name": *name, "text": body.text, "check": is_check})).await,
-    )
+    let request = ApplyScript { name: name.0, text: body.0.text, check: Some(is_check) };
+    (is_check.then_some(Extension(Audit::Nothing)), app.call(request).await)
 }
 
 /// Activates another version: the version before by default.
 #[utoipa::path(post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204)))]
 async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> Done {
-    app.tell("rules", "rollbackScript", json!({"name": *name, "version": body.version})).await
+    app.run(RollbackScript { name: name.0, version: body.version }).await
 }
 
 /// Removes a script and its rules.
 #[utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204)))]
 async fn delete_script(app: AppState, name: Path<String>) -> Done {
-    app.tell("rules", "removeScript", json!({"name": *name})).await
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Trial {
-    text: String,
-    /// Messages of each rule: 500 by default.
-    last: Option<u64>,
-    /// Messages for rules that have seen none, in the format of `primer rules test --stdin`.
-    messages: Option<Vec<BTreeMap<String, Value>>>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Difference {
-    rules: Vec<RuleDifference>,
-    /// False if the run has stopped after 5 seconds.
-    is_complete: bool,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct RuleDifference {
-    id: String,
-    messages: u64,
-    differing: u64,
-    outcomes: Vec<Outcome>,
-    /// First differing messages, with the calls `before` and `after`.
-    cases: Vec<BTreeMap<String, Value>>,
-}
-
-#[derive(Serialize, Deserialize, ToSchema)]
-struct Outcome {
-    name: String,
-    before: u64,
-    after: u64,
+    app.run(RemoveScript { name: name.0 }).await
 }
 
 /// Compares a text with the active version on the last real messages. Changes nothing.
 #[utoipa::path(
     post,
     path = "/api/v5/scripts/{name}/dry-run",
-    request_body = Trial,
+    request_body = TryScript,
     responses((status = 200, body = Difference))
 )]
-async fn dry_run(app: AppState, name: Path<String>, body: Json<Trial>) -> impl IntoResponse {
-    let fields = json!({"name": *name, "text": body.text, "last": body.last, "messages": body.messages});
-    (Extension(Audit::Nothing), app.ask::<Difference>("rules", "dryRun", fields).await)
+async fn dry_run(
+    app: AppState,
+    name: Path<String>,
+    body: Json<Map<String, Value>>,
+) -> Result<impl IntoResponse, ApiError> {
+    let request: TryScript = with_path(body.0, "name", name.0)?;
+    Ok((Extension(Audit::Nothing), app.call(request).await))
 }

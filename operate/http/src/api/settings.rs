@@ -1,8 +1,7 @@
 //! Configuration, log level, users and keys.
 
 use axum::{Extension, Json, extract::Path, response::IntoResponse};
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
@@ -15,6 +14,7 @@ use crate::{
     },
     error::{Answer, ApiError, Done},
     guard::Audit,
+    logging::{GetLevel, LogLevel},
     options::{Role, Setting},
 };
 
@@ -39,25 +39,16 @@ async fn list_settings(app: AppState) -> Json<Vec<Setting>> {
     Json(app.policy.read().settings.clone())
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct LogLevel {
-    /// Level, or a filter such as `primer_broker=debug`.
-    level: String,
-    /// Time until the configured level returns: 600 by default, a day at most.
-    seconds: Option<u64>,
-}
-
 /// Returns the log level.
 #[utoipa::path(get, path = "/api/v5/log", responses((status = 200, body = LogLevel)))]
 async fn get_log_level(app: AppState) -> Answer<LogLevel> {
-    app.ask("logging", "getLevel", json!({})).await
+    app.call(GetLevel {}).await
 }
 
 /// Sets the log level for a while.
 #[utoipa::path(put, path = "/api/v5/log", request_body = LogLevel, responses((status = 200, body = LogLevel)))]
 async fn set_log_level(app: AppState, Json(new): Json<LogLevel>) -> impl IntoResponse {
-    (Extension(Audit::Detail(new.level.clone())), app.ask::<LogLevel>("logging", "setLevel", json!(new)).await)
+    (Extension(Audit::Detail(new.level.clone())), app.call(new).await)
 }
 
 #[derive(Serialize, ToSchema)]

@@ -6,13 +6,16 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use primer_fleet::status::TwinAnswer;
+use primer::face::Command;
+use primer_fleet::{
+    commands::{DeleteTwin, GetTwin, ListTwins, UpdateTwin},
+    status::TwinAnswer,
+};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::{devices::ask, routes::Routes};
+use super::{devices::call, routes::Routes};
 use crate::{
     app::{App, AppState},
     error::ApiError,
@@ -45,9 +48,9 @@ struct ShadowPaging {
     page_size: Option<u32>,
 }
 
-async fn answer(app: &App, command: &str, fields: Value) -> ShadowAnswer {
-    let audit = fields["name"].as_str().map(|name| Extension(Audit::Detail(name.to_owned())));
-    let TwinAnswer { status, error_type, body } = ask(app, command, fields).await?.0;
+async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = TwinAnswer>) -> ShadowAnswer {
+    let audit = name.map(|name| Extension(Audit::Detail(name)));
+    let TwinAnswer { status, error_type, body } = call(app, request).await?.0;
     let status = StatusCode::from_u16(status).map_err(ApiError::internal)?;
     Ok((status, audit, error_type.map(|name| [("x-amzn-errortype", name)]), Json(body)).into_response())
 }
@@ -63,7 +66,7 @@ async fn answer(app: &App, command: &str, fields: Value) -> ShadowAnswer {
     )
 )]
 async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
-    answer(&app, "getTwin", json!({"id": thing, "name": query.name})).await
+    answer(&app, query.name.clone(), GetTwin { id: thing, name: query.0.name }).await
 }
 
 /// Merges a document into a shadow, as AWS's `UpdateThingShadow`.
@@ -85,7 +88,8 @@ async fn update_shadow(
     query: Query<ShadowName>,
     document: String,
 ) -> ShadowAnswer {
-    answer(&app, "updateTwin", json!({"id": thing, "name": query.name, "document": document})).await
+    let request = UpdateTwin { id: thing, name: query.name.clone(), document: Some(document.into()) };
+    answer(&app, query.0.name, request).await
 }
 
 /// Deletes a shadow, as AWS's `DeleteThingShadow`.
@@ -99,7 +103,7 @@ async fn update_shadow(
     )
 )]
 async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
-    answer(&app, "deleteTwin", json!({"id": thing, "name": query.name})).await
+    answer(&app, query.name.clone(), DeleteTwin { id: thing, name: query.0.name }).await
 }
 
 /// Lists the names of a thing's named shadows, as AWS's `ListNamedShadowsForThing`.
@@ -108,5 +112,5 @@ async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<Sh
     responses((status = 200, body = BTreeMap<String, Value>), (status = 400, body = BTreeMap<String, Value>))
 )]
 async fn list_named_shadows(app: AppState, Path(thing): Path<String>, query: Query<ShadowPaging>) -> ShadowAnswer {
-    answer(&app, "listTwins", json!({"id": thing, "after": query.next_token, "max": query.page_size})).await
+    answer(&app, None, ListTwins { id: thing, max: query.page_size, after: query.0.next_token }).await
 }

@@ -1,9 +1,11 @@
 //! Metrics of bridges. A broker has 100 bridges at most, and each has a fixed set of series.
 
-use primer_bridge::status::{BridgeStatus, LaneStatus, Phase};
+use primer_bridge::{
+    commands::BridgeList,
+    status::{BridgeStatus, LaneStatus, Phase},
+};
 
 use super::scrape::{Sample, Scrape};
-use crate::monitor::AllBridges;
 
 /// Name, help, and the figure of a bridge.
 type Column<T> = (&'static str, &'static str, fn(&BridgeStatus) -> T);
@@ -33,7 +35,7 @@ const TIMES: [Column<Option<f64>>; 5] = [
     ("primer_bridge_held_seconds_total", "Time held by the rate limit.", |one| Some(one.counters.held_s * 1e3)),
 ];
 
-pub(super) fn add(all: &mut Scrape, AllBridges { bridges, repeats }: &AllBridges) {
+pub(super) fn add(all: &mut Scrape, BridgeList { bridges, repeats, .. }: &BridgeList) {
     for (name, help, figure) in COUNTS {
         all.family(name, help).by("bridge", bridges.iter().map(|one| (&one.name, figure(one))));
     }

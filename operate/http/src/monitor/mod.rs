@@ -8,29 +8,22 @@ pub(crate) mod readings;
 mod record;
 pub(crate) mod series;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use primer::Node;
-use primer_bridge::status::BridgeStatus;
+use primer::face;
+use primer_bridge::commands::{BridgeList, ListBridges};
 use primer_broker::{Snapshot, console::Console};
-use primer_fleet::status::DeviceCounts;
-use serde::Deserialize;
-use serde_json::json;
+use primer_fleet::{commands::StatDevices, status::DeviceCounts};
+use primer_mapping::{RuleStats, commands::GetStats};
 use tokio::{
     sync::{Notify, watch},
     task::spawn_blocking,
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use self::{
-    charts::Charts,
-    history::History,
-    process::Process,
-    readings::Reading,
-    series::{RuleStats, Series},
-};
-use crate::{command, error::ApiError};
+use self::{charts::Charts, history::History, process::Process, readings::Reading, series::Series};
+use crate::app::this_node;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -47,7 +40,7 @@ pub(crate) struct Census {
     pub(crate) queues: Series<15>,
     pub(crate) rules: Series<9>,
     pub(crate) logs: Series<8>,
-    pub(crate) bridges: AllBridges,
+    pub(crate) bridges: BridgeList,
     /// `None` without a registry.
     pub(crate) devices: Option<DeviceCounts>,
     pub(crate) process: Process,
@@ -61,33 +54,6 @@ pub(crate) struct Monitor {
     wanted: Notify,
     pub(crate) history: Mutex<History>,
     pub(crate) charts: Mutex<Charts>,
-}
-
-#[derive(Deserialize)]
-pub(crate) struct RuleFigures {
-    pub(crate) stats: RuleStats,
-}
-
-#[derive(Default, Deserialize)]
-pub(crate) struct AllRules {
-    pub(crate) rules: BTreeMap<String, RuleFigures>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-pub(crate) struct AllBridges {
-    pub(crate) bridges: Vec<BridgeStatus>,
-    /// Messages that the broker has dropped as repetitions, by reason.
-    pub(crate) repeats: BTreeMap<String, u64>,
-}
-
-impl AllBridges {
-    /// Returns the present figures. A broker that runs without bridges has an empty list.
-    pub(crate) async fn read(node: &Node) -> Result<Self, ApiError> {
-        if node.backend().commands("bridge").is_none() {
-            return Ok(Self::default());
-        }
-        command::ask(node, "bridge", "listBridges", json!({})).await
-    }
 }
 
 impl Monitor {
@@ -124,13 +90,14 @@ impl Monitor {
             let begun = Instant::now();
             let last = Arc::clone(&self.census.borrow());
             let walker = console.clone();
-            let AllRules { rules } =
-                command::ask(console.node(), "rules", "stats", json!({})).await.unwrap_or_default();
-            let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, rule.stats.row())));
-            let log_infos = console.node().log_infos();
+            let node = console.node();
+            let rules =
+                face::call(node, GetStats { rule: None, node: this_node(node) }, 0).await.unwrap_or_default().rules;
+            let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, series::rule_row(&rule.stats))));
+            let log_infos = node.log_infos();
             let logs = last.logs.next(log_infos.iter().map(|log| (&*log.name, series::log_row(log))));
-            let bridges = AllBridges::read(console.node()).await.unwrap_or_default();
-            let devices = command::ask(console.node(), "device", "statDevices", json!({})).await.ok();
+            let bridges = face::call(node, ListBridges { node: this_node(node) }, 0).await.unwrap_or_default();
+            let devices = face::call(node, StatDevices {}, 0).await.ok();
             let walk = move || {
                 let now = walker.snapshot();
                 (

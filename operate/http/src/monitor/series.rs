@@ -7,8 +7,7 @@ use primer::{
     info::{Counts, QueueInfo},
     log::LogInfo,
 };
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use primer_mapping::RuleStats;
 
 use crate::limits::LABELS_MAX;
 
@@ -82,31 +81,10 @@ pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Figure; 15] {
     row
 }
 
-/// Counters of a rule at this node.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct RuleStats {
-    pub(crate) calls: u64,
-    pub(crate) ok: u64,
-    dropped: u64,
-    retried: u64,
-    dead: u64,
-    refused: u64,
-    /// Messages that went on after a failed call.
-    passed: u64,
-    pub(crate) outputs: u64,
-    pub(crate) outputs_refused: u64,
-    micros: u64,
-    operations: u64,
-    /// Failed calls by reason.
-    pub(crate) failures: BTreeMap<String, u64>,
-}
-
-impl RuleStats {
-    /// Returns the figures in the order of `metrics::primer::RULES`.
-    pub(super) fn row(&self) -> [Figure; 9] {
-        let Self { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *self;
-        [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Figure::Sum)
-    }
+/// Returns the figures of a rule in the order of `metrics::primer::RULES`.
+pub(super) fn rule_row(stats: &RuleStats) -> [Figure; 9] {
+    let RuleStats { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *stats;
+    [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Figure::Sum)
 }
 
 /// Returns the figures of a log in the order of `metrics::primer::LOGS`.

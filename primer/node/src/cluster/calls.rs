@@ -3,7 +3,7 @@
 //! The receiver confirms a call at once, and sends the reply later as a request of its own. Both are JSON, so that a
 //! new version can add fields.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use primer_mesh::{channel::Request, id::NodeId, queue::query::Begun};
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
-    Cluster,
+    Cluster, Peer,
     channels::{Channels, Responder},
 };
-use crate::system::random;
+use crate::{commands::CommandError, limits::CALL_PATIENCE, node::Backend, system::random};
 
 /// Request with a typed reply. Each type has a channel of its own.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -23,6 +23,15 @@ pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
 
     /// Reply of the receiver.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
+}
+
+/// Replies of nodes to one call.
+#[derive(Debug)]
+pub struct Replies<R> {
+    /// Replies, each with the name of its node.
+    pub by_node: Vec<(String, R)>,
+    /// Nodes that are silent, slow, or of a version without the call.
+    pub missing: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,8 +80,7 @@ pub struct Calls(Arc<Mutex<BTreeMap<u64, oneshot::Sender<Vec<u8>>>>>);
 
 impl Calls {
     /// Takes all replies that come over the channels of a node.
-    #[must_use]
-    pub fn new(channels: &Channels) -> Self {
+    pub(crate) fn new(channels: &Channels) -> Self {
         let calls = Self::default();
         let waiting = Arc::clone(&calls.0);
         channels.serve(move |reply: NumberedReply, responder: Responder<()>| {
@@ -103,15 +111,14 @@ impl Calls {
         });
     }
 
-    /// Calls a node. Returns `None` if the node is silent, does not know the call, or takes longer than `patience`. The
-    /// call may have been carried out all the same.
-    pub async fn call<C: Call>(
-        &self,
-        cluster: &Cluster,
-        node: NodeId,
-        call: C,
-        patience: Duration,
-    ) -> Option<C::Reply> {
+    /// Calls a node. Returns `None` if the node is silent, does not know the call, or takes too long. The call may have
+    /// been carried out all the same.
+    async fn call<C: Call>(self, cluster: Cluster, peer: Peer, call: C) -> Option<C::Reply> {
+        // On a link that is too thin, the replies would hold up the messages of devices.
+        if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
+            return None;
+        }
+        let node = peer.id;
         let number = random();
         let (caller, reply) = oneshot::channel();
         self.0.lock().retain(|_, earlier| !earlier.is_closed());
@@ -120,6 +127,61 @@ impl Calls {
             cluster.ask(node, &NumberedCall { from: cluster.node().0, number, call }).await?;
             serde_json::from_slice(&reply.await.ok()?).ok()
         };
-        timeout(patience, exchange).await.ok()?
+        timeout(CALL_PATIENCE, exchange).await.ok()?
+    }
+}
+
+/// # Calls to other nodes
+impl Backend<'_> {
+    /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
+    pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
+        let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
+        let Some(cluster) = self.node.cluster().filter(|cluster| !cluster.has_ended()) else { return replies };
+        let mut tasks = Vec::new();
+        for peer in cluster.brokers() {
+            let name = peer.member.name.clone();
+            if peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&name) {
+                let calls = self.node.inner.node_calls.clone();
+                tasks.push((name, tokio::spawn(calls.call(cluster.clone(), peer, call.clone()))));
+            }
+        }
+        for (name, task) in tasks {
+            match task.await {
+                Ok(Some(reply)) => replies.by_node.push((name, reply)),
+                _ => replies.missing.push(name),
+            }
+        }
+        replies.missing.sort();
+        replies
+    }
+
+    /// Returns the replies of all brokers, or of the broker `only`. `own` is the reply of this node, and comes first.
+    ///
+    /// Nothing crosses a link if `only` names this node. A node without a cluster replies under any name.
+    ///
+    /// # Errors
+    /// The node `only` does not exist, or does not answer.
+    pub async fn call_all<C: Call>(
+        self,
+        call: &C,
+        only: Option<&str>,
+        own: impl Future<Output = C::Reply>,
+    ) -> Result<Replies<C::Reply>, CommandError> {
+        let name = self.node.cluster().filter(|cluster| !cluster.has_ended()).map(Cluster::name);
+        if let Some(only) = only.filter(|only| name.is_some_and(|name| name != *only)) {
+            let replies = self.call_others(call, |node| node == only).await;
+            return match (&replies.by_node[..], &replies.missing[..]) {
+                ([], []) => {
+                    Err(CommandError::not_found(format!("there is no node {only:.300?}: see `primer cluster status`")))
+                }
+                ([], _) => {
+                    Err(CommandError::unavailable(format!("the node {only:?} does not answer: ask it directly")))
+                }
+                _ => Ok(replies),
+            };
+        }
+        let (mut replies, reply) = tokio::join!(biased; self.call_others(call, |_| only.is_none()), own);
+        replies.by_node.insert(0, (name.unwrap_or_default().to_owned(), reply));
+        Ok(replies)
     }
 }

@@ -62,7 +62,7 @@ pub use primer_mesh::{
 #[cfg(feature = "cluster")]
 pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
-    calls::{Call, Calls},
+    calls::{Call, Calls, Replies},
     channels::{Channels, Responder},
     confirmation::Confirmation,
     shares::LinkShare,

@@ -1,7 +1,7 @@
 //! The definition of a command: one request type and one answer type. `$CONTROL`, REST, OpenAPI and the command line
 //! all use these two types.
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Request of one command. [`commands!`](crate::commands) implements the trait.
 ///
@@ -51,3 +51,27 @@ macro_rules! commands {
         })+
     };
 }
+
+/// Declares requests whose comment explains their few fields. Other requests are ordinary structs.
+///
+/// ```
+/// primer::requests! {
+///     /// Switches the lamp `name` on.
+///     SwitchOn { name: String }
+/// }
+/// ```
+#[macro_export]
+macro_rules! requests {
+    ($($(#[doc = $doc:literal])+ $request:ident { $($field:ident: $kind:ty),* })+) => {$(
+        $(#[doc = $doc])+
+        #[derive(Debug, ::serde::Serialize, ::serde::Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub struct $request {
+            $(#[doc = concat!("Field `", stringify!($field), "` of the command.")] pub $field: $kind,)*
+        }
+    )+};
+}
+
+/// Answer of a command that has nothing to tell.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Empty {}

@@ -14,10 +14,11 @@ use serde_json::{Map, Value};
 
 pub use self::{
     changes::DefinitionChanges,
-    command::{Command, Effect},
+    command::{Command, Effect, Empty},
     error::{CommandError, ErrorCode},
+    page::within,
     request::{execute, refuse},
-    router::{Call, Router},
+    router::{Call, Router, read_request},
 };
 use crate::{Node, fields::Fields};
 

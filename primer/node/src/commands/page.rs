@@ -1,6 +1,6 @@
 //! Limits of the pages that commands return.
 
-use std::ops::RangeInclusive;
+use std::{fmt::Display, ops::RangeInclusive};
 
 use serde::Serialize;
 
@@ -10,17 +10,19 @@ pub(crate) const PAGE_MAX: usize = 1_000;
 /// Default number of messages or records in one answer.
 pub(crate) const MESSAGES_DEFAULT: usize = 20;
 
-/// Returns the number in a field, or `default`. Fails if the number is not in `range`.
-pub(crate) fn within(
-    field: &str,
-    given: Option<usize>,
-    default: usize,
-    range: RangeInclusive<usize>,
-) -> Result<usize, String> {
+/// Returns the number in a field, or `default`.
+///
+/// # Errors
+/// Names the field and the range, if the number is not in `range`.
+pub fn within<T>(field: &str, given: Option<T>, default: T, range: RangeInclusive<T>) -> Result<T, String>
+where
+    T: Copy + PartialOrd + Display + TryInto<usize>,
+{
     let number = given.unwrap_or(default);
-    match (range.start(), *range.end()) {
+    let is_open = (*range.end()).try_into().is_ok_and(|most| most == usize::MAX);
+    match (range.start(), range.end()) {
         _ if range.contains(&number) => Ok(number),
-        (least, usize::MAX) => Err(format!("`{field}` is to be {least} at least, and is {number}")),
+        (least, _) if is_open => Err(format!("`{field}` is to be {least} at least, and is {number}")),
         (least, most) => Err(format!("`{field}` is to be {least} to {most}, and is {number}")),
     }
 }

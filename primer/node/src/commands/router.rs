@@ -64,7 +64,7 @@ impl<S> Router<S> {
         F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
     {
         let function: Box<Function<S>> = Box::new(move |state, fields, call| {
-            let answer = function(state, read(fields)?, call);
+            let answer = function(state, read_request(fields)?, call);
             Ok(Box::pin(async move { write(&answer.await?) }))
         });
         self.routes.push(Route { name: C::NAME, effect: C::EFFECT, function });
@@ -105,8 +105,11 @@ impl<S> fmt::Debug for Router<S> {
     }
 }
 
-/// Reads the fields of a command. `null` counts as a missing field. The error names the field that is wrong.
-fn read<T: DeserializeOwned>(mut fields: Map<String, Value>) -> Result<T, CommandError> {
+/// Reads the fields of a command. `null` counts as a missing field.
+///
+/// # Errors
+/// Names the field that is wrong.
+pub fn read_request<T: DeserializeOwned>(mut fields: Map<String, Value>) -> Result<T, CommandError> {
     fields.retain(|_, value| !value.is_null());
     serde_path_to_error::deserialize(Value::Object(fields)).map_err(|error| explain(&error))
 }

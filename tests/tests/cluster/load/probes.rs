@@ -135,9 +135,9 @@ impl Run {
 
 /// Waits until exactly one node runs the bridge, and all nodes know that (10).
 pub(super) fn await_one_bridge(nodes: &[Broker]) {
-    let status = |node| serde_json::from_str(&against(node, "bridge show up --json").stdout).unwrap_or_default();
     eventually("one node runs the bridge", || {
-        let all: Vec<serde_json::Value> = nodes.iter().map(status).collect();
+        let all: Vec<serde_json::Value> =
+            (0..nodes.len()).map(|at| crate::cluster::bridges::status_at(nodes, at)).collect();
         all.iter().all(|one| one["is_connected"] == true)
             && all.iter().filter(|one| one["state"] == "connected").count() == 1
     });

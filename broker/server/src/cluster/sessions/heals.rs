@@ -6,10 +6,10 @@ use primer::cluster::{
     Cluster,
     replica::absences::{Absences, Heal},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    cluster::retained,
+    cluster::{commands, retained},
     hub::Hub,
     limits::HEALS_KEPT_MAX,
     publish::{
@@ -71,37 +71,55 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
 fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool) {
     let Heal { returned, until_ms, duration_ms, counters: before } = heal;
     let peers = cluster.peers();
-    let side = |has_returned: bool| -> Vec<&str> {
+    let side = |has_returned: bool| -> Vec<String> {
         let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
-        its.map(|peer| &*peer.member.name).collect()
+        its.map(|peer| peer.member.name.clone()).collect()
     };
     let clock = &hub.plane.clock;
     let after = Counters::now(hub);
     let merged = after.merged_by_queue.iter();
-    let merged = merged.map(|(name, all)| (&**name, all - before.merged_by_queue.get(name).unwrap_or(&0)));
-    let mut report = json!({
-        "id": clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
-        "this_side": side(false),
-        "other_side": side(true),
-        "duration_ms": duration_ms,
-        "is_complete": is_complete,
-        "merged_by_queue": merged.filter(|(_, count)| *count > 0).collect::<BTreeMap<_, _>>(),
-    });
-    for ((name, before), (_, after)) in before.all.into_iter().zip(after.all) {
-        report[name] = (after - before).into();
-    }
-    tracing::info!("Merged with {}: {report}", side(true).join(", "));
-    let topic = |report: &Value| format!("$SYS/broker/cluster/heal/{}", report["id"]);
+    let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
+    // In the order of `of_cluster`.
+    let [
+        short,
+        all_merged,
+        queues_adopted,
+        sessions_moved,
+        sessions_adopted,
+        wills_adopted,
+        wills_withdrawn,
+        conflicts,
+    ] = std::array::from_fn(|at| after.all[at].1 - before.all[at].1);
+    let report = commands::Heal {
+        id: clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
+        this_side: side(false),
+        other_side: side(true),
+        duration_ms: *duration_ms,
+        is_complete,
+        short,
+        merged: all_merged,
+        merged_by_queue: merged.filter(|(_, count)| *count > 0).collect(),
+        queues_adopted,
+        sessions_adopted,
+        sessions_moved,
+        wills_adopted,
+        wills_withdrawn,
+        conflicts,
+        changed_on_both_sides: std::mem::take(&mut *hub.replication.conflicts.lock()),
+    };
+    // Readers of `$SYS` may have no right to the topics.
+    let mut public = json!(report);
+    public.as_object_mut().and_then(|all| all.remove("changed_on_both_sides"));
+    tracing::info!("Merged with {}: {public}", report.other_side.join(", "));
+    let topic = |id: u64| format!("$SYS/broker/cluster/heal/{id}");
     let mut batch = Batch::of_task(hub);
-    pipeline::publish_text(hub, &mut batch, &topic(&report), report.to_string().as_bytes(), true);
+    pipeline::publish_text(hub, &mut batch, &topic(report.id), public.to_string().as_bytes(), true);
     let mut heals = hub.replication.heals.lock();
-    // Only for operators, because readers of `$SYS` may have no right to the topics.
-    report["changed_on_both_sides"] = std::mem::take(&mut *hub.replication.conflicts.lock()).into();
     heals.push_back(report);
     if heals.len() > HEALS_KEPT_MAX
         && let Some(oldest) = heals.pop_front()
     {
-        pipeline::publish_text(hub, &mut batch, &topic(&oldest), &[], true);
+        pipeline::publish_text(hub, &mut batch, &topic(oldest.id), &[], true);
     }
     batch.finish(hub);
 }

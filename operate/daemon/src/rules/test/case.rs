@@ -4,50 +4,27 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::properties::{Properties, Property};
-use primer_mapping::{Called, Msg, Output, Target, Verdict, record};
+use primer_mapping::{Called, Msg, Verdict, commands::RuleCall, record, view};
 use serde_json::{Map, Value, json};
 
 use crate::{rules::diff, units};
 
-/// Returns the call of a rule as JSON.
-pub(super) fn json(rule: &str, given: &Msg, called: &Called, took: Duration) -> Value {
-    let before = message(given);
-    let changed = (!called.message.is_same(given)).then(|| message(&called.message));
-    let changed = changed.filter(|after| *after != before);
-    let changes = changed.as_ref().map(|after| diff::messages(&before, after)).unwrap_or_default();
-    let diff = changes.iter().map(|change| json!({"at": change.at, "old": change.old, "new": change.new}));
-    let trace = called.trace.as_ref();
-    json!({
-        "rule": rule,
-        "message": before,
-        "verdict": verdict(called),
-        "diff": diff.collect::<Vec<Value>>(),
-        "changed": changed,
-        "outputs": called.outputs.iter().map(output).collect::<Vec<Value>>(),
-        "state": called.changes.iter().map(|change| &*change.key).collect::<Vec<&str>>(),
-        "variables": trace.map(|trace| {
-            trace.variables.iter().map(|(name, value)| (name.clone(), json!(value))).collect::<Map<String, Value>>()
-        }),
-        "prints": trace.map(|trace| &trace.prints),
-        "operations": called.operations,
-        "micros": u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-    })
-}
-
-/// Returns the destination of an output: a topic, or `$queue/NAME`.
-fn destination(output: &Output) -> String {
-    match &output.target {
-        Target::Topic => output.message.content().topic.to_string(),
-        Target::Queue(queue) => primer_core::address::queue_topic(queue),
+/// Returns the call of a rule.
+pub(super) fn of(rule: &str, given: &Msg, called: &Called, took: Duration) -> RuleCall {
+    let mut call = view::call(rule, given, called, called.trace.as_ref(), took, message);
+    call.changed.take_if(|after| *after == call.message);
+    if let Ok(Verdict::Retry(delay)) = &called.result {
+        call.verdict = format!("retry after {}", units::span(units::millis(*delay)));
     }
+    call
 }
 
-fn output(output: &Output) -> Value {
-    json!({
-        "to": destination(output),
-        "delay_ms": output.delay.map(units::millis),
-        "message": message(&output.message),
-    })
+/// Returns a call as JSON, with the changes of its message.
+pub(super) fn json(call: &RuleCall) -> Value {
+    let changes = call.changed.iter().flat_map(|after| diff::messages(&call.message, after));
+    let mut all = json!(call);
+    all["diff"] = changes.map(|change| json!({"at": change.at, "old": change.old, "new": change.new})).collect();
+    all
 }
 
 /// Returns a message in the format of [`record`], but with its properties as members of their own.
@@ -77,17 +54,6 @@ fn message(message: &Msg) -> Value {
     value
 }
 
-fn verdict(called: &Called) -> String {
-    match &called.result {
-        Ok(Verdict::Ok) => "ok".to_owned(),
-        Ok(Verdict::Drop) => "drop".to_owned(),
-        Ok(Verdict::Retry(delay)) => format!("retry after {}", units::span(units::millis(*delay))),
-        Ok(Verdict::DeadLetter(why)) => format!("dead_letter: {why}"),
-        Ok(Verdict::Refuse(code, why)) => format!("refuse 0x{code:02x}: {why}"),
-        Err(failure) => format!("failed: {failure}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use primer_core::properties::put;
@@ -114,7 +80,7 @@ mod tests {
             &mut RuleState::new(9, 999),
             How { now_unix_ms: 5, running_ms: 5, is_traced: true },
         );
-        let case = json("r", &given, &called, Duration::from_micros(7));
+        let case = json(&of("r", &given, &called, Duration::from_micros(7)));
         assert_eq!(
             (&case["verdict"], &case["micros"], &case["state"]),
             (&json!("ok"), &json!(7), &json!(["k"])),

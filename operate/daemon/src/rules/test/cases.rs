@@ -1,7 +1,6 @@
 //! Cases of a dry run: the calls that the command shows.
 
-use primer_mapping::dry_run::Observe;
-use serde_json::Value;
+use primer_mapping::{commands::RuleCall, dry_run::Observe};
 
 use super::case;
 use crate::{control::write, rules::call};
@@ -27,7 +26,7 @@ impl Cases {
         let mut cases = Vec::new();
         run(&mut |rule, message, called| {
             if (cases.len() as u64) < left {
-                cases.push(case::json(rule.id(), message, called, called.took));
+                cases.push(case::of(rule.id(), message, called, called.took));
             }
         });
         cases.iter().try_for_each(|case| self.add(case))
@@ -37,9 +36,9 @@ impl Cases {
         self.count < self.most
     }
 
-    fn add(&mut self, case: &Value) -> anyhow::Result<()> {
+    fn add(&mut self, case: &RuleCall) -> anyhow::Result<()> {
         self.count += 1;
-        let text = if self.is_json { case.to_string() } else { call::shown(self.count, case) };
+        let text = if self.is_json { case::json(case).to_string() } else { call::shown(self.count, case) };
         if !self.is_at_once {
             self.kept.push(text);
             return Ok(());

@@ -3,15 +3,12 @@
 use anyhow::{Context, bail};
 use primer_mapping::{
     Ruleset,
+    commands::{GetHistory, ListRules},
     dry_run::{Given, To},
     record,
 };
-use serde_json::json;
 
-use crate::{
-    control::{Control, Target},
-    rules::{CONTROL, list, text},
-};
+use crate::control::{Control, Target};
 
 pub(super) fn feed(
     target: &Target,
@@ -20,9 +17,9 @@ pub(super) fn feed(
     last: u64,
     take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut control = Control::connect(target, &CONTROL)?;
-    let known = control.ask("listRules", &json!({}))?;
-    let is_known = |id: &str| list(&known["rules"]).iter().any(|rule| text(&rule["id"]) == id);
+    let mut control = Control::open(target)?;
+    let known = control.call(&ListRules { node: None })?;
+    let is_known = |id: &str| known.rules.iter().any(|rule| rule.id == id);
     let mut is_asked = false;
     for rule in set.rules().iter().filter(|rule| only.is_none_or(|only| only == rule.id())) {
         let id = rule.id();
@@ -31,8 +28,8 @@ pub(super) fn feed(
             continue;
         }
         is_asked = true;
-        let data = control.ask("history", &json!({"rule": id, "last": last}))?;
-        for (number, value) in (1..).zip(list(&data["messages"])) {
+        let history = control.call(&GetHistory { rule: id.to_owned(), last: Some(usize::try_from(last)?) })?;
+        for (number, value) in (1..).zip(&history.messages) {
             let message = record::from_json(value);
             let message = message.with_context(|| format!("message {number} of the broker's rule {id:?}"))?;
             take(Given { message, to: To::Rule(id) })?;

@@ -1,17 +1,19 @@
 //! Commands about claims.
 
-use primer::face::{CommandError, Fields};
+use std::sync::Arc;
+
+use primer::face::CommandError;
 use primer_devices::{
     claim::Claim,
     registration::{Registration, SecretHash, is_id},
 };
-use serde_json::{Value, json};
 
-use super::{seconds, typed};
+use super::{duration_ms, saved};
 use crate::{
     claims::hexadecimal,
+    commands::{ClaimList, CreateClaim, DeleteClaim, ListClaims},
     limits::{CLAIM_SECRET_CHARS_MIN, CLAIMS_MAX},
-    registry::random,
+    registry::{check_disk, random},
     service::Service,
     status::ClaimRow,
 };
@@ -19,40 +21,38 @@ use crate::{
 /// Secret that the guide shows.
 const PUBLISHED_SECRET: &str = "0f6e3c1d9a8b47e2b5c4d3a291807f6e";
 
-pub(super) fn list(service: &Service) -> Vec<ClaimRow> {
+pub(super) async fn list(service: Arc<Service>, _: ListClaims) -> Result<ClaimList, CommandError> {
     let mut claims = Vec::new();
     service
         .claims
         .table
         .for_each(|key, row| claims.extend(serde_json::from_slice(row).ok().map(|one| (key.to_owned(), one))));
-    claims.into_iter().map(|(key, claim)| row(service, key, claim)).collect()
+    Ok(ClaimList { claims: claims.into_iter().map(|(key, claim)| row(&service, key, claim)).collect() })
 }
 
-pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, CommandError> {
-    let [key, secret] = [("key", 6), ("secret", 16)].map(|(name, bytes)| match fields.text_if_any(name)? {
-        Some(text) => Ok::<_, String>(text),
-        None => Ok(hexadecimal(&random()?[..bytes])),
-    });
-    let key = key?;
-    let secret = secret?;
+pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Result<ClaimRow, CommandError> {
+    check_disk(&service.host).map_err(CommandError::unavailable)?;
+    let key = request.key.map_or_else(|| random_text(6), Ok)?;
+    let secret = request.secret.map_or_else(|| random_text(16), Ok)?;
     if secret.trim().eq_ignore_ascii_case(PUBLISHED_SECRET) {
         return Err("this secret is the published example: leave `secret` out, and the broker makes one".into());
     }
-    let names = fields.text("names")?;
+    if request.count == 0 {
+        return Err("`count` is to be 1 at least: the number of devices".into());
+    }
     let claim = Claim {
         secret: SecretHash::of(secret.as_bytes()).0,
-        count: fields.number_if_any("count", &(1..=u64::MAX))?.ok_or("`count` is missing: the number of devices")?,
+        count: request.count,
         until_unix_ms: service.host.node().backend().clock().common_unix_ms()
-            + seconds(&mut fields, 7 * 86_400)? * 1_000,
-        groups: typed(&mut fields, "groups", "a list of texts")?.unwrap_or_default(),
-        is_manual: match fields.text_if_any("approve")?.as_deref() {
+            + duration_ms(request.seconds, 7 * 86_400)?,
+        groups: request.groups.unwrap_or_default(),
+        is_manual: match request.approve.as_deref() {
             None | Some("auto") => false,
             Some("manual") => true,
             Some(other) => return Err(format!("`approve` is to be auto or manual, and is {other:.40?}").into()),
         },
-        names,
+        names: request.names,
     };
-    fields.finish()?;
     Registration { groups: claim.groups.clone(), ..Registration::default() }.check()?;
     if !is_id(&key) || !is_id(&claim.names) || claim.names.contains(['/', '+', '#']) {
         return Err("`key` and `names` have 1 to 256 bytes, and `names` has no / + #: * stands for any text".into());
@@ -71,17 +71,23 @@ pub(super) fn create(service: &Service, mut fields: Fields) -> Result<ClaimRow, 
     if !is_new {
         return Err(CommandError::exists(format!("the claim {key:?} exists already")));
     }
-    Ok(ClaimRow { secret: Some(secret), ..row(service, key, claim) })
+    let created = ClaimRow { secret: Some(secret), ..row(&service, key, claim) };
+    saved(&service).await?;
+    Ok(created)
 }
 
-pub(super) fn delete(service: &Service, key: &str) -> Result<Value, CommandError> {
-    service
-        .claims
-        .table
-        .get(key, |_| Some(()))
-        .ok_or_else(|| CommandError::not_found(format!("there is no claim {key:.300?}")))?;
+pub(super) async fn delete(service: Arc<Service>, request: DeleteClaim) -> Result<DeleteClaim, CommandError> {
+    let key = &request.key;
+    if service.claims.table.get(key, |_| Some(())).is_none() {
+        return Err(CommandError::not_found(format!("there is no claim {key:.300?}")));
+    }
     service.claims.table.set(key, None);
-    Ok(json!({"key": key}))
+    saved(&service).await?;
+    Ok(request)
+}
+
+fn random_text(bytes: usize) -> Result<String, String> {
+    Ok(hexadecimal(&random()?[..bytes]))
 }
 
 fn row(service: &Service, key: String, claim: Claim) -> ClaimRow {

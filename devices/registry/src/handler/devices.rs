@@ -1,18 +1,18 @@
 //! Commands that add, change and remove devices.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use primer::{
-    Message,
-    face::{CommandError, Fields},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
+
+use primer::{Message, face::CommandError};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_devices::registration::{Registration, Stage, is_id};
-use serde_json::{Value, json};
 
-use super::{list::products, typed, unknown};
+use super::{list::products, saved, unknown};
 use crate::{
+    commands::{AddDevices, AddedDevices, ApproveDevice, RemoveDevice, RemovedDevice, UpdateDevice},
     limits::PAGE_MAX,
     registry::{check_disk, renew},
     service::Service,
@@ -32,16 +32,6 @@ struct Changes {
 }
 
 impl Changes {
-    fn take(mut fields: Fields) -> Result<Self, String> {
-        let changes = Self {
-            user: fields.text_if_any("user")?,
-            groups: typed(&mut fields, "groups", "a list of texts")?,
-            tags: typed(&mut fields, "tags", "an object with texts")?.unwrap_or_default(),
-            secret: typed(&mut fields, "secret", "true or false: the broker makes the secrets")?,
-        };
-        fields.finish().map(|()| changes)
-    }
-
     /// Returns the changed registration, and its new secret.
     fn apply(&self, before: &Registration) -> Result<(Registration, Option<String>), String> {
         let mut after = before.clone();
@@ -65,10 +55,9 @@ impl Changes {
 }
 
 /// Adds all of the devices, or none.
-pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSecret>, CommandError> {
-    let ids: Vec<String> = typed(&mut fields, "ids", "a list of texts")?.unwrap_or_default();
-    let mut changes = Changes::take(fields)?;
-    changes.secret.get_or_insert(true);
+pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<AddedDevices, CommandError> {
+    let AddDevices { ids, user, groups, tags, secret } = request;
+    let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret: secret.or(Some(true)) };
     if !(1..=PAGE_MAX).contains(&ids.len()) {
         return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers").into());
     }
@@ -85,39 +74,45 @@ pub(super) fn add(service: &Service, mut fields: Fields) -> Result<Vec<DeviceSec
     service.registry.check_room()?;
     let fresh =
         Registration { created_s: service.host.node().backend().clock().unix_ms() / 1_000, ..Registration::default() };
-    let add_one = |id: &String| {
+    let add_one = |id: &String| -> Result<_, CommandError> {
         let (mut new, secret) = changes.apply(&fresh)?;
         renew(&mut new, false)?;
         service.registry.update(id, |known| if known.is_none() { Ok(Some(new)) } else { Err(exists(id)) })?;
         Ok(DeviceSecret { id: id.clone(), secret })
     };
-    ids.iter().map(add_one).collect()
+    let devices = ids.iter().map(add_one).collect::<Result<_, _>>()?;
+    saved(&service).await?;
+    Ok(AddedDevices { devices })
 }
 
-pub(super) fn update(service: &Service, mut fields: Fields) -> Result<DeviceSecret, CommandError> {
-    let id = fields.text("id")?;
-    let changes = Changes::take(fields)?;
+pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Result<DeviceSecret, CommandError> {
+    let UpdateDevice { id, user, groups, tags, secret } = request;
+    let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret };
     let mut secret = None;
-    check_registered(service, &id)?;
+    check_registered(&service, &id)?;
     service.registry.update(&id, |known| {
         let (after, new) = changes.apply(&known.ok_or_else(|| unknown(&id))?)?;
         secret = new;
         Ok::<_, CommandError>(Some(after))
     })?;
+    saved(&service).await?;
     Ok(DeviceSecret { id, secret })
 }
 
-pub(super) fn approve(service: &Service, id: &str) -> Result<Value, CommandError> {
-    check_registered(service, id)?;
+pub(super) async fn approve(service: Arc<Service>, request: ApproveDevice) -> Result<ApproveDevice, CommandError> {
+    let id = &request.id;
+    check_registered(&service, id)?;
     service.registry.update(id, |known| match known.filter(|known| known.stage == Stage::Pending) {
         Some(known) => Ok(Some(Registration { stage: Stage::Unused, ..known })),
         None => Err(format!("the device {id:?} does not wait for approval")),
     })?;
-    Ok(json!({"id": id}))
+    saved(&service).await?;
+    Ok(request)
 }
 
 /// Removes all that the broker knows about a device: registration, session, presence, twins and announcements.
-pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, CommandError> {
+pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Result<RemovedDevice, CommandError> {
+    let id = request.id.as_str();
     if !is_id(id) {
         return Err(unknown(id));
     }
@@ -125,7 +120,7 @@ pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, Command
         service.sparkplug.as_ref().map(|_| sparkplug::devices_of(&service.presences, id)).unwrap_or_default();
     let born = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));
     let topics: Vec<String> =
-        products(service, id).into_iter().chain(born).flat_map(|product| product.topics).collect();
+        products(&service, id).into_iter().chain(born).flat_map(|product| product.topics).collect();
     let is_known = service.registry.get(id).is_some() || service.presences.get(id).is_some();
     let has_twins = service.twins.as_ref().is_some_and(|twins| twins.remove(id));
     if !is_known && !has_twins && topics.is_empty() {
@@ -139,7 +134,8 @@ pub(super) async fn remove(service: &Service, id: &str) -> Result<Value, Command
         let empty = Message::new([]).topic(topic).qos(1).retain(true);
         service.host.node().publish(empty).await.map_err(|error| error.to_string())?;
     }
-    Ok(json!({"id": id, "cleared": topics.len()}))
+    saved(&service).await?;
+    Ok(RemovedDevice { id: id.to_owned(), cleared: topics.len() })
 }
 
 fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {

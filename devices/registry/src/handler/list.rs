@@ -1,10 +1,10 @@
 //! Commands that read devices.
 
-use std::{cmp::Ordering, ops::Bound};
+use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
 use primer::{
     cluster::{Cluster, Peer},
-    face::{CommandError, Fields, KeyedTable},
+    face::{Call, CommandError, KeyedTable, within},
 };
 use primer_broker::bans::{self, BanKind};
 use primer_devices::{
@@ -13,8 +13,9 @@ use primer_devices::{
     registration::{Registration, Stage},
 };
 
-use super::{typed, unknown};
+use super::unknown;
 use crate::{
+    commands::{GetDevice, ListDevices, StatDevices},
     home_assistant,
     limits::{PAGE_MAX, PRODUCTS_MAX},
     service::Service,
@@ -27,46 +28,14 @@ type Known = (Option<Registration>, Option<Presence>);
 /// Rows of one device, not decoded.
 type Rows<'r> = (Option<&'r [u8]>, Option<&'r [u8]>);
 
-/// Conditions for the devices of a list.
-struct Selection {
-    /// Pattern of identifiers.
-    pattern: Option<String>,
-    online: Option<bool>,
-    registered: Option<bool>,
-    is_pending: bool,
-    group: Option<String>,
-    /// `NAME` or `NAME=VALUE`.
-    tag: Option<String>,
-    /// Range of the time at which a device was last seen.
-    seen_unix_ms: (Option<u64>, Option<u64>),
-    unix_ms: u64,
-}
-
-impl Selection {
-    fn take(fields: &mut Fields, unix_ms: u64) -> Result<Self, String> {
-        let mut ago = |name| {
-            let seconds = fields.number_if_any(name, &(0..=u64::MAX))?;
-            Ok::<_, String>(seconds.map(|seconds| unix_ms.saturating_sub(seconds.saturating_mul(1_000))))
-        };
-        Ok(Self {
-            seen_unix_ms: (ago("seen_within_s")?, ago("silent_for_s")?),
-            pattern: fields.text_if_any("match")?,
-            online: typed(fields, "online", "true or false")?,
-            registered: typed(fields, "registered", "true or false")?,
-            is_pending: fields.flag("pending")?,
-            group: fields.text_if_any("group")?,
-            tag: fields.text_if_any("tag")?,
-            unix_ms,
-        })
-    }
-
+impl ListDevices {
     /// Returns true if a device meets all conditions. Decodes only the rows that a condition needs.
-    fn has(&self, id: &str, (registration, presence): Rows<'_>) -> bool {
-        let asks_registration = self.is_pending || self.group.is_some() || self.tag.is_some();
-        let asks_presence = self.online.is_some() || self.seen_unix_ms != (None, None);
-        self.pattern.as_ref().is_none_or(|pattern| matches(pattern, id))
+    fn has(&self, id: &str, (registration, presence): Rows<'_>, unix_ms: u64) -> bool {
+        let asks_registration = self.pending == Some(true) || self.group.is_some() || self.tag.is_some();
+        let asks_presence = self.online.is_some() || self.seen_within_s.is_some() || self.silent_for_s.is_some();
+        self.r#match.as_ref().is_none_or(|pattern| matches(pattern, id))
             && self.registered.is_none_or(|registered| registered == registration.is_some())
-            && (!asks_presence || self.has_presence(presence.and_then(Presence::decode).as_ref()))
+            && (!asks_presence || self.has_presence(presence.and_then(Presence::decode).as_ref(), unix_ms))
             && (!asks_registration || registration.is_some_and(|row| self.has_registration(&Registration::decode(row))))
     }
 
@@ -75,16 +44,17 @@ impl Selection {
             Some((name, value)) => tags.get(name).is_some_and(|known| known == value),
             None => tags.contains_key(tag),
         };
-        (!self.is_pending || *stage == Stage::Pending)
+        (self.pending != Some(true) || *stage == Stage::Pending)
             && self.group.as_ref().is_none_or(|group| groups.contains(group))
             && self.tag.as_ref().is_none_or(has_tag)
     }
 
-    fn has_presence(&self, presence: Option<&Presence>) -> bool {
-        let seen = presence.map(|one| if one.is_online { self.unix_ms } else { one.last_seen_ms });
+    fn has_presence(&self, presence: Option<&Presence>, unix_ms: u64) -> bool {
+        let seen = presence.map(|one| if one.is_online { unix_ms } else { one.last_seen_ms });
+        let ago = |seconds: u64| Some(unix_ms.saturating_sub(seconds.saturating_mul(1_000)));
         self.online.is_none_or(|online| online == presence.is_some_and(|one| one.is_online))
-            && self.seen_unix_ms.0.is_none_or(|from| seen >= Some(from))
-            && self.seen_unix_ms.1.is_none_or(|to| seen <= Some(to))
+            && self.seen_within_s.is_none_or(|seconds| seen >= ago(seconds))
+            && self.silent_for_s.is_none_or(|seconds| seen <= ago(seconds))
     }
 }
 
@@ -136,18 +106,17 @@ impl<'t> Cursor<'t> {
     }
 }
 
-pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> Result<DevicePage, String> {
+pub(super) async fn list(service: Arc<Service>, request: ListDevices, call: Call) -> Result<DevicePage, CommandError> {
     /// Bytes of a row in JSON without its texts.
     const ROW_BYTES: usize = 400;
-    let selection = Selection::take(&mut fields, service.host.node().backend().clock().unix_ms())?;
-    let after = fields.text_if_any("after")?.unwrap_or_default();
-    let count = fields.count("max", 100, PAGE_MAX)?;
-    fields.finish()?;
+    let unix_ms = service.host.node().backend().clock().unix_ms();
+    let after = request.after.as_deref().unwrap_or_default();
+    let count = within("max", request.max, 100, 1..=PAGE_MAX)?;
     let mut devices = Vec::<DeviceRow>::new();
     let mut bytes = 0;
-    let peers = peers(service);
+    let peers = peers(&service);
     let [mut registrations, mut presences] =
-        [&service.registry.table, &service.presences.table].map(|table| Cursor::new(table, &after));
+        [&service.registry.table, &service.presences.table].map(|table| Cursor::new(table, after));
     for step in 1_usize.. {
         let (id, rows) = match (registrations.current(), presences.current()) {
             (Some((id, registration)), Some((other, presence))) => match id.cmp(other) {
@@ -159,13 +128,13 @@ pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> 
             (None, Some((id, presence))) => (id, (None, Some(presence))),
             (None, None) => break,
         };
-        if selection.has(id, rows) {
-            if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > room / 4 * 3) {
+        if request.has(id, rows, unix_ms) {
+            if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > call.room / 4 * 3) {
                 return Ok(DevicePage { next: Some(last.id.clone()), devices });
             }
             bytes += ROW_BYTES + 2 * (id.len() + rows.0.map_or(0, <[u8]>::len));
             let known = (rows.0.map(Registration::decode), rows.1.and_then(Presence::decode));
-            devices.push(row(service, &peers, id.to_owned(), known));
+            devices.push(row(&service, &peers, id.to_owned(), known));
         }
         let passed = [rows.0.is_some(), rows.1.is_some()];
         [&mut registrations, &mut presences]
@@ -180,21 +149,23 @@ pub(super) async fn list(service: &Service, mut fields: Fields, room: usize) -> 
     Ok(DevicePage { devices, next: None })
 }
 
-pub(super) fn counts(Service { registry, presences, twins, .. }: &Service) -> DeviceCounts {
+pub(super) async fn counts(service: Arc<Service>, _: StatDevices) -> Result<DeviceCounts, CommandError> {
+    let Service { registry, presences, twins, .. } = &*service;
     let pending = registry.pending();
     let online = presences.online();
-    DeviceCounts {
+    Ok(DeviceCounts {
         registered: registry.table.len().saturating_sub(pending) as u64,
         pending: pending as u64,
         online: online as u64,
         offline: presences.table.len().saturating_sub(online) as u64,
         has_twins: twins.is_some(),
-    }
+    })
 }
 
-pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, CommandError> {
+pub(super) async fn details(service: Arc<Service>, request: GetDevice) -> Result<DeviceDetails, CommandError> {
+    let id = request.id.as_str();
     let known = (service.registry.get(id), service.presences.get(id));
-    let mut products = products(service, id);
+    let mut products = products(&service, id);
     let twins = service.twins.as_ref().map(|one| one.names(id)).unwrap_or_default();
     if known == (None, None) && products.is_empty() && twins.is_empty() {
         return Err(unknown(id));
@@ -209,7 +180,7 @@ pub(super) fn details(service: &Service, id: &str) -> Result<DeviceDetails, Comm
     let connects = counters.connects;
     let refusals = counters.refusals;
     Ok(DeviceDetails {
-        row: row(service, &peers(service), id.to_owned(), known),
+        row: row(&service, &peers(&service), id.to_owned(), known),
         connects,
         refusals,
         messages,

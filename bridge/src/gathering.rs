@@ -1,0 +1,104 @@
+//! Figures of bridges for the whole cluster (docs/decisions/0079): the state from the node that runs a bridge, and the
+//! sum of the counters of all nodes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use primer::{
+    cluster::{Call, Calls, Replies},
+    face::CommandError,
+};
+use primer_broker::bridging::Repeat;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    commands::BridgeList,
+    registry::Registry,
+    status::{BridgeCounters, BridgeStatus, Phase},
+};
+
+/// Asks a node for the bridge `name`, or for all bridges.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct AskBridges {
+    pub(crate) name: Option<String>,
+}
+
+impl Call for AskBridges {
+    const CHANNEL: &'static str = "$cluster/bridges/figures";
+    type Reply = BridgeList;
+}
+
+/// Lets this node answer the other nodes.
+pub(crate) fn serve(registry: &Arc<Registry>) {
+    let weak = Arc::downgrade(registry);
+    Calls::serve(registry.node().backend().channels(), move |question: AskBridges| {
+        let registry = weak.upgrade();
+        async move { Some(question.at_this_node(&*registry?).await) }
+    });
+}
+
+impl AskBridges {
+    pub(crate) async fn at_this_node(&self, registry: &Registry) -> BridgeList {
+        let name = self.name.as_deref();
+        let bridges = registry.statuses(|one| name.is_none_or(|name| one.supervisor.bridge.name == name)).await;
+        let reasons = [("looped", Repeat::Looped), ("seen", Repeat::Seen), ("ring", Repeat::Ring)];
+        let repeats = reasons.map(|(reason, repeat)| (reason.to_owned(), registry.around.broker.repeats(repeat)));
+        BridgeList { bridges, repeats: repeats.into(), missing: Vec::new() }
+    }
+
+    /// Returns the figures of all nodes, or of the node `only`.
+    pub(crate) async fn in_cluster(&self, registry: &Registry, only: Option<&str>) -> Result<BridgeList, CommandError> {
+        let own = self.at_this_node(registry);
+        let Replies { by_node, missing } = registry.node().backend().call_all(self, only, own).await?;
+        let mut repeats = BTreeMap::new();
+        let mut statuses = Vec::new();
+        for (node, part) in by_node {
+            add_by_reason(&mut repeats, part.repeats);
+            statuses.extend(part.bridges.into_iter().map(|status| (runs_at(&status, &node), status)));
+        }
+        // The first status of a name gives the state. The sort is stable, so among equals that is the local one.
+        statuses.sort_by_key(|(is_running, _)| !is_running);
+        let mut bridges = BTreeMap::<String, BridgeStatus>::new();
+        for (_, status) in statuses {
+            match bridges.get_mut(&status.name) {
+                Some(first) => add_counters(&mut first.counters, status.counters),
+                None => drop(bridges.insert(status.name.clone(), status)),
+            }
+        }
+        Ok(BridgeList { bridges: bridges.into_values().collect(), repeats, missing })
+    }
+}
+
+/// Returns true if the node that has reported a status runs the bridge. A former runner may still find its name there.
+fn runs_at(status: &BridgeStatus, node: &str) -> bool {
+    status.node.as_deref() == Some(node) && status.state != Phase::Standby
+}
+
+fn add_counters(all: &mut BridgeCounters, more: BridgeCounters) {
+    for (sum, count) in [
+        (&mut all.connects, more.connects),
+        (&mut all.sent, more.sent),
+        (&mut all.acknowledged, more.acknowledged),
+        (&mut all.again, more.again),
+        (&mut all.received, more.received),
+        (&mut all.looped, more.looped),
+        (&mut all.seen, more.seen),
+        (&mut all.ring, more.ring),
+        (&mut all.echo, more.echo),
+        (&mut all.unchanged, more.unchanged),
+        (&mut all.unwanted, more.unwanted),
+        (&mut all.superseded, more.superseded),
+        (&mut all.denied, more.denied),
+    ] {
+        *sum = sum.saturating_add(count);
+    }
+    all.held_s += more.held_s;
+    add_by_reason(&mut all.refused, more.refused);
+    add_by_reason(&mut all.refused_here, more.refused_here);
+}
+
+fn add_by_reason(all: &mut BTreeMap<String, u64>, more: BTreeMap<String, u64>) {
+    for (reason, count) in more {
+        let sum = all.entry(reason).or_default();
+        *sum = sum.saturating_add(count);
+    }
+}

@@ -1,0 +1,219 @@
+//! Handler of the [commands](crate::commands) about bridges.
+
+use std::sync::{Arc, Weak, atomic::Ordering};
+
+use primer::face::{CommandError, Router, stored};
+use primer_broker::inspect::model::Finding;
+use serde_json::{Map, Value};
+
+use crate::{
+    bridge::Bridge,
+    commands::{
+        BridgeDetails, BridgeList, BridgeRetried, BridgeSynced, BridgeTrial, CreateBridge, DeleteBridge, GetBridge,
+        ListAlarms, ListBridges, PauseBridge, ResumeBridge, RetryBridge, SyncBridge, TestBridge, UpdateBridge,
+        WithBridge,
+    },
+    definition::{BridgeDefinition, HIDDEN},
+    gathering::AskBridges,
+    limits::BRIDGES_MAX,
+    registry::Registry,
+    report,
+    supervisor::{self, PAUSED},
+    trial,
+};
+
+/// Extension that a password file needs in a command. A command could otherwise send any file to any address.
+const PASSWORD_EXTENSION: &str = "password";
+
+pub(crate) fn router(registry: Weak<Registry>) -> Router<Arc<Registry>> {
+    Router::new(move || registry.upgrade())
+        .on(list)
+        .on(list_alarms)
+        .on(get)
+        .on(create)
+        .on(update)
+        .on(delete)
+        .on(pause)
+        .on(resume)
+        .on(retry)
+        .on(sync)
+        .on(test)
+}
+
+async fn list(registry: Arc<Registry>, request: ListBridges) -> Result<BridgeList, CommandError> {
+    AskBridges { name: None }.in_cluster(&registry, request.node.as_deref()).await
+}
+
+async fn list_alarms(registry: Arc<Registry>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
+    Ok(registry.statuses(|_| true).await.iter().flat_map(report::alarms).collect())
+}
+
+async fn get(registry: Arc<Registry>, GetBridge { name, node }: GetBridge) -> Result<BridgeDetails, CommandError> {
+    let bridge = find(&registry, &name)?;
+    details(&bridge, AskBridges { name: Some(name) }.in_cluster(&registry, node.as_deref()).await?)
+}
+
+async fn create(registry: Arc<Registry>, request: CreateBridge) -> Result<BridgeDetails, CommandError> {
+    define(&registry, &request.name, request.definition, true)?;
+    release(&registry, &request.name)?;
+    changed(&registry, &request.name).await
+}
+
+async fn update(registry: Arc<Registry>, request: UpdateBridge) -> Result<BridgeDetails, CommandError> {
+    define(&registry, &request.name, request.definition, false)?;
+    changed(&registry, &request.name).await
+}
+
+async fn delete(registry: Arc<Registry>, DeleteBridge { name }: DeleteBridge) -> Result<BridgeDetails, CommandError> {
+    let last = at_this_node(&registry, &name).await?;
+    {
+        let mut state = registry.state.lock();
+        refuse_configured(state.configured.contains_key(&name), &name)?;
+        registry.define(&mut state, &name, None)?;
+    }
+    stored(registry.node()).await?;
+    Ok(last)
+}
+
+async fn pause(registry: Arc<Registry>, PauseBridge { name }: PauseBridge) -> Result<BridgeDetails, CommandError> {
+    find(&registry, &name)?.remember(PAUSED, &true);
+    registry.tick(&mut registry.state.lock());
+    changed(&registry, &name).await
+}
+
+async fn resume(registry: Arc<Registry>, ResumeBridge { name }: ResumeBridge) -> Result<BridgeDetails, CommandError> {
+    if registry.state.lock().running.get(&name).is_some_and(|one| one.supervisor.lacks_secrets) {
+        let why = format!("a dump has left out the secrets of this bridge: `primer bridge update {name}` sets them");
+        return Err(why.into());
+    }
+    find(&registry, &name)?.remember(PAUSED, &false);
+    release(&registry, &name)?;
+    changed(&registry, &name).await
+}
+
+async fn retry(registry: Arc<Registry>, request: RetryBridge) -> Result<WithBridge<BridgeRetried>, CommandError> {
+    let bridge = find(&registry, &request.name)?;
+    bridge.orders.send_modify(|orders| orders.retries += 1);
+    let moved = if request.dead_letters == Some(true) { return_letters(&bridge).await } else { 0 };
+    Ok(WithBridge { outcome: BridgeRetried { moved }, bridge: changed(&registry, &request.name).await? })
+}
+
+async fn sync(registry: Arc<Registry>, request: SyncBridge) -> Result<WithBridge<BridgeSynced>, CommandError> {
+    let name = &request.name;
+    let bridge = find(&registry, name)?;
+    bridge.wants_replay.store(true, Ordering::Relaxed);
+    bridge.orders.send_modify(|_| ()); // wakes the link
+    let outlet = registry.state.lock().running.get(name).map(|one| Arc::clone(&one.supervisor.outlet));
+    let outlet = outlet.ok_or_else(|| unknown(name))?;
+    let queued = supervisor::copy_retained(&bridge, &outlet, 0..outlet.routes.len()).await;
+    let queued = queued.ok_or_else(CommandError::not_stored)?;
+    Ok(WithBridge { outcome: BridgeSynced { queued }, bridge: changed(&registry, name).await? })
+}
+
+async fn test(registry: Arc<Registry>, TestBridge { name }: TestBridge) -> Result<BridgeTrial, CommandError> {
+    let steps = trial::run(&*find(&registry, &name)?).await;
+    Ok(BridgeTrial { name, steps })
+}
+
+fn unknown(name: &str) -> CommandError {
+    CommandError::not_found(format!("there is no bridge {name:?}: `primer bridge ls` lists them"))
+}
+
+fn refuse_configured(is_configured: bool, name: &str) -> Result<(), String> {
+    let why =
+        format!("the bridge {name:?} is in the configuration: change [bridges.{name}] there, and reload (SIGHUP)");
+    if is_configured { Err(why) } else { Ok(()) }
+}
+
+fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, CommandError> {
+    registry.state.lock().running.get(name).map(|one| Arc::clone(&one.supervisor.bridge)).ok_or_else(|| unknown(name))
+}
+
+/// Lets a bridge connect that comes from a dump.
+fn release(registry: &Registry, name: &str) -> Result<(), String> {
+    primer_broker::restored::release_bridge(registry.node(), name).map_err(|error| error.to_string())?;
+    registry.tick(&mut registry.state.lock());
+    Ok(())
+}
+
+/// Waits until a change is durable, and returns the bridge. The other nodes may not know the change yet.
+async fn changed(registry: &Registry, name: &str) -> Result<BridgeDetails, CommandError> {
+    stored(registry.node()).await?;
+    at_this_node(registry, name).await
+}
+
+async fn at_this_node(registry: &Registry, name: &str) -> Result<BridgeDetails, CommandError> {
+    let bridge = find(registry, name)?;
+    details(&bridge, AskBridges { name: Some(name.to_owned()) }.at_this_node(registry).await)
+}
+
+/// Joins the definition of a bridge with the only status of a list.
+fn details(bridge: &Bridge, mut list: BridgeList) -> Result<BridgeDetails, CommandError> {
+    let status = list.bridges.pop().ok_or_else(|| unknown(&bridge.name))?;
+    let definition = bridge.orders.borrow().plan.definition.without_secrets().to_keys();
+    Ok(BridgeDetails { status, definition, missing: list.missing })
+}
+
+/// Creates a bridge, or changes the given keys of a bridge. `null` stands for the default.
+fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: bool) -> Result<(), CommandError> {
+    let mut state = registry.state.lock();
+    let present = state.running.get(name);
+    refuse_configured(present.is_some_and(|one| one.is_configured), name)?;
+    let present = present.map(|one| one.supervisor.orders().plan.definition.clone());
+    if present.is_none() && !is_new {
+        return Err(unknown(name));
+    } else if present.is_none() && state.running.len() >= BRIDGES_MAX {
+        return Err(format!("a broker has {BRIDGES_MAX} bridges at most").into());
+    }
+    let mut keys = present.as_ref().filter(|_| !is_new).map(BridgeDefinition::to_keys).unwrap_or_default();
+    let shown = present.as_ref().map(|present| present.without_secrets().to_keys()).unwrap_or_default();
+    for (key, value) in changes {
+        if value.is_null() {
+            keys.remove(&key);
+        } else if is_new || shown.get(&key) != Some(&value) {
+            // The output of `getBridge` can be sent back: a hidden secret stays as it is.
+            if value.to_string().contains(&format!("{HIDDEN}\"")) {
+                return Err(format!(
+                    "{key}: {HIDDEN} stands for a hidden secret; give the whole value with its secrets"
+                )
+                .into());
+            }
+            let one = Map::from_iter([(key.clone(), value.clone())]);
+            serde_json::from_value::<BridgeDefinition>(one.into()).map_err(|error| format!("{key}: {error}"))?;
+            keys.insert(key, value);
+        }
+    }
+    let mut definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
+    definition.check(name).map_err(|error| error.to_string())?;
+    if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
+        return Err(why.into());
+    }
+    for (key, file) in definition.files_mut() {
+        if file.is_relative() {
+            return Err(format!("{key}: give the whole path of {} at the broker's machine", file.display()).into());
+        } else if key == "password_file" && file.extension().is_none_or(|extension| extension != PASSWORD_EXTENSION) {
+            return Err(format!("{key}: in a command, the name of the file ends with .{PASSWORD_EXTENSION}").into());
+        }
+    }
+    if is_new && present.is_some_and(|present| present != definition) {
+        return Err(CommandError::exists(format!(
+            "the bridge {name:?} exists, with another definition: use `primer bridge update`"
+        )));
+    }
+    Ok(registry.define(&mut state, name, Some(&definition))?)
+}
+
+/// Moves the dead letters back into the lanes, and returns their number.
+async fn return_letters(bridge: &Bridge) -> usize {
+    let lanes = Arc::clone(&bridge.orders.borrow().lanes);
+    let mut moved = 0;
+    for lane in &*lanes {
+        if let Some(letters) = bridge.broker.node().find_queue(&format!("$dead/{}", lane.queue.name())) {
+            match letters.move_to(Some(&lane.queue), usize::MAX).await {
+                Ok(done) => moved += done.moved,
+                Err(error) => tracing::warn!("Dead letters of a bridge may not have returned: {error}"),
+            }
+        }
+    }
+    moved
+}

@@ -1,0 +1,261 @@
+//! Handler of the [commands](super::commands) about the cluster.
+
+use std::sync::{Arc, Weak};
+
+use primer::{
+    cluster::{Cluster, NodeId, Peer, Presence, blocked_pairs},
+    face::{CommandError, Empty, Router, stored},
+    tls,
+};
+
+use super::{
+    Invitation, Secret,
+    commands::{
+        BlockedLink, Create, Drain, Forget, Forgotten, GetStatus, Heals, Invited, Join, Joined, Leave, Left, ListHeals,
+        Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Resume, Rotate, Rotated, Uncopied,
+    },
+    questions,
+    sessions::leaving,
+};
+use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
+
+const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
+
+const RESTORED: &str = "this broker was restored from a dump, and stays alone: `primer cluster join` connects it";
+
+const CONFIGURED: &str = "the configuration names a cluster: join that one without a line. For another cluster or a \
+    new secret, change the configuration, and restart the broker";
+
+const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
+    them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
+    empty data directory. If no other node has these messages, add --with-messages";
+
+pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
+    Router::new(move || hub.upgrade())
+        .on(status)
+        .on(create)
+        .on(join)
+        .on(rotate)
+        .on(leave)
+        .on(forget)
+        .on(readmit)
+        .on(ready)
+        .on(drain)
+        .on(resume)
+        .on(heals)
+        .on(promote)
+}
+
+/// Returns the cluster, or the reason why the broker is alone.
+fn cluster(hub: &Hub) -> Result<&Cluster, &'static str> {
+    let why_alone = if restored::holds_cluster(&hub.plane.node) { RESTORED } else { ALONE };
+    hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone)
+}
+
+async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
+    super::leave(&hub, cluster(&hub)?).await?;
+    Ok(Left { is_configured: hub.options.cluster.secret.is_some() })
+}
+
+async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError> {
+    let cluster = cluster(&hub)?;
+    let node = request.node.map_or(Ok(cluster.node()), |name| find(cluster, &name).map(|peer| peer.id))?;
+    let objection = questions::objection(&hub, cluster, node).await;
+    Ok(Readiness {
+        is_ready: objection.is_none(),
+        objections: objection.into_iter().map(str::to_owned).collect(),
+        only_here: (node == cluster.node()).then(|| only_here(&hub)),
+    })
+}
+
+async fn drain(hub: Arc<Hub>, _: Drain) -> Result<Uncopied, CommandError> {
+    cluster(&hub)?;
+    if !leaving::has_successor(&hub) {
+        return Err("no other node can take the sessions: `primer cluster status` shows the nodes".into());
+    }
+    if !leaving::drain(&hub, DRAIN_PATIENCE).await {
+        return Err(CommandError::unavailable(leaving::NOT_DRAINED));
+    }
+    Ok(Uncopied { only_here: only_here(&hub) })
+}
+
+async fn resume(hub: Arc<Hub>, _: Resume) -> Result<Uncopied, CommandError> {
+    cluster(&hub)?;
+    leaving::set_draining(&hub, false);
+    Ok(Uncopied { only_here: only_here(&hub) })
+}
+
+async fn heals(hub: Arc<Hub>, _: ListHeals) -> Result<Heals, CommandError> {
+    cluster(&hub)?;
+    Ok(Heals { heals: hub.replication.heals.lock().clone().into() })
+}
+
+/// Returns the number of messages that are never copied.
+fn only_here(hub: &Hub) -> usize {
+    let local = hub.plane.node.infos().into_iter().filter(|queue| queue.definition.local);
+    hub.plane.delayed.len() + local.map(|queue| queue.messages).sum::<usize>()
+}
+
+/// Returns true if any message waits in a queue or a session, or for its time.
+fn has_messages(hub: &Hub) -> bool {
+    hub.delayed() > 0
+        || hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
+        || hub.registry.all().iter().any(|session| !session.lock().queue.is_empty())
+}
+
+async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {
+    if hub.plane.node.cluster().is_none() {
+        if super::invitation(&hub).is_some() {
+            return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
+        }
+        super::join_now(&hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
+    }
+    invite(&hub)
+}
+
+fn new_secret() -> Result<Secret, &'static str> {
+    Secret::generate().map_err(|_| "the system gives no random bytes")
+}
+
+/// Returns the line that starts another node.
+fn invite(hub: &Hub) -> Result<Invited, CommandError> {
+    let secret = tls::newest_secret(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
+    let invitation = Invitation { secret, seeds: vec![super::own_address(hub)] };
+    Ok(Invited { join: invitation.to_string(), is_kept: super::is_kept(hub) })
+}
+
+async fn join(hub: Arc<Hub>, Join { join: line, with_messages }: Join) -> Result<Joined, CommandError> {
+    if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub) {
+        return Err(WOULD_REPEAT.into());
+    }
+    let invitation = match line {
+        Some(_) if hub.plane.node.cluster().is_none() && hub.options.cluster.secret.is_some() => {
+            return Err(CONFIGURED.into());
+        }
+        Some(line) => {
+            let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
+            invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+            super::join_now(&hub, &invitation).await?;
+            invitation
+        }
+        None => {
+            let known = super::invitation(&hub).ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
+            super::rejoin(&hub, &known).await?;
+            known
+        }
+    };
+    restored::release_all(&hub.plane.node).map_err(|error| error.to_string())?;
+    stored(&hub.plane.node).await?;
+    Ok(Joined { seeds: invitation.seeds })
+}
+
+async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
+    let cluster = cluster(&hub)?;
+    let node = &hub.plane.node;
+    let given = super::invitation(&hub).ok_or(ALONE)?.secret;
+    tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
+    if let Some(known) = cluster.routes_known() {
+        // A node that does not answer gets the secret when it returns.
+        let _ = known.wait().await;
+    }
+    stored(node).await?;
+    let absent = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
+    Ok(Rotated { invited: invite(&hub)?, absent })
+}
+
+fn name_of(peer: &Peer) -> String {
+    if peer.member.name.is_empty() { peer.id.to_string() } else { peer.member.name.clone() }
+}
+
+async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
+    let peers = cluster(&hub)?.peers();
+    let name = |id| peers.iter().find(|peer| peer.id == id).map(name_of);
+    let node = |peer: &Peer| {
+        let link = peer.link.as_ref();
+        let state = match link.map(|link| link.presence) {
+            None => "here",
+            Some(Presence::Steady) if link.is_some_and(|link| link.is_syncing) => "syncing",
+            Some(Presence::Steady) => "connected",
+            Some(Presence::Quiet) => "silent",
+            Some(Presence::Lost) => "lost",
+        };
+        Member {
+            id: peer.id.to_string(),
+            name: name_of(peer),
+            zone: peer.member.zone.clone(),
+            version: peer.member.version.clone(),
+            addresses: peer.member.addresses.clone(),
+            state: state.to_owned(),
+            is_draining: peer.member.is_draining && !peer.member.is_witness,
+            is_witness: peer.member.is_witness,
+            is_program: peer.member.is_program,
+            is_full: peer.member.is_full,
+            is_unwritable: peer.member.is_unwritable,
+            is_unsteady: link.is_some_and(|link| link.is_unsteady),
+            is_slow: link.is_some_and(|link| link.is_slow),
+            copy_at: peer.copy_at.clone(),
+            feature_level: peer.member.level,
+            clock: link.and_then(|link| link.skew).map(|skew| skew.name().to_owned()),
+            through: link.and_then(|link| link.through).and_then(name),
+            heard_ms_ago: link.map(|link| link.heard_ms_ago),
+            waiting_bytes: link.map(|link| link.waiting_bytes as u64),
+        }
+    };
+    let nodes = peers.iter().map(node).collect();
+    let (voters, are_voters_known) = hub.plane.node.backend().voters();
+    let pair = |(from, to)| BlockedLink { from: name_of(from), to: name_of(to) };
+    let blocked = blocked_pairs(&peers).into_iter().map(pair).collect();
+    Ok(Members { nodes, blocked, voters, are_voters_known })
+}
+
+fn find(cluster: &Cluster, name: &str) -> Result<Peer, String> {
+    let mut named = cluster.peers().into_iter().filter(|peer| name_of(peer) == name || peer.id.to_string() == name);
+    match (named.next(), named.next()) {
+        (None, _) => Err(format!("there is no node {name:?}: `primer cluster status` lists them")),
+        (Some(one), None) => Ok(one),
+        _ => Err(format!("several nodes have the name {name:?}: give the identifier of one")),
+    }
+}
+
+fn identifier(text: &str) -> Option<NodeId> {
+    u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
+}
+
+async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<Forgotten, CommandError> {
+    let cluster = cluster(&hub)?;
+    let node = match find(cluster, &name) {
+        Ok(peer) if peer.id == cluster.node() => {
+            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster").into());
+        }
+        Ok(peer) if peer.is_steady() && !force => {
+            return Err(format!(
+                "the node {name:?} is connected: stop it first, or run `primer cluster leave` there. If it is not \
+                 yours, `--force` throws it out"
+            )
+            .into());
+        }
+        Ok(peer) => peer.id,
+        Err(why) => identifier(&name).ok_or(why)?, // no node that has heard of it may be running any more
+    };
+    cluster.forget(node);
+    stored(&hub.plane.node).await?;
+    Ok(Forgotten { name, id: node.to_string() })
+}
+
+async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
+    let cluster = cluster(&hub)?;
+    if !identifier(&id).is_some_and(|node| cluster.readmit(node)) {
+        let why = format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused");
+        return Err(why.into());
+    }
+    stored(&hub.plane.node).await?;
+    Ok(Readmitted { id })
+}
+
+async fn promote(hub: Arc<Hub>, request: Promote) -> Result<Empty, CommandError> {
+    if request.accept_loss != Some(true) {
+        return Err("records of logs may be lost: say so with `accept_loss`".into());
+    }
+    hub.plane.node.promote().await?;
+    Ok(Empty {})
+}

@@ -1,0 +1,191 @@
+//! Handler of the [commands](crate::commands) about devices.
+
+mod claims;
+mod devices;
+mod list;
+
+use std::sync::{Arc, Weak};
+
+use primer::face::{CommandError, Router, stored, within};
+use primer_broker::{
+    bans::{self, Ban, BanKind},
+    inspect::model::{Finding, Severity},
+};
+use primer_core::readable::span;
+use primer_devices::twin::{ShadowId, ShadowOperation, ShadowRejection, list_named_shadows};
+use serde_json::Value;
+
+use crate::{
+    commands::{
+        AddBan, BanList, DeleteTwin, EndBan, EndedBan, GetTwin, ListAlarms, ListBans, ListTwins, Rebirth, RebirthAsked,
+        UpdateTwin,
+    },
+    service::Service,
+    status::TwinAnswer,
+    twins::Twins,
+};
+
+/// Longest time for a ban or a claim, in seconds.
+const CENTURY_S: u64 = 100 * 366 * 86_400;
+
+pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
+    Router::new(move || service.upgrade())
+        .on_call(list::list)
+        .on(list::counts)
+        .on(list::details)
+        .on(devices::add)
+        .on(devices::update)
+        .on(devices::approve)
+        .on(devices::remove)
+        .on(claims::list)
+        .on(claims::create)
+        .on(claims::delete)
+        .on(list_bans)
+        .on(ban)
+        .on(unban)
+        .on(get_twin)
+        .on(update_twin)
+        .on(delete_twin)
+        .on(list_twins)
+        .on(rebirth)
+        .on(alarms)
+}
+
+/// Waits until the changes of the registry are on the disk. Commands that take rights away work without a disk as well.
+async fn saved(service: &Service) -> Result<(), CommandError> {
+    if !service.saver.durable().await {
+        return Err(CommandError::not_stored());
+    }
+    stored(service.host.node()).await
+}
+
+async fn list_bans(service: Arc<Service>, _: ListBans) -> Result<BanList, CommandError> {
+    Ok(BanList { bans: bans::all(service.host.node()) })
+}
+
+async fn ban(service: Arc<Service>, request: AddBan) -> Result<Ban, CommandError> {
+    let (kind, who) = banned(request.r#as, &request.who)?;
+    let at_unix_ms = service.host.node().backend().clock().common_unix_ms();
+    let until_unix_ms = Some(at_unix_ms + duration_ms(request.seconds, 86_400)?);
+    let reason = request.reason.unwrap_or_default();
+    let ban = Ban { kind, who, by: "command".to_owned(), reason, at_unix_ms, until_unix_ms };
+    service.host.set_ban(kind, &ban.who, Some(&ban)).map_err(|error| error.to_string())?;
+    saved(&service).await?;
+    Ok(ban)
+}
+
+async fn unban(service: Arc<Service>, request: EndBan) -> Result<EndedBan, CommandError> {
+    let (kind, who) = banned(request.r#as, &request.who)?;
+    if bans::get(service.host.node(), kind, &who).is_none() {
+        return Err(CommandError::not_found(format!("there is no ban of {who:?}")));
+    }
+    service.host.set_ban(kind, &who, None).map_err(|error| error.to_string())?;
+    saved(&service).await?;
+    Ok(EndedBan { who })
+}
+
+/// Returns the kind of a ban, and `who` in canonical form.
+fn banned(kind: Option<BanKind>, who: &str) -> Result<(BanKind, String), String> {
+    let kind = kind.unwrap_or(BanKind::ClientId);
+    Ok((kind, kind.canonical(who).map_err(|wanted| format!("`who` is to be {wanted}"))?))
+}
+
+fn twins(service: &Service) -> Result<&Twins, CommandError> {
+    service
+        .twins
+        .as_ref()
+        .ok_or_else(|| CommandError::not_found("there is no twin, because twins are off: set devices.twin = true"))
+}
+
+async fn get_twin(service: Arc<Service>, GetTwin { id, name }: GetTwin) -> Result<TwinAnswer, CommandError> {
+    twin(&service, ShadowOperation::Get, &id, name.as_deref(), "").await
+}
+
+async fn update_twin(service: Arc<Service>, request: UpdateTwin) -> Result<TwinAnswer, CommandError> {
+    // A text is passed on as it is, so that a face can leave all errors to the shadow service.
+    let payload = match request.document {
+        Some(Value::String(text)) => text,
+        document => document.map(|document| document.to_string()).unwrap_or_default(),
+    };
+    twin(&service, ShadowOperation::Update, &request.id, request.name.as_deref(), &payload).await
+}
+
+async fn delete_twin(service: Arc<Service>, DeleteTwin { id, name }: DeleteTwin) -> Result<TwinAnswer, CommandError> {
+    twin(&service, ShadowOperation::Delete, &id, name.as_deref(), "").await
+}
+
+async fn twin(
+    service: &Service,
+    operation: ShadowOperation,
+    thing: &str,
+    name: Option<&str>,
+    payload: &str,
+) -> Result<TwinAnswer, CommandError> {
+    let id = ShadowId { thing, name: name.filter(|name| !name.is_empty()) };
+    let outcome = twins(service)?.ask(id, operation, payload.as_bytes()).await.ok_or_else(CommandError::stopping)?;
+    Ok(twin_answer(outcome.rejection.as_ref(), &outcome.reply.payload))
+}
+
+async fn list_twins(service: Arc<Service>, request: ListTwins) -> Result<TwinAnswer, CommandError> {
+    let size = request.max.map(|size| size as usize);
+    let names = twins(&service)?.names(&request.id);
+    let unix_ms = service.host.node().backend().clock().common_unix_ms();
+    let named = names.iter().map(String::as_str).filter(|name| !name.is_empty());
+    Ok(match list_named_shadows(named, request.after.as_deref(), size, unix_ms) {
+        Ok(body) => twin_answer(None, &body),
+        Err(rejection) => twin_answer(Some(&rejection), &rejection.body(None, unix_ms)),
+    })
+}
+
+fn twin_answer(rejection: Option<&ShadowRejection>, body: &[u8]) -> TwinAnswer {
+    TwinAnswer {
+        status: rejection.map_or(200, ShadowRejection::status),
+        error_type: rejection.map(|rejection| rejection.error_type().to_owned()),
+        body: serde_json::from_slice(body).unwrap_or_default(),
+    }
+}
+
+async fn rebirth(service: Arc<Service>, Rebirth { id }: Rebirth) -> Result<RebirthAsked, CommandError> {
+    let aware = service.sparkplug.as_ref().ok_or("Sparkplug is off: set devices.sparkplug = true")?;
+    let command = aware.rebirth(&id).ok_or("`id` is to be GROUP/NODE or spBv1.0/GROUP/NODE")?;
+    let topic = command.topic_name().map(str::to_owned);
+    service.host.node().publish(command).await.map_err(|error| error.to_string())?;
+    Ok(RebirthAsked { id, topic })
+}
+
+async fn alarms(service: Arc<Service>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
+    const ALARMS_MAX: usize = 20;
+    let now_ms = service.host.node().backend().clock().now_ms();
+    let flapping = service.flapping.lock();
+    let alarms = flapping.contests(now_ms).take(ALARMS_MAX).map(|(id, contest)| {
+        let (holder, other) = contest.addresses;
+        let left = span(contest.until_ms.saturating_sub(now_ms));
+        Finding {
+            severity: Severity::Fault,
+            name: "flapping".to_owned(),
+            text: format!(
+                "two devices call themselves {id}: the one at {holder} stays, the one at {other} waits {left}"
+            ),
+            advice: "give each device a client identifier of its own".to_owned(),
+            client: Some(id.to_owned()),
+            ..Finding::default()
+        }
+    });
+    let full = service.twins.as_ref().filter(|twins| twins.room() < twins.table.bytes() / 10).map(|_| Finding {
+        severity: Severity::Warning,
+        name: "twins_full".to_owned(),
+        text: "the twins have over 90 % of their room, and updates that need more are rejected".to_owned(),
+        advice: "remove devices, or raise --memory-limit and --disk-limit".to_owned(),
+        ..Finding::default()
+    });
+    Ok(alarms.chain(full).collect())
+}
+
+/// Returns the duration of a ban or a claim.
+fn duration_ms(seconds: Option<u64>, default_s: u64) -> Result<u64, String> {
+    Ok(within("seconds", seconds, default_s, 1..=CENTURY_S)? * 1_000)
+}
+
+fn unknown(id: &str) -> CommandError {
+    CommandError::not_found(format!("there is no device {id:.300?}"))
+}

@@ -1,0 +1,103 @@
+//! Rules with their figures, of this node and of the whole cluster (docs/decisions/0079).
+
+use std::sync::Arc;
+
+use primer::{
+    cluster::{Call, Calls, Replies},
+    face::CommandError,
+};
+use primer_core::address::queue_topic;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Shared,
+    member::Member,
+    rule_queue::RuleQueue,
+    view::{millis, queue_of},
+};
+use crate::{
+    commands::{RuleFigures, RuleRow},
+    edges::Destination,
+    message::Stage,
+};
+
+/// Asks a node for its rules.
+#[derive(Clone, Serialize, Deserialize)]
+struct AskRules {}
+
+impl Call for AskRules {
+    const CHANNEL: &'static str = "$cluster/rules/figures";
+    type Reply = Vec<RuleRow>;
+}
+
+/// Lets this node answer the other nodes.
+pub(super) fn serve(shared: &Arc<Shared>) {
+    let weak = Arc::downgrade(shared);
+    Calls::serve(shared.node.backend().channels(), move |_: AskRules| {
+        let shared = weak.upgrade();
+        async move { Some(of_this_node(&*shared?)) }
+    });
+}
+
+/// Returns the rules of all nodes, or of the node `only`, and the nodes that are missing.
+pub(super) async fn of_cluster(
+    shared: &Shared,
+    only: Option<&str>,
+) -> Result<(Vec<RuleRow>, Vec<String>), CommandError> {
+    let own = async { of_this_node(shared) };
+    let Replies { by_node, missing } = shared.node.backend().call_all(&AskRules {}, only, own).await?;
+    let mut parts = by_node.into_iter().map(|(_, rows)| rows);
+    let mut all = parts.next().unwrap_or_default();
+    for row in parts.flatten() {
+        match all.iter_mut().find(|known| known.id == row.id) {
+            Some(known) => absorb(&mut known.figures, row.figures),
+            None => all.push(row),
+        }
+    }
+    Ok((all, missing))
+}
+
+fn absorb(all: &mut RuleFigures, other: RuleFigures) {
+    // The nodes have copies of one queue, so a sum would count a message twice.
+    all.waiting = all.waiting.max(other.waiting);
+    all.is_resting |= other.is_resting;
+    all.stats.absorb(other.stats);
+    all.last_failure = all.last_failure.take().or(other.last_failure);
+}
+
+fn of_this_node(shared: &Shared) -> Vec<RuleRow> {
+    shared.members().iter().map(|member| row(shared, member)).collect()
+}
+
+fn row(shared: &Shared, member: &Member) -> RuleRow {
+    let rule = member.rule();
+    let current = Arc::clone(&shared.guards.current.read());
+    let targets = current.ruleset.destinations.get(&*member.id).into_iter().flatten().map(|one| match one {
+        Destination::Topic(topic) => topic.clone(),
+        Destination::Queue(queue) => queue_topic(queue),
+    });
+    let waiting = RuleQueue::of(&rule).and_then(|place| {
+        let info = shared.node.find_queue(&place.queue)?.info();
+        let group = info.groups.into_iter().find(|group| group.name == place.group)?;
+        Some(group.figures.pending as u64)
+    });
+    RuleRow {
+        id: rule.id().to_owned(),
+        source: rule.source().to_string(),
+        silence_ms: rule.silence().map(|silence| millis(silence.after)),
+        stage: if rule.stage() == Stage::Ingress { "ingress" } else { "group" }.to_owned(),
+        script: rule.file().to_owned(),
+        line: rule.line(),
+        queue: queue_of(&rule),
+        on_error: format!("{:?}", rule.options().on_error),
+        operations_max: rule.limits().operations,
+        wall_ms_max: millis(rule.limits().wall),
+        targets: targets.collect(),
+        figures: RuleFigures {
+            waiting,
+            is_resting: member.breaker.is_on(shared.node.backend().clock().now_ms()),
+            stats: member.stats.view(),
+            last_failure: member.last_failure.lock().clone(),
+        },
+    }
+}
