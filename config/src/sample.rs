@@ -18,7 +18,7 @@ const HEAD: &str = "\
 # comes from. A relative path is taken from the folder of the file it stands in.
 #
 # Sizes are bytes, or \"64K\", \"16M\", \"1G\" (powers of 1024). Times are seconds, or \"500ms\", \"30s\", \"5m\".
-# (reload) marks what a running broker takes at `kill -HUP`; certificates, queues and rules are read anew then as well.
+# A running broker takes new values at `primer reload` or `kill -HUP`, except those of the keys marked (restart).
 
 # Further files, which win over this one.
 #include = \"conf.d/*.toml\"
@@ -40,7 +40,7 @@ const QUEUES: &str = "
 #bind = [\"plant/+/telemetry\"]
 #age_max = \"30d\"
 
-# Bridges to brokers, HTTP, PostgreSQL and Kafka, by their names; docs/guides/bridges.md has every key. (reload)
+# Bridges to brokers, HTTP, PostgreSQL and Kafka, by their names; docs/guides/bridges.md has every key.
 #[bridges.office]
 #address = \"mqtts://mqtt.example.com\"
 #[[bridges.office.out]]
@@ -84,7 +84,7 @@ pub fn text() -> String {
 }
 
 fn write_key(text: &mut String, key: &Key) {
-    let mark = if key.is_live { " (reload)" } else { "" };
+    let mark = if key.is_live { "" } else { " (restart)" };
     let bounds = key.kind.bounds().map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
     let absent = match key.default {
         Default::Nothing { means, .. } => format!(" Not set: {means}."),

@@ -543,7 +543,7 @@ fn a_key_is_explained() {
         "  allowed   a whole number from 0 to 2\n",
         "  option    --max-qos QOS\n",
         "  variable  PRIMER_MQTT__MAX_QOS\n",
-        "  reload    changes nothing: a new value needs a restart\n",
+        "  reload    takes a new value\n",
     ] {
         assert!(text.contains(line), "no {line} in {text}");
     }
@@ -562,15 +562,16 @@ fn a_reload_knows_what_it_can_take() {
     let old = load_text("[log]\nlevel = 'info'\n[queues.a]\npriority = 1\n[queues.gone]\n[listeners.tcp.a]");
     let new = load_text(
         "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[access]\nusers = ['a:secret']\n[queues.a]\npriority = 2\n\
-         [queues.b]\n[listeners.ws.b]",
+         [node]\nname = 'n'\n[queues.b]\n[listeners.ws.b]",
     );
     let differences: Vec<_> = old.differences(&new).into_iter().map(|it| (it.name, it.is_live, it.says)).collect();
     let wanted = [
+        ("node.name", false, "\"primer\" becomes \"n\""),
         ("log.level", true, "\"info\" becomes \"debug\""),
         ("access.users", true, "[] becomes [\"a:***\"]"),
-        ("mqtt.max_qos", false, "2 becomes 1"),
-        ("listeners.tcp.a", false, "it is taken away"),
-        ("listeners.ws.b", false, "it is new"),
+        ("mqtt.max_qos", true, "2 becomes 1"),
+        ("listeners.tcp.a", true, "it is taken away"),
+        ("listeners.ws.b", true, "it is new"),
         ("queues.a", true, "it is changed, for queues that are made from now on"),
         ("queues.b", true, "it is new"),
         ("queues.gone", false, "it is taken away"),

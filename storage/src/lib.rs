@@ -29,6 +29,7 @@ mod intervals;
 mod journal;
 mod ledger;
 pub mod limits;
+mod live;
 mod loader;
 mod manifest;
 mod message;
@@ -64,6 +65,7 @@ pub use self::{
     folder::{Disk, Folder},
     image::{Image, ImageHandle},
     intervals::Intervals,
+    live::{Live, TooManyChanges},
     loader::{Loaded, LoadedMessage, Loader, Want},
     options::{Options, Sync},
     packed::PackedMap,

@@ -21,6 +21,7 @@ use crate::{
     intervals::Intervals,
     journal::Tail,
     limits::{GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
+    live::{Live, TooManyChanges},
     loader::{Loader, Requests},
     options::{Options, Sync},
     pending::{Pending, Urgency},
@@ -87,7 +88,7 @@ impl Health {
 /// State shared by the callers of the store and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) options: Options,
+    pub(crate) options: Live<Options>,
     pub(crate) pending: Mutex<Pending>,
     pub(crate) requests: Mutex<Requests>,
     /// Last draft that has ended. All drafts up to this number were written or have failed.
@@ -133,12 +134,13 @@ impl std::fmt::Debug for Companion {
 impl Shared {
     /// Returns the durability of a draft: the stricter of its own request and the store's option.
     pub(crate) fn sync_of(&self, draft: &Draft) -> Sync {
-        draft.sync.map_or(self.options.sync, |asked| asked.max(self.options.sync))
+        let usual = self.options.sync;
+        draft.sync.map_or(usual, |asked| asked.max(usual))
     }
 
     pub(crate) fn new(options: Options, stats: Arc<Stats>, next_queue: u32) -> Self {
         Self {
-            options,
+            options: Live::new(options),
             pending: Mutex::default(),
             requests: Mutex::default(),
             tail: Mutex::default(),
@@ -434,6 +436,7 @@ impl Store {
             return CommitId(number);
         }
         let sync = self.shared.sync_of(&draft);
+        draft.sync = Some(sync); // the option may change before the writer takes the draft
         let urgency = if sync == Sync::Never { urgency.min(Urgency::Written) } else { urgency };
         // Commits of other drafts must not decide whether the moves of this draft are made.
         let is_alone = sync == Sync::Each && !draft.moves.is_empty();
@@ -450,6 +453,21 @@ impl Store {
     #[must_use]
     pub fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
         self.shared.gather_time(patience, messages)
+    }
+
+    /// Returns the options in effect.
+    #[must_use]
+    pub fn options(&self) -> &Options {
+        &self.shared.options
+    }
+
+    /// Changes the options for further drafts. [`Options::budget_bytes`] stays, because the lengths of the files follow
+    /// from the budget.
+    ///
+    /// # Errors
+    /// The options have changed too often, and stay as they are.
+    pub fn set_options(&self, options: Options) -> Result<(), TooManyChanges> {
+        self.shared.options.set(Options { budget_bytes: self.shared.options.budget_bytes, ..options })
     }
 
     /// Returns [`Options::delivery_wait`].

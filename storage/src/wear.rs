@@ -38,6 +38,13 @@ impl WearMeter {
         Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, aim_paid_at: now, far_ahead_since: None }
     }
 
+    /// Changes the budget. A new budget starts without the debt of the old one.
+    pub(crate) const fn set_budget(&mut self, daily_bytes: u64, now: Instant) {
+        if daily_bytes != self.daily_bytes {
+            *self = Self::new(daily_bytes, self.counted_bytes, now);
+        }
+    }
+
     /// Takes the total of the written bytes, and returns the verdict.
     pub(crate) fn update(&mut self, written_bytes: u64, now: Instant) -> Wear {
         let new_bytes = written_bytes - std::mem::replace(&mut self.counted_bytes, written_bytes);

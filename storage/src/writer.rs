@@ -223,6 +223,7 @@ impl Writer {
             self.shared.stats.time_commit(self.last_commit);
         }
         let stats = &self.shared.stats;
+        self.wear_meter.set_budget(self.shared.options.daily_write_budget_bytes, now);
         *stats.wear.lock() = self.wear_meter.update(stats.written_bytes(), now);
         stats.set_cause(Cause::Checkpoints);
         self.limit_images();

@@ -15,6 +15,7 @@ mod inspect;
 mod interop;
 mod migration;
 mod package;
+mod reload;
 mod rules;
 mod transports;
 mod v5_connect;

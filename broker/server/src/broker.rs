@@ -34,18 +34,22 @@ use crate::{
     console::Console,
     front::{
         Front,
-        listener::{self, Listener, Listening, Origin},
+        listener::{
+            self, Listener, Origin,
+            set::{self, Entrance, ListenerChange, ListenerError, hint},
+        },
         transport::TlsError,
     },
     housekeeper,
     hub::{Hub, alarm},
     inspect::{commands, inspector::Inspector},
-    options::{Bind, DataOptions, Options},
+    options::{DataOptions, ListenerOptions, Options},
     publish::{
         batch::{Batch, Publication, qos_of},
         pipeline,
         uncommitted::Due,
     },
+    reload::{self, LimitsError},
     restore::Found,
     session::{SessionState, end},
     sys::snapshot::Snapshot,
@@ -58,24 +62,9 @@ pub enum StartError {
     /// The definition of a log is invalid.
     #[error(transparent)]
     Log(#[from] primer::log::LogError),
-    /// A listener cannot be bound.
-    #[error("listener {listener}: cannot listen on {place}{}", hint(source))]
-    Bind {
-        /// Name of the listener.
-        listener: String,
-        /// Address and port, or path.
-        place: String,
-        /// Error of the system.
-        source: io::Error,
-    },
-    /// A TLS file of a listener cannot be used.
-    #[error("listener {listener}")]
-    Tls {
-        /// Name of the listener.
-        listener: String,
-        /// File and reason.
-        source: TlsError,
-    },
+    /// A listener cannot be bound, or its files cannot be used.
+    #[error(transparent)]
+    Listener(#[from] ListenerError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
@@ -103,29 +92,6 @@ pub enum StartError {
     Random,
 }
 
-/// Returns advice on an error of the system.
-fn hint(error: &io::Error) -> &'static str {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            ", where another program listens (`ss -tlnp` names it): stop that, or take another port"
-        }
-        io::ErrorKind::AddrNotAvailable => ", which is no address of this machine (`ip address` lists them)",
-        io::ErrorKind::PermissionDenied => ": ports below 1024, and folders of others, are not for everybody",
-        _ => "",
-    }
-}
-
-/// Endpoint to which clients connect.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entrance {
-    /// Name of the listener.
-    pub name: String,
-    /// Address and port, or path.
-    pub place: String,
-    /// Transport below MQTT: `TLS`, `WebSocket`, `secure WebSocket`, or an empty string.
-    pub over: &'static str,
-}
-
 /// A running broker. Dropping the handle does not stop the broker: call [`shutdown`](Self::shutdown).
 #[derive(Debug)]
 pub struct Broker {
@@ -133,9 +99,6 @@ pub struct Broker {
     front: Arc<Front>,
     /// Listener of the streams that the host program brings.
     program_listener: Arc<Listener>,
-    addresses: Vec<SocketAddr>,
-    entrances: Vec<Entrance>,
-    listeners: Vec<Arc<Listener>>,
     tasks: Vec<JoinHandle<()>>,
     inspector: Inspector,
 }
@@ -211,34 +174,16 @@ impl Broker {
             }
             None => publish_last_wills(&hub, wills),
         }
-        let (bound, awaited) = open_listeners(&hub)?;
-        hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
-        let mut tasks = vec![tokio::spawn(housekeeper::supervise(Arc::clone(&hub)))];
         let front = Arc::new(Front::new(Arc::clone(&hub)));
-        let mut addresses = Vec::new();
-        let mut entrances = Vec::new();
-        let all = bound.iter().map(|(_, listener)| listener).chain(awaited.iter().map(|(_, listener)| listener));
-        let listeners: Vec<Arc<Listener>> = all.cloned().collect();
-        tasks.push(tokio::spawn(listener::watch_certificates(Arc::clone(&hub), listeners.clone())));
-        for (listening, listener) in bound {
-            addresses.extend(listening.address());
-            entrances.push(Entrance {
-                name: listener.name().to_owned(),
-                place: listening.place(),
-                over: listener.over(),
-            });
-            tasks.push(tokio::spawn(listener::run(Arc::clone(&front), listening, listener)));
-        }
-        for (place, listener) in awaited {
-            tracing::warn!(
-                "Listener {}: {place} is no address of this machine yet (`ip address` lists them): the other listeners \
-                 serve, and this one does as soon as the address is there",
-                listener.name()
-            );
-            tasks.push(tokio::spawn(listener::run_when_there(Arc::clone(&front), place, listener)));
-        }
+        set::open_first(&front, &hub.options.listeners)?;
+        hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
+        let watched = Arc::clone(&front);
+        let tasks = vec![
+            tokio::spawn(housekeeper::supervise(Arc::clone(&hub))),
+            tokio::spawn(listener::watch_certificates(Arc::clone(&hub), move || watched.listeners.all())),
+        ];
         let program_listener = Arc::new(Listener::of_the_program());
-        Ok(Self { hub, front, program_listener, addresses, entrances, listeners, tasks, inspector })
+        Ok(Self { hub, front, program_listener, tasks, inspector })
     }
 
     /// Returns the result of opening the store; `None` for a broker in memory.
@@ -279,13 +224,39 @@ impl Broker {
     /// Returns a handle for another face of the broker, such as HTTP.
     #[must_use]
     pub fn console(&self) -> Console {
-        Console::new(&self.front, &self.listeners, self.inspector.clone())
+        Console::new(&self.front, self.inspector.clone())
     }
 
     /// Returns the endpoints to which clients connect.
     #[must_use]
-    pub fn entrances(&self) -> &[Entrance] {
-        &self.entrances
+    pub fn entrances(&self) -> Vec<Entrance> {
+        self.front.listeners.entrances()
+    }
+
+    /// Prepares the change to these listeners; [`ListenerChange::commit`] completes the change. A listener with the
+    /// same name and address as before keeps its socket. Blocks while files are read, and during another change.
+    ///
+    /// # Errors
+    /// One of the listeners cannot serve. All listeners stay as they are.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn change_listeners(&self, listeners: &[ListenerOptions]) -> Result<ListenerChange<'_>, ListenerError> {
+        ListenerChange::prepare(&self.front, listeners)
+    }
+
+    /// Applies the limits and policies of `options`. Ignores the listeners, the definitions of queues and logs, and all
+    /// that is fixed at the start: the data directory and its limit, the name, the dialect, the number of retained
+    /// messages, and the cluster except for its lists of topics. Visits every session, so it blocks.
+    ///
+    /// No client is disconnected, and no message is dropped. Connections keep the limits that their CONNACK has
+    /// announced. A session that would lose messages under the new bounds of its queue keeps the former bounds until
+    /// its queue is short enough. Returns the number of such sessions.
+    ///
+    /// # Errors
+    /// The broker uses too much memory for a lower limit; see [`LimitsError`].
+    pub fn set_limits(&self, options: Options) -> Result<usize, LimitsError> {
+        reload::set_limits(&self.front, options)
     }
 
     /// Reloads the certificates, keys and revocation lists of all listeners. The broker also does so by itself, a few
@@ -293,14 +264,15 @@ impl Broker {
     /// has changed. If a file is invalid, the listener keeps its previous certificates. Blocks while the files are
     /// read.
     pub fn reload_certificates(&self) -> Vec<(String, Result<bool, TlsError>)> {
-        let with_tls = self.listeners.iter().filter_map(|listener| Some((listener, listener.tls()?)));
+        let listeners = self.front.listeners.all();
+        let with_tls = listeners.iter().filter_map(|listener| Some((listener, listener.tls()?)));
         with_tls.map(|(listener, tls)| (listener.name().to_owned(), tls.reload())).collect()
     }
 
     /// Returns the addresses on which the broker listens, with the ports that the system has chosen for port 0.
     #[must_use]
-    pub fn addresses(&self) -> &[SocketAddr] {
-        &self.addresses
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.front.listeners.addresses()
     }
 
     /// Serves a byte stream of the host program: a client in the same process (`tokio::io::duplex`), or a transport for
@@ -351,6 +323,7 @@ impl Broker {
         const LAST_WORD: Duration = Duration::from_millis(300);
         const HAND_OVER: Duration = Duration::from_secs(2);
         const HEAR_OUT: Duration = Duration::from_secs(1);
+        self.front.listeners.close();
         self.hub.begin_stop();
         self.hub.timers_changed.notify_one();
         self.hear_all(Instant::now() + deadline.min(HEAR_OUT)).await;
@@ -440,40 +413,6 @@ impl Broker {
             end::publish_will_if_due(&self.hub, &mut batch, &session, |_| true);
         }
         batch.finish(&self.hub);
-    }
-}
-
-/// Bound listeners, and listeners whose address the machine does not have yet.
-type Opened = (Vec<(Listening, Arc<Listener>)>, Vec<(Bind, Arc<Listener>)>);
-
-/// Reads the files of all listeners and binds the listeners; an error closes all of them. A missing address is an error
-/// only if no other listener can serve: at boot, an address may appear a little later than the broker.
-fn open_listeners(hub: &Hub) -> Result<Opened, StartError> {
-    let mut opened = Vec::new();
-    let mut awaited = Vec::new();
-    let mut absent = None;
-    let mut port = None;
-    for options in &hub.options.listeners {
-        let name = || options.name.clone();
-        let listener = Listener::new(options.clone()).map_err(|source| StartError::Tls { listener: name(), source })?;
-        let bound = listener::bind(&options.bind, port);
-        let failed = |source| StartError::Bind { listener: name(), place: options.bind.to_string(), source };
-        let listening = match bound {
-            Ok(Some(listening)) => listening,
-            Ok(None) => continue,
-            Err(error) if listener::is_absent(&error) => {
-                awaited.push((options.bind.clone(), Arc::new(listener)));
-                absent.get_or_insert(failed(error));
-                continue;
-            }
-            Err(error) => return Err(failed(error)),
-        };
-        port = listening.address().map(|address| address.port());
-        opened.push((listening, Arc::new(listener)));
-    }
-    match absent {
-        Some(error) if opened.is_empty() => Err(error),
-        _ => Ok((opened, awaited)),
     }
 }
 

@@ -48,7 +48,7 @@ async fn run(hub: Arc<Hub>) {
     let mut ban_changes = 0;
     let mut dropped = Dropped::default();
     loop {
-        let next = next_turn(&hub, next_sweep.min(sys.next()));
+        let next = next_turn(&hub, next_sweep.min(sys.next(&hub)));
         tokio::select! {
             biased;
             () = sleep_until(next) => {}
@@ -96,7 +96,7 @@ async fn run(hub: Arc<Hub>) {
             dropped.tell(&hub, now);
             events::tell_repeats(&hub, batch.now_ms);
         }
-        if now >= sys.next() {
+        if now >= sys.next(&hub) {
             sys.publish(&hub, &mut batch);
         }
         batch.finish(&hub);
@@ -227,6 +227,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         let mut state = session.lock();
         state.machine.give_back();
         state.queue.give_back();
+        state.follow_bounds(hub);
         state.durable.iter_mut().for_each(|durable| durable.give_back());
         state.retire(hub);
         state.mark_age(now_ms);

@@ -6,7 +6,7 @@ use std::{
     net::IpAddr,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Wake, Waker},
     time::Duration,
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use primer::{
     cluster::NodeId,
     face::{Plane, name},
-    journal::{Report, StoredMessage, Sync},
+    journal::{Live, Report, StoredMessage, Sync},
 };
 use primer_core::{
     address::FilterAddress,
@@ -38,7 +38,7 @@ use crate::{
         model::{AuditEntry, AuditKind, Kind, cut},
         watch::Watch,
     },
-    limits::CONTROL_TASKS_MAX,
+    limits::{CONTROL_TASKS_MAX, PUMP_BYTES_MAX},
     loops::{BrokerName, Loops},
     options::Options,
     outlet::Outlets,
@@ -89,9 +89,12 @@ pub(crate) enum Timer {
 
 /// State that all connections of a broker share.
 pub(crate) struct Hub {
-    pub(crate) options: Options,
+    /// Options in effect, which a reload replaces. The path of a publish reads those of its `Batch`.
+    pub(crate) options: Live<Options>,
+    /// True if the node only votes. Each publish asks, so the options are not read for it.
+    pub(crate) is_witness: bool,
     /// Limits of each session's queue.
-    pub(crate) queue_bounds: Arc<Bounds>,
+    pub(crate) queue_bounds: Live<Arc<Bounds>>,
     pub(crate) plane: Plane<Subscription, Later>,
     pub(crate) registry: Registry,
     pub(crate) counters: Counters,
@@ -140,10 +143,17 @@ pub(crate) struct Hub {
     report: OnceLock<Report>,
     me: OnceLock<Weak<Self>>,
     access_changes: AtomicU64,
+    reloads: AtomicU16,
+    unread_bytes_max: AtomicUsize,
     stopping: AtomicBool,
     cutting: AtomicBool,
     /// Notified when the broker begins to stop.
     pub(crate) stop: Notify,
+}
+
+/// Returns the regular content of a connection's buffer, and one packet that is accepted below that limit.
+fn unread_bytes_max(options: &Options) -> usize {
+    options.outbox_bytes_max.max(PUMP_BYTES_MAX).saturating_add(options.protocol.packet_bytes_max as usize)
 }
 
 impl Hub {
@@ -154,11 +164,13 @@ impl Hub {
         secret: [u8; 32],
     ) -> Self {
         let node = Plane::new(&options.node);
-        let queue_bounds = Arc::new(options.queue);
+        let queue_bounds = Live::new(Arc::new(options.queue));
         Self {
             loops: Arc::new(Loops::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
             replication: Replication::new(&options.cluster),
-            options,
+            unread_bytes_max: AtomicUsize::new(unread_bytes_max(&options)),
+            is_witness: options.cluster.node.is_witness,
+            options: Live::new(options),
             queue_bounds,
             plane: node,
             registry: Registry::default(),
@@ -192,6 +204,7 @@ impl Hub {
             report: OnceLock::new(),
             me: OnceLock::new(),
             access_changes: AtomicU64::new(0),
+            reloads: AtomicU16::new(0),
             stopping: AtomicBool::new(false),
             cutting: AtomicBool::new(false),
             stop: Notify::new(),
@@ -334,8 +347,28 @@ impl Hub {
         self.access_changes.fetch_add(1, Ordering::SeqCst);
     }
 
+    /// Returns the number of changes of limits and listeners so far. The number wraps around.
+    pub(crate) fn reloads(&self) -> u16 {
+        self.reloads.load(Ordering::SeqCst)
+    }
+
+    /// Counts a change of limits or listeners that is in effect, and wakes the connections, which then follow it.
+    pub(crate) fn note_reload(&self) {
+        self.unread_bytes_max.fetch_max(unread_bytes_max(&self.options), Ordering::Relaxed);
+        self.reloads.fetch_add(1, Ordering::SeqCst);
+        for session in self.registry.all().iter().filter(|session| session.is_online()) {
+            session.lock().wake();
+        }
+    }
+
+    /// Returns the bytes of messages that may wait for a connection through no fault of its client. A reload never
+    /// lowers the number, because a buffer may have been filled under the former limits.
+    pub(crate) fn unread_bytes_max(&self) -> usize {
+        self.unread_bytes_max.load(Ordering::Relaxed)
+    }
+
     /// Returns the reason code for a client that is not authorised.
-    pub(crate) const fn denial(&self) -> ReasonCode {
+    pub(crate) fn denial(&self) -> ReasonCode {
         if self.options.reveals_denials { ReasonCode::NOT_AUTHORIZED } else { ReasonCode::UNSPECIFIED_ERROR }
     }
 

@@ -17,6 +17,7 @@
 //! - `console`: reading and changing the broker from another face, such as HTTP;
 //! - `bridging`: the interface for bridges, with `outlet` and the protection against `loops`;
 //! - `devices`: the interface for the device registry, with `device_port`;
+//! - `reload`: new limits for a running broker;
 //! - `sys`: counters, events and the `$SYS` tree.
 //!
 //! The `hub` holds the shared state. `docs/ARCHITECTURE.md` follows one publish.
@@ -47,6 +48,7 @@ mod outlet;
 mod publish;
 mod pulls;
 mod quotas;
+mod reload;
 mod restore;
 pub mod restored;
 pub mod schema;
@@ -54,9 +56,14 @@ mod session;
 mod sys;
 
 pub use self::{
-    broker::{Broker, Entrance, StartError},
-    front::{authentication::SCRAM_ITERATIONS, transport},
+    broker::{Broker, StartError},
+    front::{
+        authentication::SCRAM_ITERATIONS,
+        listener::set::{Entrance, ListenerChange, ListenerError},
+        transport,
+    },
     options::{DataOptions, Options},
+    reload::LimitsError,
     sys::{counters::Histogram, snapshot::Snapshot},
 };
 pub use primer;

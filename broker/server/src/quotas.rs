@@ -21,8 +21,9 @@ struct Pool {
     publishes: Option<Bucket>,
 }
 
-/// Pools by kind of quota (true for publishes), number of the quota, and name of the user, group or address.
-type Pools = HashMap<(bool, usize, String), Arc<Mutex<Pool>>>;
+/// Pools by kind of quota (true for publishes), number and limit of the quota, and name of the user, group or
+/// address. A new limit therefore has new pools.
+type Pools = HashMap<(bool, usize, u32, String), Arc<Mutex<Pool>>>;
 
 /// Pools that are in use.
 #[derive(Debug, Default)]
@@ -46,21 +47,39 @@ impl Quotas {
         identity: &Identity,
         now_ms: u64,
     ) -> Result<Option<Permit>, &'static str> {
+        match self.enter(options, identity, now_ms, false) {
+            (permit, None) => Ok(permit),
+            (_, Some(QuotaScope::User(_))) => Err("the user has all the connections of its quota"),
+            (_, Some(QuotaScope::Group(_))) => Err("the group has all the connections of its quota"),
+            (_, Some(QuotaScope::Address(_))) => Err("the address has all the connections of its quota"),
+        }
+    }
+
+    /// Enters a connected client into its pools after a reload, even into full ones.
+    pub(crate) fn keep(&self, options: &Options, identity: &Identity, now_ms: u64) -> Option<Permit> {
+        self.enter(options, identity, now_ms, true).0
+    }
+
+    /// Returns the permit, and the scope of the first pool that refuses the client. A connected client is never refused.
+    fn enter<'o>(
+        &self,
+        options: &'o Options,
+        identity: &Identity,
+        now_ms: u64,
+        is_connected: bool,
+    ) -> (Option<Permit>, Option<&'o QuotaScope>) {
         let mut permit = Permit { client_id: Arc::clone(&identity.client_id), pools: Vec::new() };
         for (is_rate, quotas) in [(false, &options.connection_quotas), (true, &options.publish_quotas)] {
             for (number, quota) in quotas.iter().enumerate().filter(|_| !identity.is_operator) {
                 for name in pools_of(quota, quotas, identity) {
                     let publishes = is_rate.then(|| Bucket::new(quota.max, now_ms));
                     let new = || Arc::new(Mutex::new(Pool { members: HashMap::new(), publishes }));
-                    let shared = Arc::clone(self.0.lock().entry((is_rate, number, name)).or_insert_with(new));
+                    let key = (is_rate, number, quota.max, name);
+                    let shared = Arc::clone(self.0.lock().entry(key).or_insert_with(new));
                     let mut pool = shared.lock();
                     let is_full = !is_rate && pool.members.len() >= quota.max as usize;
-                    if is_full && !pool.members.contains_key(&identity.client_id) {
-                        return Err(match quota.scope {
-                            QuotaScope::User(_) => "the user has all the connections of its quota",
-                            QuotaScope::Group(_) => "the group has all the connections of its quota",
-                            QuotaScope::Address(_) => "the address has all the connections of its quota",
-                        });
+                    if is_full && !is_connected && !pool.members.contains_key(&identity.client_id) {
+                        return (None, Some(&quota.scope));
                     }
                     *pool.members.entry(Arc::clone(&identity.client_id)).or_default() += 1;
                     drop(pool);
@@ -68,7 +87,7 @@ impl Quotas {
                 }
             }
         }
-        Ok((!permit.pools.is_empty()).then_some(permit))
+        ((!permit.pools.is_empty()).then_some(permit), None)
     }
 
     /// Forgets unused pools. A pool in debt stays, so that a client gains nothing by connecting again.

@@ -15,7 +15,8 @@ pub(super) const KEYS: &[Key] = &[
         Boolean,
         Value("true"),
         "Keep the registry. Without it, there is no presence, and the secrets of devices count for nothing.",
-    ),
+    )
+    .fixed(),
     Key::new(
         "remember",
         Integer(0, 100_000_000),
@@ -47,19 +48,22 @@ pub(super) const KEYS: &[Key] = &[
         Path(Wanted::File),
         Nothing { means: "claims get tokens only", example: "\"devices-ca.crt\"" },
         "Certificate of the authority that signs the certificate requests of claims.",
-    ),
+    )
+    .fixed(),
     Key::new(
         "ca_keyfile",
         Path(Wanted::File),
         Nothing { means: "none", example: "\"devices-ca.key\"" },
         "Private key for `ca_certfile`.",
-    ),
-    Key::new("twin", Boolean, Value("false"), "Keep twins, as AWS's device shadows below `$aws/things/`."),
-    Key::new("max_twin_size", Size(64, 128 << 10), Value("8K"), "Maximum size of the state of a twin."),
+    )
+    .fixed(),
+    Key::new("twin", Boolean, Value("false"), "Keep twins, as AWS's device shadows below `$aws/things/`.").fixed(),
+    Key::new("max_twin_size", Size(64, 128 << 10), Value("8K"), "Maximum size of the state of a twin.").fixed(),
     Key::new(
         "sparkplug",
         Boolean,
         Value("false"),
         "Be a Sparkplug Aware MQTT Server: retain births, set the time of deaths, list edge nodes as devices.",
-    ),
+    )
+    .fixed(),
 ];

@@ -10,65 +10,60 @@ use crate::kind::{
 };
 
 pub(super) const KEYS: &[Key] = &[
-    Key::new("enabled", Boolean, Value("true"), "Runs the HTTP server.").switch_to(
-        "false",
-        "no-http",
-        None,
-        "Run without dashboard, REST API, metrics and health checks.",
-    ),
+    Key::new("enabled", Boolean, Value("true"), "Runs the HTTP server.")
+        .switch_to("false", "no-http", None, "Run without dashboard, REST API, metrics and health checks.")
+        .fixed(),
     Key::new(
         "bind",
         Addresses,
         Value("127.0.0.1:18083"),
         "Address of the HTTP server. If the default is taken, the broker runs without HTTP.",
     )
-    .flag("http-bind", "ADDRESS"),
+    .flag("http-bind", "ADDRESS")
+    .fixed(),
     Key::new(
         "certfile",
         Path(Wanted::File),
         Nothing { means: "plain HTTP", example: "\"server.crt\"" },
         "Certificate for HTTPS, reloaded when the file changes.",
-    ),
+    )
+    .fixed(),
     Key::new(
         "keyfile",
         Path(Wanted::File),
         Nothing { means: "plain HTTP", example: "\"server.key\"" },
         "Private key of the certificate.",
-    ),
-    Key::new("viewers", Names, Value(""), "Users who may look, without payloads.").live(),
+    )
+    .fixed(),
+    Key::new("viewers", Names, Value(""), "Users who may look, without payloads."),
     Key::new(
         "operators",
         Names,
         Value(""),
         "Users who may also see payloads, publish, disconnect, trace, and pause, move and purge queues.",
-    )
-    .live(),
+    ),
     Key::new(
         "administrators",
         Names,
         Value(""),
         "Users who may also change queues, rules, bans, keys and the log level.",
-    )
-    .live(),
+    ),
     Key::new(
         "keys_file",
         Path(Wanted::File),
         Nothing { means: "only keys of `primer key add`", example: "\"api-keys\"" },
         "File with lines of KEY:SECRET[:ROLE], like the bootstrap file of EMQX.",
-    )
-    .live(),
+    ),
     Key::new(
         "hosts",
         Hosts,
         Value(""),
         "Names of the server beside its addresses, localhost and the machine's name. Other names get status 421.",
-    )
-    .live(),
+    ),
     Key::new(
         "open_metrics",
         Boolean,
         Nothing { means: "true while `bind` is a loopback address", example: "true" },
         "Serves metrics without an API key.",
-    )
-    .live(),
+    ),
 ];

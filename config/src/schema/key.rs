@@ -78,7 +78,7 @@ pub struct Section {
 
 impl Key {
     pub(super) const fn new(name: &'static str, kind: Kind, default: Default, doc: &'static str) -> Self {
-        Self { name, kind, default, doc, flag: None, variable: None, is_live: false }
+        Self { name, kind, default, doc, flag: None, variable: None, is_live: true }
     }
 
     /// Adds the option `--LONG NAME`, which sets the key.
@@ -115,8 +115,9 @@ impl Key {
         self
     }
 
-    pub(super) const fn live(mut self) -> Self {
-        self.is_live = true;
+    /// Marks a key whose value only the start of the broker takes.
+    pub(super) const fn fixed(mut self) -> Self {
+        self.is_live = false;
         self
     }
 

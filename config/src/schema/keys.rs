@@ -53,7 +53,8 @@ pub static SECTIONS: &[Section] = &[
 const NODE: &[Key] = &[
     Key::new("name", Level, Value("primer"), "Name of the node, in `$SYS/brokers/NAME/...` and in its cluster.")
         .flag("node", "NODE")
-        .variable("PRIMER_NODE"),
+        .variable("PRIMER_NODE")
+        .fixed(),
     Key::new(
         "memory_limit",
         Size(1 << 20, u64::MAX),
@@ -62,8 +63,7 @@ const NODE: &[Key] = &[
     )
     .flag("memory-limit", "BYTES"),
     Key::new("drain_timeout", Time(0, DAY, 1), Value("5s"), "Maximum duration of a graceful stop.")
-        .flag("drain-timeout", "SECONDS")
-        .live(),
+        .flag("drain-timeout", "SECONDS"),
 ];
 
 const LOG: &[Key] = &[
@@ -73,14 +73,14 @@ const LOG: &[Key] = &[
         Value("info"),
         "Log level; the variable PRIMER_LOG sets levels per module, such as `info,primer_broker=debug`.",
     )
-    .switch_to("debug", "verbose", Some('v'), "Log debug messages.")
-    .live(),
+    .switch_to("debug", "verbose", Some('v'), "Log debug messages."),
     Key::new(
         "format",
         Choice(&["text", "json"]),
         Value("text"),
         "Log format: text lines, or one JSON object per line.",
-    ),
+    )
+    .fixed(),
 ];
 
 const ACCESS: &[Key] = &[
@@ -89,36 +89,31 @@ const ACCESS: &[Key] = &[
         Boolean,
         Nothing { means: "false with a password file, users, tokens or a hook, else true", example: "false" },
         "Accept clients without a user name.",
-    )
-    .live(),
+    ),
     Key::new(
         "password_file",
         Path(Wanted::File),
         Nothing { means: "none", example: "\"passwords\"" },
         "File with users and password hashes, in the format of mosquitto_passwd: one line NAME:HASH per user.",
-    )
-    .live(),
+    ),
     Key::new(
         "acl_file",
         Path(Wanted::File),
         Nothing { means: "none: everybody may publish and subscribe to everything", example: "\"acl\"" },
         "File with the topics to which each user may publish and subscribe, in the format of mosquitto.",
-    )
-    .live(),
+    ),
     Key::new(
         "dynamic_security_file",
         Path(Wanted::File),
         Nothing { means: "none", example: "\"dynamic-security.json\"" },
         "File with users, groups and roles, in the format of mosquitto's dynamic security plugin.",
-    )
-    .live(),
+    ),
     Key::new(
         "restrict_bridges",
         Boolean,
         Value("true"),
         "Apply the rules about topics to the bridges of this broker, as the users bridge/NAME. mosquitto does not.",
-    )
-    .live(),
+    ),
     Key::new(
         "users",
         Users,
@@ -126,16 +121,14 @@ const ACCESS: &[Key] = &[
         "Users with plain-text passwords, \"NAME:PASSWORD\", for small installations; by password or SCRAM-SHA-256.",
     )
     .flag("user", "NAME:PASSWORD")
-    .variable("PRIMER_USER")
-    .live(),
+    .variable("PRIMER_USER"),
     Key::new(
         "share_sessions",
         Boolean,
         Value("false"),
         "Allow any user to resume a session by its client identifier. If false, a session belongs to its user as long \
          as the user exists, and other users are refused (0x85).",
-    )
-    .live(),
+    ),
     Key::new(
         "denied_publish",
         Choice(&["disconnect", "drop"]),
@@ -226,7 +219,8 @@ const MQTT: &[Key] = &[
         Value("false"),
         "As in EMQX, queues and logs deliver under the original topics, and $queue/FILTER is a shared subscription.",
     )
-    .switch("emqx-queues"),
+    .switch("emqx-queues")
+    .fixed(),
     Key::new("max_connections", Integer(1, u64::MAX), Value("1000000"), "Maximum number of simultaneous connections.")
         .flag("max-connections", "N"),
     Key::new(
@@ -310,7 +304,8 @@ const STORAGE: &[Key] = &[
          power failures.",
     )
     .flag("data", "DIR")
-    .variable("PRIMER_DATA"),
+    .variable("PRIMER_DATA")
+    .fixed(),
     Key::new(
         "sync",
         Choice(&["never", "group", "each"]),
@@ -327,7 +322,8 @@ const STORAGE: &[Key] = &[
         "Maximum size of the data directory.",
     )
     .flag("disk-limit", "BYTES")
-    .variable("PRIMER_DISK_LIMIT"),
+    .variable("PRIMER_DISK_LIMIT")
+    .fixed(),
     Key::new(
         "sync_interval",
         Time(10, 3_600_000, 1),
@@ -388,7 +384,8 @@ const RULES: &[Key] = &[Key::new(
     "Directory of mapping rules: *.rhai files, reloaded when they change, and *.csv and *.json tables for `lookup`.",
 )
 .flag("rules", "DIR")
-.variable("PRIMER_RULES")];
+.variable("PRIMER_RULES")
+.fixed()];
 
 const CLUSTER: &[Key] = &[
     Key::new(
@@ -398,21 +395,25 @@ const CLUSTER: &[Key] = &[
         "Secret and addresses of a cluster in one text, as `primer cluster create` prints it.",
     )
     .flag("join", "SECRET@HOST")
-    .variable("PRIMER_JOIN"),
+    .variable("PRIMER_JOIN")
+    .fixed(),
     Key::new(
         "secret",
         Secret,
         Nothing { means: "the broker is alone", example: "\"a-long-random-secret\"" },
         "Secret that all nodes of the cluster share.",
-    ),
+    )
+    .fixed(),
     Key::new(
         "seeds",
         Hosts,
         Value(""),
         "Names or addresses of nodes. One node that answers is enough, and the list may contain this node.",
-    ),
+    )
+    .fixed(),
     Key::new("bind", Addresses, Value(":7883"), "Address for connections from other nodes.")
-        .flag("cluster-bind", "ADDRESS"),
+        .flag("cluster-bind", "ADDRESS")
+        .fixed(),
     Key::new(
         "advertise",
         Hosts,
@@ -422,56 +423,66 @@ const CLUSTER: &[Key] = &[
         },
         "Addresses at which other nodes reach this one, one for each network, in the order in which they are tried.",
     )
-    .flag("advertise", "HOST"),
+    .flag("advertise", "HOST")
+    .fixed(),
     Key::new(
         "zone",
         Level,
         Nothing { means: "none", example: "\"hall-2\"" },
         "Site of the node. Copies go to another site if there is one.",
     )
-    .flag("zone", "ZONE"),
+    .flag("zone", "ZONE")
+    .fixed(),
     Key::new(
         "copies",
         Integer(1, 7),
         Value("2"),
         "Number of nodes that hold a session or a queue, and have a message before its acknowledgement.",
     )
-    .flag("copies", "N"),
+    .flag("copies", "N")
+    .fixed(),
     Key::new(
         "short",
         Choice(&["accept", "wait", "reject"]),
         Value("accept"),
         "Policy while too few nodes answer: acknowledge now and copy later, wait for the copies, or reject messages.",
     )
-    .flag("short", "POLICY"),
+    .flag("short", "POLICY")
+    .fixed(),
     Key::new(
         "copy_sync",
         Choice(&["never", "group"]),
         Value("never"),
         "Point at which the copy at a follower counts: in its memory, or after its next group commit.",
     )
-    .flag("copy-sync", "WHEN"),
+    .flag("copy-sync", "WHEN")
+    .fixed(),
     Key::new(
         "network",
         Choice(&["lan", "wan"]),
         Value("lan"),
         "Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan.",
     )
-    .flag("cluster-network", "KIND"),
+    .flag("cluster-network", "KIND")
+    .fixed(),
     Key::new(
         "take_over_after",
         Time(3_000, 3_600_000, 1),
         Nothing { means: "3s in a lan, 30s in a wan", example: "\"10s\"" },
         "Silence of a node after which another one publishes the wills of its clients.",
     )
-    .flag("take-over-after", "TIME"),
+    .flag("take-over-after", "TIME")
+    .fixed(),
     Key::new(
         "voters",
         Integer(3, 5),
         Value("3"),
         "Number of nodes that vote about logs: 3 or 5, the same at all nodes.",
-    ),
-    Key::new("witness", Boolean, Value("false"), "Only vote about logs, and take no messages.").switch("witness"),
+    )
+    .fixed(),
+    Key::new("witness", Boolean, Value("false"), "Only vote about logs, and take no messages.")
+        .switch("witness")
+        .fixed(),
     Key::new(
         "topics_accept",
         Filters,

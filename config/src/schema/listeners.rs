@@ -137,8 +137,7 @@ pub static LISTENER_KEYS: &[ListenerKey] = &[
             Nothing { means: "true if the listener has one of the next three files", example: "true" },
             "Take no users and no rules from [access], [jwt] and [hook], but only from the files of this listener. \
              Without such files, the listener is open to all.",
-        )
-        .live(),
+        ),
     ),
     of(
         ALL,
@@ -147,8 +146,7 @@ pub static LISTENER_KEYS: &[ListenerKey] = &[
             Path(Wanted::File),
             Nothing { means: "none of its own", example: "\"passwords\"" },
             "Password file of this listener.",
-        )
-        .live(),
+        ),
     ),
     of(
         ALL,
@@ -157,8 +155,7 @@ pub static LISTENER_KEYS: &[ListenerKey] = &[
             Path(Wanted::File),
             Nothing { means: "none of its own", example: "\"acl\"" },
             "ACL file of this listener.",
-        )
-        .live(),
+        ),
     ),
     of(
         ALL,
@@ -167,8 +164,7 @@ pub static LISTENER_KEYS: &[ListenerKey] = &[
             Path(Wanted::File),
             Nothing { means: "none of its own", example: "\"dynamic-security.json\"" },
             "Dynamic security file of this listener.",
-        )
-        .live(),
+        ),
     ),
     of(
         ALL,

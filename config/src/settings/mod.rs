@@ -188,7 +188,7 @@ impl Settings {
         for (those, others, says) in listeners {
             for (transport, name) in those.listeners().filter(|it| !others.listeners().any(|other| other == *it)) {
                 let name = table_of(transport, name);
-                differences.push(Difference { name, is_live: false, says: says.to_owned() });
+                differences.push(Difference { name, is_live: true, says: says.to_owned() });
             }
         }
         let removed = old

@@ -61,6 +61,14 @@ impl Fleet {
         Self { task: tokio::spawn(task::run(Arc::clone(&service))), service }
     }
 
+    /// Changes [`FleetOptions::remembered_max`] and [`FleetOptions::grace`]. The other options are fixed at the start.
+    ///
+    /// # Errors
+    /// The options have changed too often, and stay as they are.
+    pub fn set_options(&self, options: &FleetOptions) -> Result<(), primer::journal::TooManyChanges> {
+        self.service.presences.options.set(options.clone())
+    }
+
     /// Saves all changes. Call this after the last client has gone.
     pub async fn stop(&self) {
         self.service.presences.note_alive();

@@ -25,6 +25,7 @@ mod machine;
 mod passwd;
 mod probe;
 mod queue;
+mod reload;
 mod rules;
 mod serve;
 mod store;
@@ -53,6 +54,9 @@ enum Command {
     /// Check a configuration, explain its keys, or show the effective values.
     #[command(subcommand)]
     Config(Box<config::Config>),
+    /// Make a running broker read its configuration again, and show what has changed.
+    #[command(disable_help_flag = true)]
+    Reload(Box<control::Target>),
     /// Convert a mosquitto.conf, or copy the retained messages of a running broker.
     Import(import::Import),
     /// Open one store file and report errors. Started by other commands, not by users.
@@ -136,6 +140,7 @@ fn main() -> ExitCode {
         Command::Serve(arguments) => serve::run(*arguments),
         Command::Init(arguments) => init::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Config(what) => config::run(*what),
+        Command::Reload(target) => control::unless_unread(reload::run(&target)),
         Command::Import(arguments) => import::run(&arguments),
         Command::Probe { file, unchanged } => probe::answer(&file, unchanged).map(|()| ExitCode::SUCCESS),
         Command::Backup(arguments) => backup::run(&arguments),

@@ -4,7 +4,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -46,6 +46,8 @@ pub(crate) struct App {
     pub(crate) publishes: Arc<Semaphore>,
     /// Bytes for the large bodies of publishes.
     pub(crate) bodies: Arc<Semaphore>,
+    /// Number of permits that `bodies` has got.
+    bodies_bytes: AtomicUsize,
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) views: Arc<Semaphore>,
     pub(crate) pulls: Arc<Semaphore>,
@@ -55,8 +57,7 @@ pub(crate) struct App {
 impl App {
     pub(crate) fn new(console: Console, entrance: WebEntrance, address: SocketAddr, policy: Policy) -> Self {
         let [publishes, bodies, changes, views, walks] =
-            [PUBLISHES_MAX, publish_bytes_max(&console), CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1]
-                .map(|permits| Arc::new(Semaphore::new(permits)));
+            [PUBLISHES_MAX, 0, CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             start_unix_ms: console.node().backend().clock().unix_ms(),
             console,
@@ -71,11 +72,21 @@ impl App {
             is_crowded: false.into(),
             publishes,
             bodies,
+            bodies_bytes: AtomicUsize::new(0),
             changes,
             views,
             pulls: Arc::new(Semaphore::new(PULLS_MAX)),
             walks,
         }
+    }
+
+    /// Returns the maximum size of the body of a publish, whose payload may be in Base64. Gives `bodies` room for such
+    /// a body, because a reload may have raised the limit.
+    pub(crate) fn allow_publish_bytes(&self) -> usize {
+        let bytes_max = self.console.options().protocol.packet_bytes_max as usize / 3 * 4 + BODY_BYTES_MAX;
+        let before = self.bodies_bytes.fetch_max(bytes_max, Ordering::Relaxed);
+        self.bodies.add_permits(bytes_max.saturating_sub(before));
+        bytes_max
     }
 
     pub(crate) fn sign_in_link(&self, role: Role) -> String {
@@ -143,9 +154,4 @@ pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, v
 /// Returns the name with which a command answers for this node alone, and causes no traffic between nodes.
 pub(crate) fn this_node(node: &Node) -> Option<String> {
     node.cluster().map(|cluster| cluster.name().to_owned())
-}
-
-/// Returns the maximum size of the body of a publish, whose payload may be in Base64.
-pub(crate) fn publish_bytes_max(console: &Console) -> usize {
-    console.options().protocol.packet_bytes_max as usize / 3 * 4 + BODY_BYTES_MAX
 }

@@ -17,6 +17,7 @@ mod metrics;
 mod monitor;
 mod options;
 mod peer;
+pub mod reload;
 mod server;
 mod web;
 

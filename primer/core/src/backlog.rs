@@ -343,6 +343,18 @@ impl<T: Item> Backlog<T> {
         give_back(&mut self.entries, IDLE_CAPACITY_MAX);
     }
 
+    /// Changes the limits, unless the next push would then trim messages that the queue has accepted under the present
+    /// limits. Returns false in that case; the caller tries again when the queue is shorter.
+    pub fn set_bounds(&mut self, bounds: &Arc<Bounds>) -> bool {
+        let has_too_many = bounds.messages_max < self.bounds.messages_max && self.len() >= bounds.messages_max;
+        let has_too_much = bounds.bytes_max < self.bounds.bytes_max && self.bytes() >= bounds.bytes_max;
+        if bounds.overflow == OverflowPolicy::DropOldest && (has_too_many || has_too_much) {
+            return false;
+        }
+        self.bounds = Arc::clone(bounds);
+        true
+    }
+
     /// Returns the limits of the queue.
     #[must_use]
     pub const fn bounds(&self) -> &Arc<Bounds> {

@@ -18,7 +18,7 @@ pub struct Budget {
     /// Bytes on the disk of those messages, as far as they cannot be evicted.
     stored: AtomicUsize,
     peak: AtomicUsize,
-    limit: usize,
+    limit: AtomicUsize,
 }
 
 impl Budget {
@@ -30,8 +30,13 @@ impl Budget {
             kept: AtomicUsize::new(0),
             stored: AtomicUsize::new(0),
             peak: AtomicUsize::new(0),
-            limit,
+            limit: AtomicUsize::new(limit),
         }
+    }
+
+    /// Changes the limit. The users of the budget give up bytes if the new limit makes the budget short.
+    pub fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
     }
 
     /// Returns the bytes in use.
@@ -43,7 +48,7 @@ impl Budget {
     /// Returns the bytes that are not in use.
     #[must_use]
     pub fn free(&self) -> usize {
-        self.limit.saturating_sub(self.used())
+        self.limit().saturating_sub(self.used())
     }
 
     /// Returns the highest number of bytes ever in use.
@@ -54,8 +59,8 @@ impl Budget {
 
     /// Returns the limit in bytes.
     #[must_use]
-    pub const fn limit(&self) -> usize {
-        self.limit
+    pub fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
     }
 
     /// Returns the bytes by which an owner of `bytes` exceeds its share, which is [`SHARE_FACTOR`] times the free
@@ -114,7 +119,7 @@ impl Budget {
     /// Returns true if the node should accept no further data.
     #[must_use]
     pub fn is_spent(&self) -> bool {
-        self.used() >= self.limit
+        self.used() >= self.limit()
     }
 }
 

@@ -14,9 +14,9 @@ use primer_mesh::stall::StallDetector;
 pub use primer_storage::Disk;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Cause, Change, CommitId, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, Move, OpenError, Options,
-    PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync, Ticket, Want,
-    Wear, Whereabouts,
+    Cause, Change, CommitId, Draft, Figures, Folder, Image, ImageHandle, Intervals, Live, Loaded, Move, OpenError,
+    Options, PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync,
+    Ticket, TooManyChanges, Want, Wear, Whereabouts,
     draft::Destinations,
     folder::{FolderError, Probe},
     limits::BUDGET_BYTES_MIN,
@@ -101,7 +101,6 @@ pub struct Journal {
     store: Store,
     /// Disk of the store, which also has the files of logs.
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) options: Options,
     /// True if the start has found damage.
     pub(crate) is_damaged: bool,
     clock: Clock,
@@ -133,7 +132,7 @@ impl Journal {
         let mut has_time = false;
         let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
-        let (store, state, report) = crate::system::open_store(disk, options.clone(), &mut |state, stored| {
+        let (store, state, report) = crate::system::open_store(disk, options, &mut |state, stored| {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }
@@ -171,7 +170,6 @@ impl Journal {
             Self {
                 store,
                 disk: borrowed,
-                options,
                 is_damaged,
                 restored_below,
                 clock: clock.clone(),
@@ -219,7 +217,8 @@ impl Journal {
     /// Returns true if the disk hangs, and logs a change.
     pub(crate) fn look_for_hang(&self, detector: &mut StallDetector<CommitId>) -> bool {
         let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
-        let delay = self.options.delivery_wait + self.options.gather;
+        let options = self.store.options();
+        let delay = options.delivery_wait + options.gather;
         let is_hung = detector.look(self.clock.now_ms(), oldest, millis(delay));
         if is_hung != self.is_hung() {
             self.is_hung.set(is_hung);
@@ -235,7 +234,7 @@ impl Journal {
     /// Returns a commit that makes all earlier drafts durable; `None` if the node is told never to wait for a sync.
     #[must_use]
     pub fn sync_unless_never(&self) -> Option<CommitId> {
-        (self.options.sync != Sync::Never).then(|| self.store().flush())
+        (self.store.options().sync != Sync::Never).then(|| self.store().flush())
     }
 
     /// Returns true while the disk of a node in a cluster hangs.

@@ -50,11 +50,11 @@ fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
     assert!(broker.wait_for_line("primer.toml:2: ").contains("mqtt.max_qos"));
     folder.write(
         "primer.toml",
-        "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[queues.a]\npriority = 1\n[queues.b]\npriority = 8\n",
+        "[log]\nlevel = 'debug'\n[node]\nname = 'n'\n[queues.a]\npriority = 1\n[queues.b]\npriority = 8\n",
     );
     broker.hang_up();
     let _ = broker.wait_for_line("log.level: \"info\" becomes \"debug\"");
-    assert!(broker.wait_for_line("mqtt.max_qos: 2 becomes 1").contains("it needs a restart"));
+    assert!(broker.wait_for_line("node.name: \"primer\" becomes \"n\"").contains("it needs a restart"));
     let _ = broker.wait_for_line("queues.b: it is new");
     folder.run(&format!("queue put b -m x -p {}", broker.port()), &[]).says(&[]);
     folder.run(&format!("queue info b --json -p {}", broker.port()), &[]).says(&["\"priority\":8"]);

@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod fixture;
+pub(crate) mod fixture;
 mod hostile;
 mod init;
 mod late;

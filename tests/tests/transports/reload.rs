@@ -91,8 +91,8 @@ fn a_wrong_configuration_leaves_a_running_broker_as_it_was() {
     broker.hang_up_and_wait("primer.toml:2");
     goes_through(&broker, &["-p", &broker.port().to_string()]);
     // The log names settings that need a restart.
-    let _path = write(place.path(), "primer.toml", "[mqtt]\nmax_qos = 1\n");
-    broker.hang_up_and_wait("mqtt.max_qos");
+    let _path = write(place.path(), "primer.toml", "[mqtt]\nemqx_queues = true\n");
+    broker.hang_up_and_wait("mqtt.emqx_queues: false becomes true; it needs a restart");
 }
 
 /// A full disk, or an editor in the middle of a write, must not open the broker to everybody.

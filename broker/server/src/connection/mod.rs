@@ -9,6 +9,7 @@ pub(crate) mod finish;
 mod limiter;
 mod link_use;
 mod pace;
+mod reload;
 mod unconfirmed;
 mod work;
 
@@ -39,7 +40,7 @@ use tokio::{
 use self::{limiter::Limiter, link_use::LinkUse, unconfirmed::Unconfirmed};
 use crate::{
     access::Identity,
-    front::authentication::Exchange,
+    front::{authentication::Exchange, listener::Counted},
     hub::Hub,
     limits::{
         LAST_BYTES_MAX, PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX,
@@ -72,6 +73,10 @@ pub(crate) struct Admitted {
     pub(crate) session: Arc<SharedSession>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) terms: Terms,
+    /// Maximum size of a packet, as the CONNACK announces it.
+    pub(crate) packet_bytes_max: u32,
+    /// Value of [`Hub::reloads`] before the client was judged.
+    pub(crate) reloads: u16,
     /// Place of the client in its quotas.
     pub(crate) permit: Option<Permit>,
     /// Bytes received after the CONNECT.
@@ -134,11 +139,15 @@ pub(crate) struct Connection<S> {
     /// Charge for `pending` on the budget of the client's party.
     gathered: Membership,
     has_let_go: bool,
+    /// Value of [`Hub::reloads`] that the connection has followed.
+    reloads: u16,
+    /// Place of the connection in the counts of the broker and of its listener.
+    counted: Counted,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted) -> Self {
-        let Admitted { session, identity, terms, permit, mut rest, .. } = admitted;
+    pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Self {
+        let Admitted { session, identity, terms, packet_bytes_max, reloads, permit, mut rest, .. } = admitted;
         rest.shrink_to_fit(); // usually empty, and the buffer of the handshake is not kept
         let limiter = Limiter::of(&hub, permit);
         let (silence_ms_max, queue) = {
@@ -149,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let rules = Rules {
             role: Role::Server,
             version: Some(terms.version),
-            max_packet_size: hub.options.protocol.packet_bytes_max.min(bytes_max),
+            max_packet_size: packet_bytes_max.min(bytes_max),
         };
         Self {
             bridge: terms.is_bridge.then(|| hub.name_behind(&identity.client_id)),
@@ -181,11 +190,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             charge: Charge::default(),
             gathered: Membership::default(),
             has_let_go: false,
+            reloads,
+            counted,
             hub,
         }
     }
 
     fn turn(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        if self.reloads != self.hub.reloads() {
+            self.follow_reload();
+        }
         if self.unconfirmed.is_some() {
             self.take_confirmed()?;
         }
@@ -451,6 +465,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut state = self.session.lock();
         if let Some(connected) = state.attachment.connected_mut() {
             connected.waker = Some(cx.waker().clone());
+        }
+        if self.reloads != self.hub.reloads() {
+            return false; // the reload has found no waker
         }
         if state.durable.as_mut().is_some_and(|durable| durable.take_has_loaded()) {
             return false; // loaded while there was no waker

@@ -62,7 +62,7 @@ impl WebEntrance {
 
     /// Reloads changed certificates, and warns of their expiry. Never returns.
     pub async fn watch_certificates(&self) {
-        listener::watch_certificates(Arc::clone(&self.front.hub), vec![Arc::clone(&self.listener)]).await;
+        listener::watch_certificates(Arc::clone(&self.front.hub), || vec![Arc::clone(&self.listener)]).await;
     }
 
     /// Serves MQTT on a stream after a WebSocket handshake. A page never counts as a local program.

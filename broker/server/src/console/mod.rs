@@ -20,7 +20,7 @@ use crate::{
     Options, Snapshot,
     access::{Identity, Standing},
     bans::{self, Ban, BanKind},
-    front::{Front, listener::Listener},
+    front::Front,
     hub::Hub,
     inspect::{
         alarms,
@@ -53,7 +53,6 @@ const STUCK_MS: u64 = 30_000;
 pub struct Console {
     hub: Arc<Hub>,
     front: Arc<Front>,
-    listeners: Arc<[Arc<Listener>]>,
     inspector: Inspector,
 }
 
@@ -83,8 +82,8 @@ impl Actor {
 }
 
 impl Console {
-    pub(crate) fn new(front: &Arc<Front>, listeners: &[Arc<Listener>], inspector: Inspector) -> Self {
-        Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), listeners: listeners.into(), inspector }
+    pub(crate) fn new(front: &Arc<Front>, inspector: Inspector) -> Self {
+        Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), inspector }
     }
 
     /// Returns the node.
@@ -99,7 +98,7 @@ impl Console {
         self.hub.node_name().into_owned()
     }
 
-    /// Returns the options of the broker.
+    /// Returns the options in effect. [`listeners`](Self::listeners) has the present listeners.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.hub.options
@@ -128,7 +127,7 @@ impl Console {
     /// Returns the listeners.
     #[must_use]
     pub fn listeners(&self) -> Vec<ListenerRow> {
-        self.listeners.iter().map(|one| one.row()).collect()
+        self.front.listeners.rows()
     }
 
     /// Returns all figures. Blocks.

@@ -87,7 +87,7 @@ impl Console {
         ));
         let from =
             Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping(), bridge: None };
-        let mut batch = Batch::begin(&hub);
+        let mut batch = Batch::begin(&self.hub);
         let mut acks = Acks::default();
         batch.by = Some(Arc::clone(&identity));
         pipeline::publish(

@@ -110,8 +110,7 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
                 session.lock().access_changed(hub);
             }
             bans::enforcing::enforce_on(hub, &session);
-            let offers_deflate = request.offers_deflate && buffer.is_empty();
-            Ok(Admitted { session, identity, terms: request.terms, permit, rest: buffer, offers_deflate })
+            Ok(admitted(request, session, identity, permit, buffer))
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
         Err(NotOpened::Overtaken(farewell)) => {
@@ -119,6 +118,19 @@ pub(crate) async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
             Err(Refusal::Overtaken)
         }
     }
+}
+
+fn admitted(
+    request: Request,
+    session: Arc<SharedSession>,
+    identity: Arc<Identity>,
+    permit: Option<Permit>,
+    rest: Vec<u8>,
+) -> Admitted {
+    let Request { terms, limits, reloads, offers_deflate, .. } = request;
+    let offers_deflate = offers_deflate && rest.is_empty();
+    let packet_bytes_max = limits.packet_bytes_max;
+    Admitted { session, identity, terms, packet_bytes_max, reloads, permit, rest, offers_deflate }
 }
 
 /// Returns the identity of an admitted client, or an error if the client may not have the session that it requests.
@@ -141,6 +153,9 @@ fn judge(
     let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
     identity.grant =
         grant.map_err(|_| (ReasonCode::NOT_AUTHORIZED, "the names are too long for the rules"))?.map(Arc::new);
+    if !origin.listener.keeps(&identity) {
+        return Err((ReasonCode::SERVER_UNAVAILABLE, "the listener has changed since the connection began"));
+    }
     if bans::is_banned(&hub.plane.node, &identity) {
         return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
     }
@@ -196,8 +211,9 @@ async fn open(
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;
     }
-    let session =
-        Entering { hub, identity, terms, will, greeting, prefetch: request.prefetch, arrival, has_more }.open().await?;
+    let limits = &request.limits;
+    let prefetch = request.prefetch;
+    let session = Entering { hub, identity, terms, limits, will, greeting, prefetch, arrival, has_more }.open().await?;
     connecting::opened(hub, &session, identity, terms);
     opening::await_stored_will(hub, &session);
     Ok(session)

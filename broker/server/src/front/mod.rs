@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use primer::face::Budget;
 
 use crate::{
-    front::{arrival::Order, login_throttle::LoginThrottle, rate::Bucket},
+    front::{arrival::Order, listener::set::Listeners, login_throttle::LoginThrottle, rate::Bucket},
     hub::Hub,
     limits::STRANGERS_SHARE,
 };
@@ -28,6 +28,7 @@ use crate::{
 /// State that listeners and handshakes share. Connections with a session need only the [`Hub`].
 pub(crate) struct Front {
     pub(crate) hub: Arc<Hub>,
+    pub(crate) listeners: Listeners,
     /// Order in which connections and their CONNECT packets arrived.
     pub(crate) order: Arc<Order>,
     pub(crate) accept_rate: Mutex<Bucket>,
@@ -40,7 +41,21 @@ impl Front {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         let accept_rate = Mutex::new(Bucket::new(hub.options.connection_rate_max, hub.plane.clock.now_ms()));
         let strangers = Budget::new(hub.plane.budget.limit() / STRANGERS_SHARE);
-        Self { hub, order: Arc::default(), accept_rate, strangers, login_throttle: LoginThrottle::default() }
+        Self {
+            hub,
+            listeners: Listeners::default(),
+            order: Arc::default(),
+            accept_rate,
+            strangers,
+            login_throttle: LoginThrottle::default(),
+        }
+    }
+
+    /// Applies new limits of the hub.
+    pub(crate) fn follow_options(&self) {
+        let hub = &self.hub;
+        *self.accept_rate.lock() = Bucket::new(hub.options.connection_rate_max, hub.plane.clock.now_ms());
+        self.strangers.set_limit(hub.plane.budget.limit() / STRANGERS_SHARE);
     }
 }
 

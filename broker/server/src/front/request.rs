@@ -9,7 +9,7 @@ use primer_mqtt::{
         packet::Packet,
         properties::{Properties, Property},
     },
-    session::{Terms, refuse_connect},
+    session::{ServerOptions, Terms, refuse_connect},
 };
 
 use crate::{
@@ -51,6 +51,10 @@ pub(crate) enum Refusal {
 /// Contents of a CONNECT packet, copied from the read buffer.
 pub(super) struct Request {
     pub(super) terms: Terms,
+    /// Limits of the connection, from one version of the options.
+    pub(super) limits: ServerOptions,
+    /// Value of [`Hub::reloads`] before any option was read for the client.
+    pub(super) reloads: u16,
     pub(super) client_id: Arc<str>,
     pub(super) username: Option<Arc<str>>,
     pub(super) will: Option<Box<Will>>,
@@ -110,7 +114,9 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
         return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
     }
-    let terms = Terms::negotiate(&connect, &hub.options.protocol).map_err(|(reason, why)| refused(reason, why))?;
+    let reloads = hub.reloads();
+    let limits = hub.options.protocol.clone();
+    let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
     let client_id = match connect.client_id {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
         given => given.into(),
@@ -126,6 +132,8 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
         offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
         terms,
+        limits,
+        reloads,
     })
 }
 

@@ -29,6 +29,33 @@ pub enum Bind {
     GivenUnix(Arc<std::os::unix::net::UnixListener>),
 }
 
+impl Bind {
+    /// Returns true if the system may refuse one of the two sockets while the other listens.
+    pub(crate) fn may_collide_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Tcp(one) | Self::IfPresent(one), Self::Tcp(other) | Self::IfPresent(other)) => {
+                one.port() == other.port()
+            }
+            (Self::Unix { path, .. }, Self::Unix { path: other, .. }) => path == other,
+            _ => false,
+        }
+    }
+}
+
+impl PartialEq for Bind {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Tcp(one), Self::Tcp(other)) | (Self::IfPresent(one), Self::IfPresent(other)) => one == other,
+            (Self::Unix { path, mode }, Self::Unix { path: other_path, mode: other_mode }) => {
+                path == other_path && mode == other_mode
+            }
+            (Self::GivenTcp(one), Self::GivenTcp(other)) => Arc::ptr_eq(one, other),
+            (Self::GivenUnix(one), Self::GivenUnix(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+}
+
 impl std::fmt::Display for Bind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -40,7 +67,7 @@ impl std::fmt::Display for Bind {
 }
 
 /// TLS options of a listener. All files are in PEM format.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// Certificate of the listener, followed by the intermediate certificates.
     pub certificates: PathBuf,
@@ -59,6 +86,16 @@ pub struct TlsOptions {
     pub only_tls13: bool,
 }
 
+impl TlsOptions {
+    /// Returns true if every client passes that `before` has let pass. The server's own certificates do not matter.
+    fn passes_clients_of(&self, before: &Self) -> bool {
+        let asks_for_more = self.requires_certificate && !before.requires_certificate;
+        let is_newer = self.only_tls13 && !before.only_tls13;
+        let may_revoke = self.revoked.is_some() && self.revoked != before.revoked;
+        self.client_authorities == before.client_authorities && !asks_for_more && !is_newer && !may_revoke
+    }
+}
+
 /// Value of [`WebSocketOptions::path`] that accepts every path.
 pub const ANY_PATH: &str = "*";
 
@@ -70,6 +107,14 @@ pub struct WebSocketOptions {
     /// Origins of web pages that may connect, such as `https://example.org`; empty for any. Clients that send no origin
     /// are not browsers, and may always connect.
     pub origins: Vec<String>,
+}
+
+impl WebSocketOptions {
+    /// Returns true if every client passes that `before` has let pass.
+    fn passes_clients_of(&self, before: &Self) -> bool {
+        let lists_former = !before.origins.is_empty() && before.origins.iter().all(|one| self.origins.contains(one));
+        (self.path == ANY_PATH || self.path == before.path) && (self.origins.is_empty() || lists_former)
+    }
 }
 
 impl Default for WebSocketOptions {
@@ -150,5 +195,24 @@ impl ListenerOptions {
             Self::on("local", Bind::Tcp((Ipv4Addr::LOCALHOST, port).into())),
             Self::on("local6", Bind::IfPresent((Ipv6Addr::LOCALHOST, port).into())),
         ]
+    }
+
+    /// Returns true if every connection that has passed the layers of `before` passes these layers as well, and gets
+    /// the same names. The broker does not keep how a client has passed, so any stricter layer counts for all clients.
+    pub(crate) fn passes_clients_of(&self, before: &Self) -> bool {
+        let passes_tls = match (&self.tls, &before.tls) {
+            (Some(now), Some(before)) => now.passes_clients_of(before),
+            (now, before) => now.is_none() && before.is_none(),
+        };
+        let passes_websocket = match (&self.websocket, &before.websocket) {
+            (Some(now), Some(before)) => now.passes_clients_of(before),
+            (now, before) => now.is_none() && before.is_none(),
+        };
+        let is_trusted = |proxy: &IpNet| self.proxies.iter().any(|network| network.contains(proxy));
+        let passes_proxies =
+            self.proxies.is_empty() == before.proxies.is_empty() && before.proxies.iter().all(is_trusted);
+        let has_same_names = self.certificate_name == before.certificate_name
+            && self.names_clients_by_user == before.names_clients_by_user;
+        passes_tls && passes_websocket && passes_proxies && has_same_names
     }
 }

@@ -148,8 +148,11 @@ impl<'v> AckCollector<'v> {
             self.nodes.iter().for_each(|(_, ack)| self.acks.expect(*ack));
             batch.awaits_nodes(std::mem::take(&mut self.nodes));
         }
-        let sync =
-            if hub.options.durability.is_empty() { None } else { hub.sync_of(targets::undelayed(burst.first().topic)) };
+        let sync = if batch.options.durability.is_empty() {
+            None
+        } else {
+            hub.sync_of(targets::undelayed(burst.first().topic))
+        };
         if sync != Some(Sync::Never) {
             batch.draft.asks_for(sync);
             self.of_queues.append(&mut self.stored);

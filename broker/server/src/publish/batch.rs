@@ -30,6 +30,7 @@ use crate::{
     hub::Hub,
     limits::DELIVERIES_PER_TURN_MAX,
     loops::Passage,
+    options::Options,
     schema,
     session::delivery::{Delivered, Wish},
 };
@@ -49,6 +50,8 @@ pub(crate) enum RetainedChange {
 #[derive(Debug)]
 pub(crate) struct Batch<'b> {
     pub(crate) now_ms: u64,
+    /// Options in effect when the batch began.
+    pub(crate) options: &'b Options,
     pub(crate) wakers: Vec<Waker>,
     pub(crate) frames: Frames,
     /// True if several subscribers get the current burst, so that encoded frames are worth keeping.
@@ -131,21 +134,22 @@ struct ForStore {
 
 impl<'b> Batch<'b> {
     /// Begins a batch in code that the host program may call.
-    pub(crate) fn begin(hub: &Hub) -> Self {
+    pub(crate) fn begin(hub: &'b Hub) -> Self {
         let mut batch = Self::of_task(hub);
         batch.may_step_aside = false;
         batch
     }
 
     /// Begins a batch in one of the broker's own tasks.
-    pub(crate) fn of_task(hub: &Hub) -> Self {
+    pub(crate) fn of_task(hub: &'b Hub) -> Self {
         Self::of_read(hub, &[])
     }
 
     /// Begins a batch for the bytes that a connection has read.
-    pub(crate) fn of_read(hub: &Hub, bytes: &'b [u8]) -> Self {
+    pub(crate) fn of_read(hub: &'b Hub, bytes: &'b [u8]) -> Self {
         Self {
             now_ms: hub.plane.clock.now_ms(),
+            options: &hub.options,
             wakers: Vec::new(),
             frames: Frames::default(),
             is_shared: false,
@@ -178,8 +182,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Returns the treatment of a message for a session with too few copies.
-    pub(crate) fn short(&self, hub: &Hub, topic: &str) -> Short {
-        if self.has_publisher() { hub.options.cluster.short(topic) } else { Short::Accept }
+    pub(crate) fn short(&self, topic: &str) -> Short {
+        if self.has_publisher() { self.options.cluster.short(topic) } else { Short::Accept }
     }
 
     /// Returns false for wills, delayed messages and outputs of rules. No client would repeat such a message.

@@ -72,7 +72,7 @@ fn to_subscribers<'n>(
     mut answer: impl FnMut(usize, Delivered),
 ) {
     let is_alone = nodes.clone().nth(1).is_none();
-    if is_alone || hub.options.overlap == Overlap::CopyEach {
+    if is_alone || batch.options.overlap == Overlap::CopyEach {
         for node in nodes {
             to_each(hub, batch, burst, node, &mut answer);
         }
@@ -143,7 +143,7 @@ pub(crate) fn route_to_bridges(
     trie.matching(burst.first().topic, |node| {
         matches.extend(node.direct().filter(|(key, _)| marking.subscribers.contains(key)));
     });
-    if hub.options.overlap == Overlap::CopyEach {
+    if batch.options.overlap == Overlap::CopyEach {
         // The other subscriptions of a session have got their copies.
         let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
             gets_mark(batch, burst, key, subscription, marking.is_for_all)

@@ -437,7 +437,7 @@ fn admit<'a>(
     if is_late {
         return Err(Refused::Stopping);
     }
-    if hub.options.cluster.node.is_witness && target.address != Address::Control {
+    if hub.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }
     if !hub.decider.may_publish(identity, target.topic, qos, retain) {

@@ -143,16 +143,18 @@ fn give(
     {
         return if members.values().any(counts) { Dealt::PassedOn } else { Dealt::NoMember };
     }
-    let start = match hub.options.share {
+    let strategy = batch.options.share;
+    let start = match strategy {
         ShareStrategy::RoundRobin => group.next_start(burst.len()),
         // Any stable number works.
         ShareStrategy::StickyByPublisher => usize::try_from(hub.hasher.hash_one(burst.first().from) >> 1).unwrap_or(0),
     };
-    let mut chosen = choose(hub, burst, start, members.len(), |at| members.get_index(at).map(|(_, member)| member));
+    let mut chosen =
+        choose(strategy, burst, start, members.len(), |at| members.get_index(at).map(|(_, member)| member));
     // Usually all members count, so that only the chosen ones are asked.
     if !shares(&chosen).all(|(member, _)| counts(member)) {
         let counting: Vec<&Subscription> = members.values().filter(|member| counts(member)).collect();
-        chosen = choose(hub, burst, start, counting.len(), |at| counting.get(at).copied());
+        chosen = choose(strategy, burst, start, counting.len(), |at| counting.get(at).copied());
     }
     if chosen.is_empty() {
         return Dealt::NoMember;
@@ -191,7 +193,7 @@ fn room(member: &Subscription, burst: Burst<'_, '_>) -> usize {
 /// Selects one of `count` members for each publication of a burst. Returns pairs of member and publication, sorted by
 /// member.
 fn choose<'g>(
-    hub: &Hub,
+    strategy: ShareStrategy,
     burst: Burst<'_, '_>,
     start: usize,
     count: usize,
@@ -199,7 +201,7 @@ fn choose<'g>(
 ) -> Vec<(&'g Subscription, usize)> {
     let is_online = |at: usize| member(at).is_some_and(|member| member.session.is_online());
     let pair = |(at, index)| Some((member(at)?, index));
-    let mut chosen: Vec<_> = match hub.options.share {
+    let mut chosen: Vec<_> = match strategy {
         ShareStrategy::RoundRobin => {
             let room = |at: usize| member(at).map_or(0, |member| room(member, burst));
             share_dispatch::deal(burst.len(), start, count, is_online, room).zip(0..).filter_map(pair).collect()

@@ -21,7 +21,7 @@ use primer_core::{
 };
 use primer_mqtt::{
     ReasonCode,
-    session::{Greeting, Opening, Session, Terms},
+    session::{Greeting, Opening, ServerOptions, Session, Terms},
 };
 
 use crate::{
@@ -68,6 +68,8 @@ pub(crate) struct Entering<'e> {
     pub(crate) hub: &'e Hub,
     pub(crate) identity: &'e Arc<Identity>,
     pub(crate) terms: &'e Terms,
+    /// Limits that the CONNACK announces.
+    pub(crate) limits: &'e ServerOptions,
     pub(crate) will: Option<&'e Will>,
     pub(crate) greeting: Greeting<'e>,
     /// Number of unanswered messages that the client wants from each queue, if it has named one.
@@ -245,7 +247,7 @@ impl Entering<'_> {
         let mut machine = Session::default();
         let mut packets = Vec::new();
         let is_present = state.is_established() && !terms.clean_start;
-        machine.accept(commit_opening(is_present, &state.queue), terms, &hub.options.protocol, greeting, &mut packets);
+        machine.accept(commit_opening(is_present, &state.queue), terms, self.limits, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
         hub.counters.taken_over.add(1);
         packets
@@ -309,7 +311,7 @@ impl Entering<'_> {
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
         state.ask_anew(hub, is_another);
-        if !state.machine.accept(proof, terms, &hub.options.protocol, greeting, &mut state.outbox) {
+        if !state.machine.accept(proof, terms, self.limits, greeting, &mut state.outbox) {
             state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
         state.watch_grant(hub);

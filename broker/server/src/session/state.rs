@@ -255,7 +255,7 @@ impl SharedSession {
         state.ensure_buffer();
         let qos = wish.qos.min(burst.first().qos);
         // While QoS 0 messages are queued, new ones wait behind the queued ones.
-        let waits = hub.options.queue_qos0 && (!state.is_connected() || state.queue.has_ready());
+        let waits = batch.options.queue_qos0 && (!state.is_connected() || state.queue.has_ready());
         if state.replica.is_some() && state.deliver_to_holders(hub, batch, wish, burst, which.clone(), &mut answer) {
             // the holders have the messages
         } else if qos == QoS::AtMostOnce && !waits {
@@ -409,10 +409,14 @@ impl SessionState {
 
     /// Returns true if the client keeps causing answers without reading them.
     pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
-        // The client is not responsible for the regular content of the buffer, nor for one packet accepted
-        // below that limit.
-        let packet = hub.options.protocol.packet_bytes_max as usize;
-        self.backlog() > hub.options.outbox_bytes_max.max(PUMP_BYTES_MAX) + packet + ANSWERS_BYTES_MAX
+        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+    }
+
+    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
+    /// ones would drop messages.
+    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
+        let bounds = &*hub.queue_bounds;
+        Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
 
     /// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.

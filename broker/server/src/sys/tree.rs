@@ -1,6 +1,6 @@
 //! The `$SYS` tree, with mosquitto's names and a few of EMQX's names (`$SYS/brokers/...`).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use primer::cluster::Cluster;
 use tokio::time::Instant;
@@ -21,7 +21,9 @@ struct Load {
 /// Publisher of `$SYS`.
 #[derive(Debug)]
 pub(crate) struct Sys {
-    next: Instant,
+    /// Time of the last turn, and the interval that was in effect then; `None` before the first turn.
+    last: Option<(Instant, Duration)>,
+    started: Instant,
     loads: BTreeMap<&'static str, Load>,
     loaded_at_ms: u64,
     /// Last published values. An unchanged value is not published again.
@@ -31,22 +33,35 @@ pub(crate) struct Sys {
 impl Sys {
     pub(crate) fn new(hub: &Hub) -> Self {
         let now_ms = hub.plane.clock.now_ms();
-        Self { next: Instant::now(), loads: BTreeMap::new(), loaded_at_ms: now_ms, published: BTreeMap::new() }
+        Self {
+            last: None,
+            started: Instant::now(),
+            loads: BTreeMap::new(),
+            loaded_at_ms: now_ms,
+            published: BTreeMap::new(),
+        }
     }
 
-    /// Returns the time of the next publication.
-    pub(crate) fn next(&self) -> Instant {
-        self.next
+    /// Returns the time of the next turn. A new interval begins with a turn.
+    pub(crate) fn next(&self, hub: &Hub) -> Instant {
+        const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+        match self.last.filter(|(_, interval)| *interval == hub.options.sys_interval) {
+            Some((at, Duration::ZERO)) => at + YEAR,
+            Some((at, interval)) => at + interval,
+            None => self.started,
+        }
     }
 
-    /// Publishes the values that have changed, unless `$SYS` is turned off.
+    /// Publishes the values that have changed. If `$SYS` is turned off, removes the values, which would become stale.
     pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut Batch) {
-        if hub.options.sys_interval.is_zero() {
-            const YEAR: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
-            self.next = Instant::now() + YEAR;
+        let interval = hub.options.sys_interval;
+        self.last = Some((Instant::now(), interval));
+        if interval.is_zero() {
+            for topic in std::mem::take(&mut self.published).into_keys() {
+                pipeline::publish_text(hub, batch, &format!("$SYS/{topic}"), b"", true);
+            }
             return;
         }
-        self.next = Instant::now() + hub.options.sys_interval;
         let snapshot = Snapshot::of(hub);
         let mut values = totals(&snapshot);
         values.extend(store::values(hub, &snapshot));

@@ -18,6 +18,7 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
+use primer::journal::Live;
 use primer::{
     Transaction,
     face::{KeyedTable, RetainedPage, Saving},
@@ -84,7 +85,7 @@ impl State {
 pub(crate) struct Presences {
     host: DeviceHost,
     saver: Arc<Saver>,
-    options: FleetOptions,
+    pub(crate) options: Live<FleetOptions>,
     pub(crate) table: KeyedTable,
     state: Mutex<State>,
     foreign: Arc<Mutex<Vec<Foreign>>>,
@@ -131,7 +132,7 @@ impl Presences {
         let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0, greedy: None });
         let host = host.clone();
         let saver = Arc::clone(saver);
-        let options = options.clone();
+        let options = Live::new(options.clone());
         let has_readers = false.into();
         let presences = Self { host, saver, options, table, state, foreign, online, has_readers };
         presences.doubt_own();

@@ -165,6 +165,7 @@ fn subject(handler: &'static str) -> &'static str {
         "logging" => "the log level",
         "access" => "users and ACL rules",
         "http" => "HTTP",
+        "config" => "the configuration",
         other => other,
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
 use primer_broker::Broker;
-use primer_config::{Machine, Origin, Settings, Value};
+use primer_config::{Entry, Machine, Origin, Settings, Value};
 
 use crate::machine::ThisMachine;
 
@@ -31,26 +31,27 @@ pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Opti
     }
 }
 
-/// Reads the keys, and returns the policy in effect. Keys that need a restart keep their values from `started`.
+/// Reads the keys, and returns the policy of `now` for a server that has started with `started`.
 pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Policy> {
     let http = now.http.clone();
     let read = |path: &Path| anyhow::Ok(KeyFile::parse(&ThisMachine.read(path)?)?);
     let keys =
         http.keys_file.map(|path| read(&path).with_context(|| format!("the file of API keys {}", path.display())));
     let roles = http.users.into_iter().zip([Role::Viewer, Role::Operator, Role::Administrator]);
-    let settings = started.effective.entries().map(|(key, old)| {
-        let entry = now.effective.get(&key).filter(|_| old.key.is_live).unwrap_or(old);
-        Setting {
-            key,
-            value: entry.value.as_ref().map(Value::to_toml),
-            origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()),
-        }
-    });
     Ok(Policy {
         users: roles.flat_map(|(names, role)| names.into_iter().map(move |name| (name, role))).collect(),
         keys: keys.transpose()?.unwrap_or_default(),
         hosts: http.hosts,
         has_open_metrics: http.open_metrics.unwrap_or(started.http.bind.is_some_and(|bind| bind.ip().is_loopback())),
-        settings: settings.collect(),
+        settings: now.effective.entries().map(|(key, entry)| setting(key, entry)).collect(),
     })
+}
+
+/// Returns a key of the configuration as the REST API shows it.
+pub(super) fn setting(key: String, entry: &Entry) -> Setting {
+    Setting {
+        key,
+        value: entry.value.as_ref().map(Value::to_toml),
+        origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()),
+    }
 }

@@ -5,6 +5,7 @@ mod flags;
 pub(crate) mod http;
 mod log;
 mod log_level;
+mod options;
 mod reload;
 mod tell;
 
@@ -19,7 +20,7 @@ use anyhow::Context;
 use clap::Args;
 use primer_admin::Admin;
 use primer_bridge::Bridges;
-use primer_broker::{Broker, access::Guard, bridging::Bridging};
+use primer_broker::{Broker, bridging::Bridging};
 use primer_config::{Flags, Settings};
 use primer_dump::backup::Backups;
 use primer_fleet::Fleet;
@@ -27,8 +28,12 @@ use primer_login::HookMemory;
 use primer_mapping::{Host, Mapping};
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::{log::Output, reload::Running};
-use crate::{config, machine, probe, systemd};
+use self::{
+    log::Output,
+    options::Process,
+    reload::{InEffect, Running},
+};
+use crate::{config, systemd};
 
 pub(crate) use self::{
     access::{authority, guard},
@@ -66,17 +71,9 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     served.map(|()| ExitCode::SUCCESS)
 }
 
-async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
-    let mut settings = started.clone();
+async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
     let begun = Instant::now();
-    match machine::raise_descriptor_limit() {
-        Ok(limit) => {
-            tracing::debug!(limit, "file descriptors");
-            let connections_max = &mut settings.broker.connections_max;
-            *connections_max = (*connections_max).min(machine::connections_within(limit));
-        }
-        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files, which limits the connections"),
-    }
+    let process = Process::prepare()?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
@@ -85,53 +82,58 @@ async fn serve(started: &Settings, flags: &Flags, log: &Output) -> anyhow::Resul
     let _ignored = signal(too_large).context("cannot listen for SIGXFSZ")?;
     let memory = &HookMemory::default();
     let guard = guard(&settings.access, memory).context("the broker did not start")?;
-    let authority = authority(&settings).context("the broker did not start")?;
+    let authority = authority(settings).context("the broker did not start")?;
+    let (reload_router, mut reload_requests) = reload::router();
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
         node.backend().set_commands("logging", Arc::new(log.level.clone().router()));
+        node.backend().set_commands("config", Arc::new(reload_router));
         let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes
         let fleet = settings.devices.as_ref().map(|devices| Fleet::start(bridging, &devices.options, authority));
         parts = Some((bridges, Mapping::start(node, Host::new(), settings.rules.clone()), fleet));
     };
-    let broker = start(&settings, &guard, prepare)?;
+    let options = process.options(settings)?;
+    let broker =
+        Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")?;
     let (bridges, mapping, fleet) = parts.context("the broker did not start")?;
     let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
-    tell::tell(&settings, &broker, begun);
-    let admin = match http::start(&broker, &settings) {
+    tell::tell(settings, &broker, begun);
+    let admin = match http::start(&broker, settings) {
         Ok(admin) => admin,
         Err(error) => {
             broker.shutdown(Duration::ZERO).await;
             return Err(error);
         }
     };
-    let status = format!("serves {} listeners", broker.entrances().len());
-    systemd::tell_ready(&status);
+    tell::tell_ready(&broker);
     let watchdog = tokio::spawn(systemd::feed_watchdog(broker.console()));
     let mut lost_lines = pin!(log.tell_lost());
-    let mut removed = None;
-    loop {
+    let running = Running {
+        broker: &broker,
+        guard: &guard,
+        memory,
+        bridges: &bridges,
+        mapping: &mapping,
+        fleet: fleet.as_ref(),
+        log,
+        admin: admin.as_ref(),
+        process: &process,
+        flags,
+    };
+    let mut in_effect = InEffect::new(settings);
+    let removed = loop {
         tokio::select! {
-                    _ = terminate.recv() => break,
-                    _ = interrupt.recv() => break,
-                    why = broker.removed() => {
-                        removed = Some(why);
-                        break;
-                    }
-                    () = &mut lost_lines => {}
-                    _ = hangup.recv() => {
-                        systemd::tell_reloading();
-                        let bridges = &bridges;
-        let admin = admin.as_ref();
-                        let running = Running { broker: &broker, guard: &guard, memory, bridges, log, started, admin };
-                        if tokio::task::block_in_place(|| running.reload(&mut settings, flags)) {
-                            mapping.reload().await; // logs its own result
-                        }
-                        systemd::tell_ready(&status);
-                    }
-                }
-    }
-    let cut = stop(broker, fleet, bridges, admin.as_ref(), settings.drain_timeout).await;
+            _ = terminate.recv() => break None,
+            _ = interrupt.recv() => break None,
+            why = broker.removed() => break Some(why),
+            () = &mut lost_lines => {}
+            _ = hangup.recv() => running.reload(&mut in_effect, None).await,
+            Some(reply) = reload_requests.recv() => running.reload(&mut in_effect, Some(reply)).await,
+        }
+    };
+    drop(reload_requests); // answers the commands that wait
+    let cut = stop(broker, fleet, bridges, admin.as_ref(), in_effect.drain_timeout()).await;
     drop(mapping);
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
@@ -152,14 +154,4 @@ async fn stop(broker: Broker, fleet: Option<Fleet>, bridges: Bridges, admin: Opt
         }
     };
     broker.shutdown_with(drain, last).await
-}
-
-fn start(settings: &Settings, guard: &Guard, prepare: impl FnOnce(&Bridging)) -> anyhow::Result<Broker> {
-    let mut options = settings.broker.clone();
-    if let Some(data) = &mut options.data {
-        data.probe = Some(probe::ask);
-    }
-    let given = systemd::given_sockets()?;
-    systemd::give(&mut options.listeners, settings.has_default_listener(), given)?;
-    Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")
 }

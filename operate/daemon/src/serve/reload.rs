@@ -1,16 +1,119 @@
-//! Reload on SIGHUP: reads all files again and applies the changes that a running broker supports. An invalid file
-//! leaves its settings unchanged.
+//! Reload on SIGHUP or by command: reads all files again, and applies the changes (docs/decisions/0081).
+//!
+//! An invalid configuration changes nothing. A valid one has [parts](Part), and each part changes as a whole or stays
+//! as it was.
 
-use std::net::Ipv4Addr;
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-use primer_admin::Admin;
+use anyhow::{Context, bail};
+use primer::face::{CommandError, Router};
+use primer_admin::{
+    Admin, Setting,
+    reload::{KeyChange, Reload, Reloaded},
+};
 use primer_bridge::Bridges;
-use primer_broker::{Broker, access::Guard, console::Actor};
-use primer_config::{Difference, Flags, Settings};
+use primer_broker::{
+    Broker,
+    access::{AccessFiles, Guard},
+    console::Actor,
+};
+use primer_config::{Access, Difference, Flags, Settings};
+use primer_fleet::Fleet;
 use primer_login::HookMemory;
+use primer_mapping::Mapping;
+use tokio::sync::{mpsc, oneshot};
 
-use super::{access, log::Output};
-use crate::config;
+use super::{access, http, log::Output, options::Process, tell};
+use crate::{config, systemd};
+
+/// Way back to the caller of the command.
+pub(super) type Reply = oneshot::Sender<Result<Reloaded, CommandError>>;
+
+/// Returns the handler of the command, and the requests that it passes on. Reloads run one after another.
+pub(super) fn router() -> (Router<mpsc::Sender<Reply>>, mpsc::Receiver<Reply>) {
+    let (sender, requests) = mpsc::channel(1);
+    (Router::new(move || Some(sender.clone())).on(request_reload), requests)
+}
+
+async fn request_reload(requests: mpsc::Sender<Reply>, _: Reload) -> Result<Reloaded, CommandError> {
+    let (reply, answer) = oneshot::channel();
+    requests.send(reply).await.map_err(|_| CommandError::stopping())?;
+    answer.await.map_err(|_| CommandError::stopping())?
+}
+
+/// Keys that change together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Part {
+    /// Listeners and access rules. Either may rely on the other: a listener opens to the network because there are
+    /// passwords now.
+    Admission,
+    /// Limits and policies of the broker, its store and its registry.
+    Limits,
+    /// Log, HTTP, and the definitions of queues, logs and bridges.
+    Rest,
+}
+
+impl Part {
+    fn of(key: &str) -> Self {
+        match key.split_once('.').unwrap_or_default() {
+            ("access", "denied_publish" | "reveal_denials")
+            | ("node", "memory_limit")
+            | ("mqtt" | "sessions" | "storage" | "cluster" | "devices" | "sys", _) => Self::Limits,
+            ("listeners" | "access" | "jwt" | "hook", _) => Self::Admission,
+            _ => Self::Rest,
+        }
+    }
+}
+
+/// The configurations from which the values in effect come.
+pub(super) struct InEffect {
+    /// Source of the keys that need a restart.
+    started: Arc<Settings>,
+    /// Source of the other keys, by [`Part`].
+    parts: [Arc<Settings>; 3],
+}
+
+impl InEffect {
+    pub(super) fn new(started: &Settings) -> Self {
+        let started = Arc::new(started.clone());
+        Self { parts: std::array::from_fn(|_| Arc::clone(&started)), started }
+    }
+
+    /// Notes that a part has the values of `new` now. Returns the changes.
+    fn advance(&mut self, part: Part, new: &Arc<Settings>) -> Vec<KeyChange> {
+        let changes = self.changes(part, new);
+        self.parts[part as usize] = Arc::clone(new);
+        changes
+    }
+
+    pub(super) fn drain_timeout(&self) -> Duration {
+        self.of(Part::Rest).drain_timeout
+    }
+
+    fn of(&self, part: Part) -> &Settings {
+        &self.parts[part as usize]
+    }
+
+    fn changes(&self, part: Part, new: &Settings) -> Vec<KeyChange> {
+        let differences = self.of(part).differences(new).into_iter();
+        differences.filter(|one| one.is_live && Part::of(&one.name) == part).map(key_change).collect()
+    }
+
+    /// Returns all keys with their values in effect.
+    fn settings(&self) -> Vec<Setting> {
+        let entries = self.of(Part::Admission).effective.entries();
+        let settings = entries.map(|(key, entry)| {
+            let source = if entry.key.is_live { self.of(Part::of(&key)) } else { &*self.started };
+            let entry = source.effective.get(&key).unwrap_or(entry);
+            http::setting(key, entry)
+        });
+        settings.collect()
+    }
+}
+
+fn key_change(difference: Difference) -> KeyChange {
+    KeyChange { key: difference.name, change: difference.says }
+}
 
 /// Parts of the running program that a reload changes.
 pub(super) struct Running<'b> {
@@ -18,126 +121,202 @@ pub(super) struct Running<'b> {
     pub(super) guard: &'b Guard,
     pub(super) memory: &'b HookMemory,
     pub(super) bridges: &'b Bridges,
+    pub(super) mapping: &'b Mapping,
+    pub(super) fleet: Option<&'b Fleet>,
     pub(super) log: &'b Output,
     pub(super) admin: Option<&'b Admin>,
-    /// Settings at the start of the program.
-    pub(super) started: &'b Settings,
-}
-
-/// Returns the reason for refusing new settings that admit all clients where the old ones have users. A line that is
-/// missing by mistake must not open the broker.
-fn opening(old: &Settings, new: &Settings) -> Option<String> {
-    if old.asks_for_passwords() && !new.asks_for_passwords() && !new.says_allow_anonymous() {
-        let why = "the configuration names no users any more and would admit all clients; the old one stays in effect. \
-                   To admit all clients, set access.allow_anonymous = true";
-        return Some(why.to_owned());
-    }
-    // A connected client knows only whether its listener had files of its own when the client came.
-    if !old.access.realms.keys().eq(new.access.realms.keys()) {
-        let why = "other listeners have access settings of their own than before, and that needs a restart; the old \
-                   configuration stays in effect";
-        return Some(why.to_owned());
-    }
-    let mut realms = old.access.realms.iter().zip(new.access.realms.values());
-    let ((name, _), _) = realms.find(|((_, before), after)| before.has_users() && !after.has_users())?;
-    Some(format!(
-        "the listener {name} names no users any more; the old configuration stays in effect. Restart the broker if \
-         that is wanted"
-    ))
+    pub(super) process: &'b Process,
+    pub(super) flags: &'b Flags,
 }
 
 impl Running<'_> {
-    /// Reads the configuration and the files that it names, and applies the changes. Returns true if the configuration
-    /// is valid. Blocks on the disk.
-    pub(super) fn reload(&self, settings: &mut Settings, flags: &Flags) -> bool {
-        let new = match config::load(flags) {
-            Ok(new) => new,
+    /// Reloads, and tells the outcome to the log and to the caller of the command. A signal has no `reply`.
+    pub(super) async fn reload(&self, in_effect: &mut InEffect, reply: Option<Reply>) {
+        systemd::tell_reloading();
+        let mut outcome = tokio::task::block_in_place(|| self.apply(in_effect));
+        match &mut outcome {
+            Ok(reloaded) => {
+                self.tell(reloaded, if reply.is_some() { "reload" } else { "SIGHUP" });
+                let rules = self.mapping.reload().await; // logs its own result
+                reloaded.failed.extend(rules.failed.iter().map(|(name, why)| format!("{name} is not loaded: {why}")));
+            }
+            Err(error) => tracing::error!("{error:#}"),
+        }
+        tell::tell_ready(self.broker);
+        if let Some(reply) = reply {
+            // The caller may have gone; the log has the outcome.
+            let _ = reply.send(outcome.map_err(|error| format!("{error:#}").into()));
+        }
+    }
+
+    /// Reads the configuration and the files that it names, and applies the changes. Blocks on the disk.
+    fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<Reloaded> {
+        const WRONG: &str = "the configuration is wrong and stays as it was";
+        let new = Arc::new(config::load(self.flags).map_err(|error| anyhow::anyhow!("{WRONG}:\n{error}"))?);
+        check_opening(in_effect.of(Part::Admission), &new)?;
+        let policy = self.admin.map(|_| http::policy(&in_effect.started, &new)).transpose().context(WRONG)?;
+        let mut reloaded = Reloaded::default();
+        self.log.set(&new.log);
+        // The limits come first, so that they hold for the first clients of a new listener.
+        if !in_effect.changes(Part::Limits, &new).is_empty() {
+            match self.set_limits(&new, &mut reloaded) {
+                Ok(()) => reloaded.applied.extend(in_effect.advance(Part::Limits, &new)),
+                Err(error) => reloaded.failed.push(format!("the old limits stay in effect: {error:#}")),
+            }
+        }
+        if self.change_admission(in_effect.of(Part::Admission), &new, &mut reloaded) {
+            reloaded.applied.extend(in_effect.advance(Part::Admission, &new));
+        }
+        self.reload_certificates(&mut reloaded);
+        self.define(in_effect.of(Part::Rest), &new, &mut reloaded);
+        reloaded.applied.extend(in_effect.advance(Part::Rest, &new));
+        if let Some((admin, mut policy)) = self.admin.zip(policy) {
+            policy.settings = in_effect.settings();
+            admin.set_policy(policy);
+        }
+        let since_start = in_effect.started.differences(&new).into_iter();
+        reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
+        reloaded.warnings.extend(new.warnings.iter().map(ToString::to_string));
+        Ok(reloaded)
+    }
+
+    fn set_limits(&self, new: &Settings, reloaded: &mut Reloaded) -> anyhow::Result<()> {
+        let sessions = self.broker.set_limits(self.process.options(new)?)?;
+        if sessions > 0 {
+            reloaded.warnings.push(format!(
+                "{sessions} sessions have more messages than the new limits of their queues allow; each keeps its \
+                 messages and its former limits until its client has taken enough"
+            ));
+        }
+        if let Some((fleet, devices)) = self.fleet.zip(new.devices.as_ref()) {
+            fleet.set_options(&devices.options)?;
+        }
+        Ok(())
+    }
+
+    /// Changes the listeners and the access rules. Returns false if both stay as they were.
+    fn change_admission(&self, old: &Settings, new: &Settings, reloaded: &mut Reloaded) -> bool {
+        let before = self.broker.entrances();
+        let listeners = self.process.listeners(old, new);
+        let change = match listeners.and_then(|listeners| Ok(self.broker.change_listeners(&listeners)?)) {
+            Ok(change) => change,
             Err(error) => {
-                tracing::error!("the configuration is wrong and stays as it was:\n{error}");
+                reloaded.failed.push(format!("the old listeners and access settings stay in effect: {error:#}"));
+                // A user who was taken out of a file must not stay because of a port that is in use.
+                self.reload_access(&old.access, reloaded);
                 return false;
             }
         };
-        if let Some(why) = opening(settings, &new) {
-            tracing::error!("{why}");
+        if !self.reload_access(&with_leaving_realms(&old.access, &new.access), reloaded) {
             return false;
         }
-        if let Some(admin) = self.admin {
-            match super::http::policy(self.started, &new) {
-                Ok(policy) => admin.set_policy(policy),
-                Err(error) => {
-                    tracing::error!("the configuration is wrong and stays as it was: {error:#}");
-                    return false;
-                }
-            }
+        change.commit();
+        let after = self.broker.entrances();
+        for closed in before.iter().filter(|entrance| !after.contains(entrance)) {
+            tracing::info!("Listener {} has closed {}", closed.name, closed.place);
         }
-        for (pattern, definition) in &new.broker.queues {
-            if let Err(error) = self.broker.node().define(pattern, definition.clone()) {
-                tracing::error!(%error, "cannot change the definition of the queues {pattern}");
-            }
-        }
-        for (name, definition) in new.broker.logs.iter().filter(|log| !settings.broker.logs.contains(log)) {
-            if let Err(error) = self.broker.node().backend().define_log(name, definition.clone()) {
-                tracing::error!(%error, "cannot change the definition of the log {name}");
-            }
-        }
-        self.bridges.reconfigure(new.bridges.clone());
-        self.log.set(&new.log);
-        let has_access = self.reload_access(&new);
-        let is_whole = self.reload_certificates() && has_access;
-        // Only applied changes are logged. A change that needs a restart is logged at each reload until then.
-        let is_of_access = |name: &str| ["access.", "jwt.", "hook."].iter().any(|table| name.starts_with(table));
-        let is_taken = |difference: &&Difference| difference.is_live && (has_access || !is_of_access(&difference.name));
-        let mut change = "reload of the configuration".to_owned();
-        for difference in settings.differences(&new).iter().filter(is_taken) {
-            tracing::info!("{}: {}", difference.name, difference.says);
-            change = format!("{change}, {}", difference.name);
-        }
-        let signal = Actor { name: "SIGHUP".into(), peer: (Ipv4Addr::LOCALHOST, 0).into() };
-        self.broker.console().note_change(&signal, &change);
-        for difference in self.started.differences(&new).iter().filter(|difference| !difference.is_live) {
-            tracing::warn!("{}: {}; it needs a restart", difference.name, difference.says);
-        }
-        for warning in &new.warnings {
-            tracing::warn!("{warning}");
-        }
-        if is_whole {
-            tracing::info!("Reloaded; {}", self.guard.loaded());
-        } else {
-            tracing::warn!("Reloaded in part: see the errors above");
-        }
-        if has_access {
-            *settings = new; // otherwise the next reload compares these changes again
-        }
+        after.iter().filter(|entrance| !before.contains(entrance)).for_each(|opened| tell::tell_entrance(new, opened));
         true
     }
 
-    fn reload_access(&self, new: &Settings) -> bool {
-        let options = access::options(&new.access, self.memory);
+    fn reload_access(&self, new: &Access, reloaded: &mut Reloaded) -> bool {
+        let options = access::options(new, self.memory);
         let loaded = options.and_then(|options| self.guard.reload_with(options).map_err(anyhow::Error::from));
-        match loaded {
-            Ok(_) => {
-                self.broker.access_changed();
-                true
-            }
-            Err(error) => {
-                tracing::error!("cannot reload users and ACLs; the old ones stay in effect: {error:#}");
-                false
-            }
+        if let Err(error) = loaded {
+            let what = "cannot reload users and ACLs; the old ones stay in effect, with the old listeners";
+            reloaded.failed.push(format!("{what}: {error:#}"));
+            return false;
         }
+        self.broker.access_changed();
+        true
     }
 
-    fn reload_certificates(&self) -> bool {
-        let mut is_whole = true;
+    fn reload_certificates(&self, reloaded: &mut Reloaded) {
         for (listener, outcome) in self.broker.reload_certificates() {
             match outcome {
                 Ok(true) => tracing::info!(listener, "serves new certificates"),
                 Ok(false) => {}
-                Err(error) => {
-                    is_whole = false;
-                    tracing::error!(listener, "the new certificates cannot be used; the old ones stay in use: {error}");
-                }
+                Err(error) => reloaded.failed.push(format!(
+                    "listener {listener}: the new certificates cannot be used; the old ones stay in use: {error}"
+                )),
             }
         }
-        is_whole
     }
+
+    /// Applies the definitions of queues, logs and bridges.
+    fn define(&self, old: &Settings, new: &Settings, reloaded: &mut Reloaded) {
+        let node = self.broker.node();
+        for (pattern, definition) in &new.broker.queues {
+            if let Err(error) = node.define(pattern, definition.clone()) {
+                reloaded.failed.push(format!("cannot change the definition of the queues {pattern}: {error}"));
+            }
+        }
+        for (name, definition) in new.broker.logs.iter().filter(|log| !old.broker.logs.contains(log)) {
+            if let Err(error) = node.backend().define_log(name, definition.clone()) {
+                reloaded.failed.push(format!("cannot change the definition of the log {name}: {error}"));
+            }
+        }
+        self.bridges.reconfigure(new.bridges.clone());
+    }
+
+    /// Writes the outcome to the log, and the changed keys to the audit trail.
+    fn tell(&self, reloaded: &Reloaded, cause: &str) {
+        let mut what = "reload of the configuration".to_owned();
+        for KeyChange { key, change } in &reloaded.applied {
+            tracing::info!("{key}: {change}");
+            what = format!("{what}, {key}");
+        }
+        let actor = Actor { name: cause.into(), peer: (Ipv4Addr::LOCALHOST, 0).into() };
+        self.broker.console().note_change(&actor, &what);
+        reloaded.failed.iter().for_each(|error| tracing::error!("{error}"));
+        for KeyChange { key, change } in &reloaded.needs_restart {
+            tracing::warn!("{key}: {change}; it needs a restart");
+        }
+        reloaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        if reloaded.failed.is_empty() {
+            tracing::info!("Reloaded; {}", self.guard.loaded());
+        } else {
+            tracing::warn!("Reloaded in part: see the errors above");
+        }
+    }
+}
+
+/// Refuses new settings that admit all clients where the old ones have users or rules. A line that is missing by
+/// mistake must not open the broker.
+fn check_opening(old: &Settings, new: &Settings) -> anyhow::Result<()> {
+    if old.asks_for_passwords() && !new.asks_for_passwords() && !new.says_allow_anonymous() {
+        bail!(
+            "the configuration names no users any more and would admit all clients; the old one stays in effect. To \
+             admit all clients, set access.allow_anonymous = true"
+        );
+    }
+    let stays = |name: &str| new.broker.listeners.iter().any(|listener| listener.name == name);
+    for (name, before) in old.access.realms.iter().filter(|(name, _)| stays(name)) {
+        match new.access.realms.get(name) {
+            None => bail!(
+                "the listener {name} has no access settings of its own any more, and that needs a restart; the old \
+                 configuration stays in effect"
+            ),
+            Some(after) if before.has_users() && !after.has_users() => bail!(
+                "the listener {name} names no users any more; the old configuration stays in effect. Restart the \
+                 broker if that is wanted"
+            ),
+            Some(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Returns `new` with the own rules of the listeners that go away, so that these rules bind their clients to the end.
+/// Files that are deleted already cannot be read; the broker then reads no more packets of those clients.
+fn with_leaving_realms(old: &Access, new: &Access) -> Access {
+    let exist = |files: &AccessFiles| {
+        let paths = [&files.password_file, &files.acl_file, &files.dynamic_security_file];
+        paths.into_iter().flatten().all(|path| path.is_file())
+    };
+    let mut access = new.clone();
+    for (name, files) in old.realms.iter().filter(|(_, files)| exist(files)) {
+        access.realms.entry(name.clone()).or_insert_with(|| files.clone());
+    }
+    access
 }

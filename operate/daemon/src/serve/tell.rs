@@ -2,16 +2,12 @@
 
 use std::time::Instant;
 
-use primer_broker::{Broker, access::AccessFiles, options::CertificateName};
+use primer_broker::{Broker, Entrance, access::AccessFiles, options::CertificateName};
 use primer_config::{Access, Settings};
 
 /// Logs the listeners and the storage.
 pub(super) fn tell(settings: &Settings, broker: &Broker, begun: Instant) {
-    for entrance in broker.entrances() {
-        let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
-        let who = who(settings, &entrance.name);
-        tracing::info!("MQTT 3.1, 3.1.1 and 5.0{over} on {} ({}), for {who}", entrance.place, entrance.name);
-    }
+    broker.entrances().iter().for_each(|entrance| tell_entrance(settings, entrance));
     if !broker.addresses().is_empty() && broker.addresses().iter().all(|address| address.ip().is_loopback()) {
         let users = if settings.asks_for_passwords() { "" } else { "; --user NAME:PASSWORD requires passwords" };
         match settings.listeners_of_file() {
@@ -27,6 +23,18 @@ pub(super) fn tell(settings: &Settings, broker: &Broker, begun: Instant) {
             settings.broker.node.memory_bytes_max >> 20
         ),
     }
+}
+
+/// Notifies the service manager that the broker serves.
+pub(super) fn tell_ready(broker: &Broker) {
+    crate::systemd::tell_ready(&format!("serves {} listeners", broker.entrances().len()));
+}
+
+/// Logs where a listener serves, and for which clients.
+pub(super) fn tell_entrance(settings: &Settings, entrance: &Entrance) {
+    let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
+    let who = who(settings, &entrance.name);
+    tracing::info!("MQTT 3.1, 3.1.1 and 5.0{over} on {} ({}), for {who}", entrance.place, entrance.name);
 }
 
 /// Describes the clients that a listener accepts.

@@ -32,7 +32,7 @@ use super::{
     routes::Routes,
 };
 use crate::{
-    app::{App, AppState, publish_bytes_max},
+    app::{App, AppState},
     auth::{caller::Caller, tokens::secret},
     error::ApiError,
     limits::GRACE,
@@ -175,12 +175,13 @@ async fn receive(app: &App, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePe
     let busy = || ApiError::busy("too many publishes are under way: try again later, or use /publish/bulk");
     let turn =
         timeout(GRACE, Arc::clone(&app.publishes).acquire_owned()).await.ok().and_then(Result::ok).ok_or_else(busy)?;
+    let bytes_max = app.allow_publish_bytes();
     let mut chunks = body.into_data_stream();
     let mut bytes = Vec::new();
     let mut permits = vec![turn];
     while let Some(chunk) = chunks.next().await {
         bytes.extend_from_slice(&chunk.map_err(|error| ApiError::bad(error.to_string()))?);
-        if bytes.len() > publish_bytes_max(&app.console) {
+        if bytes.len() > bytes_max {
             return Err(ApiError::too_large());
         }
         while bytes.len() > permits.len() * FREE_BYTES_MAX {

@@ -16,6 +16,7 @@ use crate::{
     guard::Audit,
     logging::{GetLevel, LogLevel},
     options::{Role, Setting},
+    reload::{Reload, Reloaded},
 };
 
 pub(super) fn add(all: &mut Routes<'_>) {
@@ -23,6 +24,7 @@ pub(super) fn add(all: &mut Routes<'_>) {
         Role::Administrator,
         [
             routes!(list_settings),
+            routes!(reload),
             routes!(set_log_level),
             routes!(list_users),
             routes!(list_keys),
@@ -37,6 +39,12 @@ pub(super) fn add(all: &mut Routes<'_>) {
 #[utoipa::path(get, path = "/api/v5/config", responses((status = 200, body = Vec<Setting>)))]
 async fn list_settings(app: AppState) -> Json<Vec<Setting>> {
     Json(app.policy.read().settings.clone())
+}
+
+/// Makes this node read its configuration again, like SIGHUP.
+#[utoipa::path(post, path = "/api/v5/reload", responses((status = 200, body = Reloaded)))]
+async fn reload(app: AppState) -> Answer<Reloaded> {
+    app.call(Reload {}).await
 }
 
 /// Returns the log level.

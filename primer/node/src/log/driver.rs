@@ -156,7 +156,7 @@ impl Driver {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = node.inner.journal()?.options.sync == Sync::Never
+        let is_lazy = node.inner.journal()?.store().options().sync == Sync::Never
             || self.shared.get(log)?.definition().sync == Keeping::Never;
         let may_wait = is_lazy
             && node.cluster().is_none()

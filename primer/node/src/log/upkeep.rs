@@ -123,7 +123,9 @@ fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrival
 
 /// Returns the disk limit, or the share of the memory that stands for it.
 fn limit(node: &Node) -> u64 {
-    node.backend().journal().map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.options.budget_bytes)
+    node.backend()
+        .journal()
+        .map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
 }
 
 fn room(node: &Node) -> Room {

@@ -51,8 +51,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
     let Some(hub) = hub.me() else { return };
     for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(addressings) {
         // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
-        let may_refuse =
-            || all.iter().any(|one| one.is_first) || batch.short(&hub, burst.first().topic) == Short::Reject;
+        let may_refuse = || all.iter().any(|one| one.is_first) || batch.short(burst.first().topic) == Short::Reject;
         let is_bundled = end - start > 1 && !may_refuse() && takes_bundles(&hub, node);
         let mut index = start;
         while index < end {
@@ -100,7 +99,7 @@ fn send_bundle(
     addressees: Addressees,
 ) -> Arc<Confirmation> {
     let Some(cluster) = hub.plane.node.cluster() else { return Confirmation::of(0) };
-    let short = batch.short(hub, message.topic());
+    let short = batch.short(message.topic());
     let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
     let hub = Arc::clone(hub);
     let confirmation = Confirmation::of(1);

@@ -1,24 +1,24 @@
 //! Listeners, which accept connections within the limits and start a task for each.
 
 mod bind;
+mod endpoint;
 mod heard;
-mod late;
 mod origin;
 mod proxy;
+pub(crate) mod set;
 mod socket;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use primer_dial::deflate::{ACCEPTANCE, Inflating};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::{TcpStream, UnixStream},
     time::{Instant, sleep, timeout_at},
 };
 
 use self::{
     heard::{Heard, Listened},
-    origin::{Counted, Stream},
+    origin::Stream,
 };
 use crate::{
     cluster::sessions::connecting,
@@ -31,54 +31,10 @@ use crate::{
 
 pub(crate) use self::{
     bind::{Listening, bind, bind_tcp, is_absent},
-    late::run_when_there,
-    origin::{Listener, Origin},
+    origin::{Counted, Listener, Origin},
 };
 
 const DAY_S: u64 = 24 * 3600;
-
-/// Accepts connections until the broker stops.
-pub(crate) async fn run(front: Arc<Front>, listening: Listening, listener: Arc<Listener>) {
-    listener.place.get_or_init(|| listening.place());
-    let hub = &front.hub;
-    while !hub.is_stopping() {
-        let accepted = tokio::select! {
-            biased; // a flood of connections must not put off the stop
-            () = hub.stop.notified() => return,
-            accepted = accept(&listening) => accepted,
-        };
-        if hub.is_stopping() {
-            return;
-        }
-        match accepted {
-            Ok(accepted) => {
-                let wait_ms = front.accept_rate.lock().spend(1, hub.plane.clock.now_ms());
-                match accepted {
-                    Accepted::Tcp(stream, peer) => {
-                        let origin = Origin::new(&front, peer, Arc::clone(&listener));
-                        origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
-                        enter(&front, socket::Socket::new(stream), origin);
-                    }
-                    Accepted::Unix(stream) => {
-                        let origin =
-                            Origin::of_unix(&front, listening.is_of_an_operator(&stream), Arc::clone(&listener));
-                        origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
-                        enter(&front, stream, origin);
-                    }
-                }
-                if wait_ms > 0 {
-                    sleep(Duration::from_millis(wait_ms)).await; // further connections wait in the kernel's queue
-                }
-            }
-            Err(error) if is_of_the_peer(&error) => {}
-            Err(error) => {
-                // No file descriptors or memory left. Existing connections continue, and new ones wait.
-                tracing::warn!(%error, listener = listener.name(), "cannot accept a connection");
-                sleep(limits::ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
 
 /// Logs a warning if the listener's certificate expires soon.
 fn warn_of_end(listener: &Listener) {
@@ -90,19 +46,18 @@ fn warn_of_end(listener: &Listener) {
     }
 }
 
-/// Loads certificates that have changed on disk, for new connections.
-pub(crate) async fn watch_certificates(hub: Arc<Hub>, listeners: Vec<Arc<Listener>>) {
+/// Loads certificates that have changed on disk, for new connections. `present` returns the listeners.
+pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<Listener>>) {
     let mut warn_at = Instant::now();
     loop {
-        hub.certificates
-            .lock()
-            .extend(listeners.iter().filter_map(|one| Some((one.name().to_owned(), one.tls()?.expires_at_s()))));
+        // The listeners are read under the lock, so that no listener returns that a reload has just removed.
+        hub.certificates.lock().extend(present().iter().filter_map(|one| one.certificate_end()));
         if Instant::now() >= warn_at {
             warn_at += Duration::from_secs(DAY_S);
-            listeners.iter().for_each(|listener| warn_of_end(listener));
+            present().iter().for_each(|listener| warn_of_end(listener));
         }
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
-        for listener in &listeners {
+        for listener in present() {
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
             let outcome = primer::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
@@ -116,32 +71,6 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, listeners: Vec<Arc<Listene
             }
         }
     }
-}
-
-/// An accepted stream.
-enum Accepted {
-    Tcp(TcpStream, SocketAddr),
-    Unix(UnixStream),
-}
-
-async fn accept(listening: &Listening) -> io::Result<Accepted> {
-    match listening {
-        Listening::Tcp(listener) => {
-            let (stream, peer) = listener.accept().await?;
-            if let Err(error) = stream.set_nodelay(true) {
-                tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
-            }
-            // IPv4 clients of a listener on `::` appear with their IPv4 address.
-            Ok(Accepted::Tcp(stream, SocketAddr::new(peer.ip().to_canonical(), peer.port())))
-        }
-        Listening::Unix(listener, ..) => listener.accept().await.map(|(stream, _)| Accepted::Unix(stream)),
-    }
-}
-
-/// Returns true if the accepted connection itself caused the error. The next accept may succeed.
-fn is_of_the_peer(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
-    matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }
 
 /// Starts a connection. If the listener has a PROXY header, TLS or WebSocket, these layers come first.
@@ -211,7 +140,7 @@ where
 {
     let opening = Box::pin(open(front, stream, origin, counted, deadline));
     async move {
-        let Some((mut connection, _counted)) = opening.await else { return };
+        let Some(mut connection) = opening.await else { return };
         let ending = (&mut connection).await;
         Box::pin(connection.finish(ending)).await;
     }
@@ -224,7 +153,7 @@ async fn open<S: Stream + 'static>(
     origin: Origin,
     counted: Counted,
     deadline: Instant,
-) -> Option<(Connection<S>, Counted)> {
+) -> Option<Connection<S>> {
     let hub = &front.hub;
     let peer = origin.peer;
     let mut first = Vec::with_capacity(512);
@@ -258,22 +187,22 @@ async fn open<S: Stream + 'static>(
         }
     };
     if !admitted.offers_deflate {
-        return Some((begin(hub, stream, admitted).await, counted));
+        return Some(begin(hub, stream, admitted, counted).await);
     }
     // The connection notices by itself if the stream has failed.
     let _ = timeout_at(deadline, stream.write_all(&[ACCEPTANCE])).await;
     let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
-    tokio::spawn(serve_inflated(begin(hub, stream, admitted).await, counted));
+    tokio::spawn(serve_inflated(begin(hub, stream, admitted, counted).await));
     None
 }
 
-async fn serve_inflated(mut connection: Connection<Box<dyn Stream>>, _counted: Counted) {
+async fn serve_inflated(mut connection: Connection<Box<dyn Stream>>) {
     let ending = (&mut connection).await;
     connection.finish(ending).await;
 }
 
 /// Creates the connection of an admitted client, and announces it.
-async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted) -> Connection<S> {
+async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Connection<S> {
     let identity = Arc::clone(&admitted.identity);
     let terms = admitted.terms.clone();
     let session = Arc::clone(&admitted.session);
@@ -281,7 +210,7 @@ async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted) -> Conn
     if events::is_watched_in_cluster(hub, &identity.client_id) {
         Box::pin(connecting::await_predecessor(hub, &identity.client_id)).await;
     }
-    let connection = Connection::new(Arc::clone(hub), stream, admitted);
+    let connection = Connection::new(Arc::clone(hub), stream, admitted, counted);
     hub.counters.connects.add(1);
     hub.counters.connects_anonymous.add(identity.proven().is_none().into());
     hub.counters.packets_sent.add(1);

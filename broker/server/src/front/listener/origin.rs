@@ -3,16 +3,17 @@
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{heard::Heard, proxy};
 use crate::{
-    access::is_loopback,
+    access::{Identity, is_loopback},
     front::{
         Front,
         arrival::Arrival,
@@ -35,40 +36,97 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// Options and state that the connections of a listener share.
+/// Options and state that the connections of a listener share. A reload replaces a listener by a successor, and each
+/// connection keeps the listener that has admitted it.
 #[derive(Debug)]
 pub(crate) struct Listener {
     options: ListenerOptions,
     tls: Option<Tls>,
+    lineage: Arc<Lineage>,
+}
+
+/// State that a listener shares with its successors.
+#[derive(Debug)]
+struct Lineage {
     connections: AtomicUsize,
-    /// Bound address or path; unset while the machine lacks the address.
-    pub(crate) place: OnceLock<String>,
+    /// Options of the listener that serves now; `None` once the socket is closed for good.
+    present: Mutex<Option<ListenerOptions>>,
 }
 
 impl Listener {
     /// Creates a listener and reads its TLS files.
     pub(crate) fn new(options: ListenerOptions) -> Result<Self, TlsError> {
-        let alpn = if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
-        let tls = options.tls.as_ref().map(|tls| Tls::load(tls, alpn)).transpose()?;
-        Ok(Self { options, tls, connections: AtomicUsize::new(0), place: OnceLock::new() })
+        let tls = load_tls(&options)?;
+        Ok(Self::first(options, tls))
     }
 
     /// Returns the listener for byte streams from the host program.
     pub(crate) fn of_the_program() -> Self {
-        let options = ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into()));
-        Self { options, tls: None, connections: AtomicUsize::new(0), place: OnceLock::new() }
+        Self::first(ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into())), None)
     }
 
-    pub(crate) fn row(&self) -> ListenerRow {
+    fn first(options: ListenerOptions, tls: Option<Tls>) -> Self {
+        let lineage = Lineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
+        Self { options, tls, lineage: Arc::new(lineage) }
+    }
+
+    /// Creates a listener that can [succeed](Self::succeed) this one at its socket. Unchanged TLS options keep their
+    /// certificates, and their sessions that clients can resume.
+    pub(super) fn successor(&self, options: ListenerOptions) -> Result<Self, TlsError> {
+        let is_same = options.tls == self.options.tls && alpn(&options) == alpn(&self.options);
+        let tls = if is_same { self.tls.clone() } else { load_tls(&options)? };
+        Ok(Self { options, tls, lineage: Arc::clone(&self.lineage) })
+    }
+
+    /// Makes the options of this listener those by which the clients of its predecessors are judged.
+    pub(super) fn succeed(&self) {
+        *self.lineage.present.lock() = Some(self.options.clone());
+    }
+
+    /// Ends the listener and its predecessors: they keep no client.
+    pub(super) fn retire(&self) {
+        *self.lineage.present.lock() = None;
+    }
+
+    /// Returns true if the listener that serves now would certainly admit a client of this listener as well.
+    pub(crate) fn keeps(&self, client: &Identity) -> bool {
+        let present = self.lineage.present.lock();
+        let Some(present) = present.as_ref() else { return false };
+        let has_standing = if client.is_operator {
+            present.trusts_operators
+        } else {
+            let is_as_open = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
+            is_as_open || client.proven().is_some()
+        };
+        has_standing && present.passes_clients_of(&self.options)
+    }
+
+    /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
+    pub(crate) fn has_other_rules(&self, hub: &Hub, client: &Identity) -> bool {
+        let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
+        had_own != hub.authenticator.is_realm(self.name())
+    }
+
+    /// Returns the row of a listener at a bound address or path; `place` is `None` while the machine lacks the address.
+    pub(super) fn row(&self, place: Option<String>) -> ListenerRow {
         let ListenerOptions { name, bind, connections_max, .. } = &self.options;
         ListenerRow {
             name: name.clone(),
-            bind: self.place.get().cloned().unwrap_or_else(|| bind.to_string()),
-            is_open: self.place.get().is_some(),
-            connections: self.connections.load(Ordering::Relaxed) as u64,
+            is_open: place.is_some(),
+            bind: place.unwrap_or_else(|| bind.to_string()),
+            connections: self.lineage.connections.load(Ordering::Relaxed) as u64,
             connections_max: *connections_max as u64,
             certificate_ends_unix_s: self.tls().map(Tls::expires_at_s),
         }
+    }
+
+    pub(super) const fn options(&self) -> &ListenerOptions {
+        &self.options
+    }
+
+    /// Returns the name of the listener, and the expiry of its certificate in seconds since 1970.
+    pub(super) fn certificate_end(&self) -> Option<(String, i64)> {
+        Some((self.name().to_owned(), self.tls()?.expires_at_s()))
     }
 
     pub(crate) fn tls(&self) -> Option<&Tls> {
@@ -108,6 +166,14 @@ impl Listener {
         matches!(self.options.bind, Bind::Unix { .. } | Bind::GivenUnix(_))
             || self.options.proxies.iter().any(|network| network.contains(&peer.ip()))
     }
+}
+
+const fn alpn(options: &ListenerOptions) -> &'static str {
+    if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT }
+}
+
+fn load_tls(options: &ListenerOptions) -> Result<Option<Tls>, TlsError> {
+    options.tls.as_ref().map(|tls| Tls::load(tls, alpn(options))).transpose()
 }
 
 /// Address and listener of a connection.
@@ -201,22 +267,26 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
 
 /// Counts a connection until dropped.
 #[derive(Debug)]
-pub(super) struct Counted(Arc<Hub>, Arc<Listener>);
+pub(crate) struct Counted(Arc<Hub>, Arc<Listener>);
 
 impl Counted {
     /// Returns `None` at the connection limit of the broker or of the listener.
     pub(super) fn new(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Self> {
-        let of_listener = listener.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.connections.up();
         let counted = Self(Arc::clone(hub), Arc::clone(listener)); // dropping it reverts the count
         let fits = of_all <= hub.options.connections_max as u64 && of_listener <= listener.options.connections_max;
         fits.then_some(counted)
+    }
+
+    pub(crate) fn listener(&self) -> &Listener {
+        &self.1
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
         self.0.connections.down();
-        self.1.connections.fetch_sub(1, Ordering::Relaxed);
+        self.1.lineage.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }

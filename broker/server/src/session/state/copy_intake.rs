@@ -60,7 +60,8 @@ impl SessionState {
         let first = burst.first();
         let is_home = self.replica.as_ref().is_some_and(|replica| replica.ownership.is_home());
         let wish = Wish { qos: wish.qos.min(first.qos), ..*wish };
-        let is_kept = |qos| qos != QoS::AtMostOnce || hub.options.queue_qos0;
+        let options = batch.options;
+        let is_kept = |qos| qos != QoS::AtMostOnce || options.queue_qos0;
         let is_addressed = is_kept(first.qos) && !wish.is_direct && !access::is_of_one_node(first.topic);
         // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
         let is_elsewhere = if is_addressed { batch.is_foreign && wish.share.is_none() } else { !is_home };
@@ -85,11 +86,11 @@ impl SessionState {
                 let is_short = self
                     .replica
                     .as_ref()
-                    .is_some_and(|one| one.messages.holders().len() < hub.options.cluster.node.redundancy.copies);
+                    .is_some_and(|one| one.messages.holders().len() < options.cluster.node.redundancy.copies);
                 if is_short
                     && !matches!(delivered, Delivered::Queued(Err(_)))
                     && first.qos != QoS::AtMostOnce
-                    && batch.short(hub, first.topic) == Short::Wait
+                    && batch.short(first.topic) == Short::Wait
                 {
                     answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
                 }
@@ -123,7 +124,7 @@ impl SessionState {
             return Delivered::Gone;
         };
         let own = cluster.node();
-        let short = batch.short(hub, burst.first().topic);
+        let short = batch.short(burst.first().topic);
         let mut message = match replica.messages.address(&hub.replication.view(), short) {
             Ok(message) => message,
             Err(why) => {
@@ -222,7 +223,7 @@ impl SessionState {
     fn check_room(&self, hub: &Hub, held: &Held<'_>) -> Result<(), Refused> {
         let Some(replica) = &self.replica else { return Ok(()) };
         let is_follower = !replica.ownership.is_home() && !held.is_first;
-        let bounds = hub.options.queue;
+        let bounds = self.queue.bounds();
         let share = if is_follower { 2 } else { 1 };
         let bytes = self.queue.bytes() + held.burst.get(held.index).len();
         if self.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {

@@ -47,7 +47,7 @@ impl SessionState {
         if all && batch.is_shared && wish.ids.is_empty() && wish.retain == burst.first().shared_retain {
             let frame_bytes_max = batch.frames.frame_bytes_max(burst);
             if let Some(version) = self.machine.takes_plain(frame_bytes_max)
-                && self.has_room_for(hub, frame_bytes_max * burst.len())
+                && self.has_room_for(hub, batch, frame_bytes_max * burst.len())
             {
                 self.outbox.extend_from_slice(batch.frames.frames(version, burst));
                 let payload_bytes = batch.frames.payload_bytes();
@@ -61,9 +61,9 @@ impl SessionState {
     }
 
     /// Returns true if the limits allow `bytes` more without a check of each message.
-    fn has_room_for(&self, hub: &Hub, bytes: usize) -> bool {
+    fn has_room_for(&self, hub: &Hub, batch: &Batch<'_>, bytes: usize) -> bool {
         let bytes = self.backlog() + bytes;
-        bytes <= hub.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !self.has_no_memory(hub))
+        bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !self.has_no_memory(hub))
     }
 
     fn send_one_now(&mut self, hub: &Hub, batch: &mut Batch<'_>, wish: &Wish<'_>, publication: &Publication<'_>) {
@@ -71,9 +71,9 @@ impl SessionState {
             self.drop_unsent(hub, Reason::MemoryFull, publication);
             return;
         }
-        if self.backlog() > hub.options.outbox_bytes_max {
+        if self.backlog() > batch.options.outbox_bytes_max {
             self.drop_unsent(hub, Reason::SlowConsumer, publication);
-            if hub.options.disconnect_slow_consumers && self.attachment.close_reason().is_none() {
+            if batch.options.disconnect_slow_consumers && self.attachment.close_reason().is_none() {
                 self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
                 hub.counters.slow_closed.add(1);
             }
@@ -107,8 +107,8 @@ impl SessionState {
         let goes_at_all = credit > 0 && room > 0;
         // Messages that are sent immediately take no memory for long.
         let is_greedy = !goes_at_all && self.membership.is_greedy(&hub.plane.budget);
-        let keeps_dead = hub.options.overflow_to_dead_letters;
-        let rejects = hub.options.queue.overflow == OverflowPolicy::Reject;
+        let keeps_dead = batch.options.overflow_to_dead_letters;
+        let rejects = self.queue.bounds().overflow == OverflowPolicy::Reject;
         // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
         // are refused only at twice the share. Until then, the oldest messages of this session are dropped instead.
         let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));
@@ -130,7 +130,7 @@ impl SessionState {
             let publication = burst.get(index);
             credit = credit.saturating_sub(1);
             room = room.saturating_sub(publication.len());
-            if goes_at_all && self.is_full(hub, delivery::cost(publication.len(), &ids) as usize) {
+            if goes_at_all && self.is_full(delivery::cost(publication.len(), &ids) as usize) {
                 self.pump(hub, batch.now_ms); // messages that can be sent now are not trimmed
             }
             let cost = delivery::cost(publication.len(), &ids) as usize;
@@ -205,7 +205,8 @@ impl SessionState {
                 let position = self.queue.last_position().0;
                 // At QoS 2, the delivery itself waits for the store.
                 if goes_at_once && qos != QoS::ExactlyOnce {
-                    durable.promptness.on_arrival(batch.now_ms, journal.store().delivery_wait(), position, &ticket);
+                    let wait = batch.options.data.as_ref().map(|data| data.store.delivery_wait).unwrap_or_default();
+                    durable.promptness.on_arrival(batch.now_ms, wait, position, &ticket);
                 }
                 batch.destination(index, durable.queue, position, &Wish { qos, ..*wish }, publication.retain);
                 Delivered::Stored
@@ -219,8 +220,8 @@ impl SessionState {
     }
 
     /// Returns true if the queue has to make room for a message of `cost` bytes.
-    fn is_full(&self, hub: &Hub, cost: usize) -> bool {
-        let Bounds { messages_max, bytes_max, .. } = hub.options.queue;
+    fn is_full(&self, cost: usize) -> bool {
+        let Bounds { messages_max, bytes_max, .. } = **self.queue.bounds();
         self.queue.len() >= messages_max || self.queue.bytes() + cost > bytes_max
     }
 }

@@ -310,7 +310,7 @@ impl SessionState {
         let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
         // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
         let is_in_the_way = || {
-            let bounds = hub.options.queue;
+            let bounds = self.queue.bounds();
             let is_half_full = self.queue.len() > bounds.messages_max / 2 || self.queue.bytes() > bounds.bytes_max / 2;
             is_half_full && bounds.overflow == OverflowPolicy::Reject
                 || self.has_no_memory(hub)

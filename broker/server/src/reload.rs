@@ -1,0 +1,86 @@
+//! New limits for a running broker (docs/decisions/0081). `front::listener` changes the listeners.
+
+use std::sync::Arc;
+
+use primer::journal::TooManyChanges;
+
+use crate::{
+    cluster::ClusterOptions,
+    front::Front,
+    options::{NodeOptions, Options},
+};
+
+/// Error of new limits that a running broker does not take. The old limits stay in effect.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LimitsError {
+    /// The broker would have to drop acknowledged messages to get below the new limit of the memory.
+    #[error(
+        "the broker uses {} KiB of memory, and might drop messages under a limit of {} KiB; let consumers take their \
+         messages first, or choose a limit of {} KiB or more",
+        used_bytes >> 10,
+        limit_bytes >> 10,
+        least_limit(*used_bytes).div_ceil(1 << 10)
+    )]
+    Memory {
+        /// Bytes in use.
+        used_bytes: usize,
+        /// The refused limit.
+        limit_bytes: usize,
+    },
+    /// The limits have changed too often.
+    #[error(transparent)]
+    Changes(#[from] TooManyChanges),
+}
+
+/// Returns the lowest limit under which the budget is not short, so that no party has to give up messages.
+const fn least_limit(used_bytes: usize) -> usize {
+    used_bytes + used_bytes.div_ceil(primer_core::limits::SHARE_FACTOR)
+}
+
+/// Applies new limits. Returns the number of sessions that keep the former bounds of their queues for now.
+pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, LimitsError> {
+    let hub = &front.hub;
+    let limit_bytes = wanted.node.memory_bytes_max;
+    let used_bytes = hub.plane.budget.used();
+    if limit_bytes < hub.plane.budget.limit() && limit_bytes < least_limit(used_bytes) {
+        return Err(LimitsError::Memory { used_bytes, limit_bytes });
+    }
+    hub.options.set(with_limits_of(&hub.options, wanted))?;
+    // The other values have no more versions than the options, so they have room as well.
+    let options = &*hub.options;
+    hub.queue_bounds.set(Arc::new(options.queue))?;
+    if let Some((journal, data)) = hub.plane.journal().zip(options.data.as_ref()) {
+        journal.store().set_options(data.store.clone())?;
+    }
+    hub.plane.budget.set_limit(limit_bytes);
+    front.follow_options();
+    hub.note_reload();
+    hub.timers_changed.notify_one(); // for the interval of `$SYS`
+    Ok(hub.registry.all().iter().filter(|session| !session.lock().follow_bounds(hub)).count())
+}
+
+/// Returns `wanted`, with the present values of everything that is fixed at the start.
+fn with_limits_of(present: &Options, wanted: Options) -> Options {
+    let mut data = present.data.clone();
+    if let Some((data, wanted)) = data.as_mut().zip(wanted.data) {
+        data.store = primer::StoreOptions { budget_bytes: data.store.budget_bytes, ..wanted.store };
+    }
+    Options {
+        data,
+        ports: present.ports.clone(),
+        dialect: present.dialect,
+        node_name: present.node_name.clone(),
+        node: NodeOptions { retained_topics_max: present.node.retained_topics_max, ..wanted.node },
+        cluster: ClusterOptions {
+            short_by_topic: wanted.cluster.short_by_topic,
+            synced_topics: wanted.cluster.synced_topics,
+            ..present.cluster.clone()
+        },
+        // Only the start reads these lists, and each version of the options stays in memory.
+        listeners: Vec::new(),
+        queues: Vec::new(),
+        logs: Vec::new(),
+        ..wanted
+    }
+}

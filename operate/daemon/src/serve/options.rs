@@ -1,0 +1,65 @@
+//! Options of the broker: those of the configuration, fitted to this process. The start and each reload use them.
+
+use primer_broker::{
+    Options,
+    options::{Bind, ListenerOptions},
+};
+use primer_config::Settings;
+
+use crate::{machine, probe, systemd};
+
+/// Resources that the process has got at its start.
+pub(super) struct Process {
+    /// Number of connections that the limit of open files allows.
+    connections_max: usize,
+    /// Sockets of the service manager, with their names.
+    given: Vec<(String, Bind)>,
+}
+
+impl Process {
+    /// Raises the limit of open files, and takes the sockets of the service manager.
+    pub(super) fn prepare() -> anyhow::Result<Self> {
+        let connections_max = match machine::raise_descriptor_limit() {
+            Ok(limit) => {
+                tracing::debug!(limit, "file descriptors");
+                machine::connections_within(limit)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot raise the limit of open files, which limits the connections");
+                usize::MAX
+            }
+        };
+        Ok(Self { connections_max, given: systemd::given_sockets()? })
+    }
+
+    pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
+        let mut options = settings.broker.clone();
+        options.connections_max = options.connections_max.min(self.connections_max);
+        if let Some(data) = &mut options.data {
+            data.probe = Some(probe::ask);
+        }
+        systemd::give(&mut options.listeners, settings.has_default_listener(), self.given.clone())?;
+        Ok(options)
+    }
+
+    /// Returns the listeners of `new`, for a broker that has those of `old`.
+    ///
+    /// Fails if a socket of the service manager would lose its listener. The socket would stay open, and serve plain
+    /// MQTT with none of the listener's rules.
+    pub(super) fn listeners(&self, old: &Settings, new: &Settings) -> anyhow::Result<Vec<ListenerOptions>> {
+        let is_configured = |settings: &Settings, listener: &ListenerOptions| {
+            !settings.has_default_listener() && settings.broker.listeners.iter().any(|one| one.name == listener.name)
+        };
+        let listeners = self.options(new)?.listeners;
+        for before in self.options(old)?.listeners.iter().filter(|before| is_configured(old, before)) {
+            let is_given = self.given.iter().any(|(_, socket)| *socket == before.bind);
+            let is_orphaned = listeners.iter().any(|now| now.bind == before.bind && !is_configured(new, now));
+            anyhow::ensure!(
+                !(is_given && is_orphaned),
+                "listener {} has a socket of the service manager: remove the socket from its unit, and restart",
+                before.name
+            );
+        }
+        Ok(listeners)
+    }
+}

@@ -1,0 +1,32 @@
+//! The answer of `primer reload` and of `POST /api/v5/reload`.
+
+use std::net::TcpListener;
+
+use primer_harness::{http::Http, ran::against};
+use serde_json::json;
+
+use super::fixture::{Site, tcp};
+
+#[test]
+fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
+    let site = Site::start("");
+    against(&site.broker, "reload").printed(0, &["no key has changed"]);
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listener = tcp("a", taken.local_addr().unwrap(), "");
+    site.write("primer.toml", &format!("[mqtt]\nmax_qos = 1\nemqx_queues = true\n{listener}"));
+    Http::as_role(&site.broker, "operator").expect("POST reload", 403, &[]);
+    let http = Http::as_role(&site.broker, "administrator");
+    let answer = http.expect("POST reload", 200, &["listener tcp:a: cannot listen"]).json();
+    assert_eq!(answer["applied"], json!([{"key": "mqtt.max_qos", "change": "2 becomes 1"}]));
+    assert_eq!(answer["needs_restart"], json!([{"key": "mqtt.emqx_queues", "change": "false becomes true"}]));
+
+    let settings = http.get("config");
+    let value = |key: &str| settings.as_array().unwrap().iter().find(|one| one["key"] == key).map(|one| &one["value"]);
+    assert_eq!(value("mqtt.max_qos"), Some(&json!("1")));
+    assert_eq!(value("mqtt.emqx_queues"), Some(&json!("false")));
+    assert_eq!(value("listeners.tcp.a.bind"), None);
+
+    site.try_reload("[mqtt]\nmax_qso = 1\n").failed(1, &["stays as it was", "primer.toml:2"]);
+    http.expect("POST reload", 400, &["primer.toml:2"]);
+    site.try_reload("").printed(0, &["Applied:\n  mqtt.max_qos: 1 becomes 2"]);
+}

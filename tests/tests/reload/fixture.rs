@@ -1,0 +1,72 @@
+//! A broker whose configuration the tests rewrite. The harness's own listener stays as it is, and takes the commands.
+
+use std::net::{SocketAddr, TcpStream};
+
+use primer_harness::{
+    Broker, Client,
+    ran::{Ran, against},
+    wire::{Version, connect},
+};
+
+use crate::transports::fixture::Place;
+
+pub(super) const ADMINISTRATIVE_ACTION: Option<u8> = Some(0x98);
+
+pub(super) struct Site {
+    pub(super) broker: Broker,
+    pub(super) place: Place,
+}
+
+impl Site {
+    pub(super) fn start(config: &str) -> Self {
+        let (place, _) = Place::with_certificates();
+        let broker = place.serve(config);
+        let _line = broker.wait_for_line("Dashboard:"); // all listeners are open by then
+        Self { broker, place }
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.place.path().join(name), text).unwrap();
+    }
+
+    /// Runs `primer reload` with a new configuration.
+    pub(super) fn try_reload(&self, config: &str) -> Ran {
+        self.write("primer.toml", config);
+        against(&self.broker, "reload")
+    }
+
+    #[track_caller]
+    pub(super) fn reload(&self, config: &str) {
+        self.try_reload(config).printed(0, &[]);
+    }
+
+    #[track_caller]
+    pub(super) fn client(&self, id: &str) -> Client {
+        Client::v5(self.broker.addr(), id)
+    }
+}
+
+pub(super) fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], primer_harness::port::free_port()).into()
+}
+
+/// Returns the table of a TCP listener.
+pub(super) fn tcp(name: &str, address: SocketAddr, keys: &str) -> String {
+    format!("[listeners.tcp.{name}]\nbind = '{address}'\n{keys}\n")
+}
+
+pub(super) fn is_open(address: SocketAddr) -> bool {
+    TcpStream::connect(address).is_ok()
+}
+
+/// Returns the code with which an anonymous client is refused; `None` for a connection that is closed unread.
+#[track_caller]
+pub(super) fn refusal(address: SocketAddr) -> Option<u8> {
+    let stream = TcpStream::connect(address).unwrap();
+    let mut raw = primer_harness::Raw::over(stream);
+    // The broker may have closed the connection already.
+    let _ = raw.try_send(&connect(Version::V5, "refused").build());
+    let code = raw.recv_packet().map(|connack| connack[3]);
+    assert_ne!(code, Some(0), "the client is admitted");
+    code
+}

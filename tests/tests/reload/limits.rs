@@ -1,0 +1,201 @@
+//! Limits that a reload changes.
+
+use std::time::Duration;
+
+use primer_harness::{
+    Client, eventually,
+    http::Http,
+    wire::{Version, prop, publish},
+};
+
+use super::fixture::{Site, refusal};
+
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+fn resume(site: &Site) -> Client {
+    Client::v5_with(site.broker.addr(), "away", |connect| connect.clean(false).session_expiry(600))
+}
+
+/// Leaves a session without a connection that subscribes to `t`.
+fn leave_session(site: &Site) {
+    let mut away = resume(site);
+    away.subscribe("t", 1);
+    away.send(&primer_harness::wire::disconnect());
+    away.expect_closed();
+}
+
+fn publish_numbers(publisher: &mut Client, numbers: std::ops::Range<usize>) {
+    numbers.for_each(|number| assert_eq!(publisher.publish("t", number.to_string(), 1), 0));
+}
+
+/// Takes all messages of the session, and leaves it again.
+fn take_numbers(site: &Site, last: usize) -> Vec<usize> {
+    let mut client = resume(site);
+    let mut numbers = Vec::new();
+    while numbers.last() != Some(&last) {
+        numbers.push(client.recv().text().parse().unwrap());
+    }
+    client.send(&primer_harness::wire::disconnect());
+    client.expect_closed();
+    numbers
+}
+
+#[test]
+fn new_clients_hear_the_new_limits_and_connected_ones_keep_those_they_have_heard() {
+    let site = Site::start("");
+    let mut old = site.client("old");
+    site.reload("[mqtt]\nmax_packet_size = 1000\nmax_qos = 1\nreceive_maximum = 7\nretain_available = false\n");
+    let mut new = site.client("new");
+    let told = [prop::MAXIMUM_PACKET_SIZE, prop::MAXIMUM_QOS, prop::RECEIVE_MAXIMUM, prop::RETAIN_AVAILABLE];
+    assert_eq!(told.map(|id| prop::number(new.connack_props(), id)), [1000, 1, 7, 0].map(Some));
+    new.send(&publish(Version::V5, "t", &[0; 2000]).build());
+    assert_eq!(new.expect_closed(), Some(0x95));
+    assert!(old.publish_retained("t", [0; 2000], 2) < 0x80);
+}
+
+#[test]
+fn a_larger_packet_size_holds_for_publishes_over_http() {
+    let site = Site::start("[mqtt]\nmax_packet_size = 1000\n");
+    let http = Http::as_role(&site.broker, "administrator");
+    let request = format!(r#"POST publish {{"topic":"t","payload":"{}"}}"#, "x".repeat(3 << 20));
+    let mut client = site.client("c");
+    client.subscribe("t", 0);
+    http.expect(r#"POST publish {"topic":"t","payload":"small"}"#, 200, &[]);
+    site.reload("");
+    http.expect(&request, 200, &[]);
+    assert_eq!([client.recv().payload.len(), client.recv().payload.len()], [5, 3 << 20]);
+}
+
+#[test]
+fn a_lower_limit_of_connections_refuses_new_clients_only() {
+    let mut site = Site::start("");
+    let mut clients = ["1", "2", "3"].map(|id| site.client(id));
+    site.reload("[mqtt]\nmax_connections = 2\n");
+    assert_eq!(refusal(site.broker.addr()), None);
+    clients.iter_mut().for_each(Client::ping);
+    site.write("primer.toml", "");
+    site.broker.hang_up_and_wait("mqtt.max_connections: 2 becomes 1000000");
+    site.client("4").ping();
+}
+
+#[test]
+fn a_new_quota_counts_the_clients_that_are_connected() {
+    let mut site = Site::start("");
+    let mut clients = ["1", "2", "3"].map(|id| site.client(id));
+    site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=2']\n");
+    site.broker.hang_up_and_wait("Reloaded");
+    clients.iter_mut().for_each(Client::ping);
+    assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
+    site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=4']\n");
+    site.broker.hang_up_and_wait("Reloaded");
+    clients.iter_mut().for_each(Client::ping);
+    let _fourth = site.client("4");
+    assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
+}
+
+#[test]
+fn a_rate_slows_a_connected_client_down_and_its_end_frees_the_client() {
+    let mut site = Site::start("");
+    let mut reader = site.client("reader");
+    reader.subscribe("t", 0);
+    let mut flooder = site.client("flooder");
+    site.reload("[mqtt]\nmax_byte_rate = 1000\n");
+    // The broker handles this packet, and then reads nothing for about ten minutes.
+    flooder.publish("t", vec![0; 600_000], 0);
+    assert_eq!(reader.recv().payload.len(), 600_000);
+    flooder.publish("t", "held back", 0);
+    reader.expect_no_publish(Duration::from_millis(300));
+    site.write("primer.toml", "");
+    site.broker.hang_up_and_wait("Reloaded");
+    assert_eq!(reader.recv().text(), "held back");
+}
+
+#[test]
+fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
+    let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'never'\n");
+    let config = |max: usize| {
+        format!("[storage]\ndirectory = 'data'\nsync = 'never'\n[sessions]\nmax_queued_messages = {max}\n")
+    };
+    leave_session(&site);
+    let mut publisher = site.client("publisher");
+    publish_numbers(&mut publisher, 0..50);
+    site.try_reload(&config(10)).printed(0, &["1 sessions have more messages than the new limits"]);
+    publish_numbers(&mut publisher, 50..60);
+    assert_eq!(take_numbers(&site, 59), Vec::from_iter(0..60));
+    eventually("the session has the new limit", || {
+        publish_numbers(&mut publisher, 0..30);
+        take_numbers(&site, 29).len() <= 10
+    });
+
+    site.reload(&config(100));
+    publish_numbers(&mut publisher, 0..90);
+    assert_eq!(take_numbers(&site, 89).len(), 90);
+}
+
+#[test]
+fn a_queue_that_rejects_now_keeps_what_it_has() {
+    let site = Site::start("");
+    leave_session(&site);
+    let mut publisher = site.client("publisher");
+    publish_numbers(&mut publisher, 0..20);
+    site.reload("[sessions]\nmax_queued_messages = 10\noverflow = 'reject'\n");
+    assert_eq!(publisher.publish("t", "20", 1), QUOTA_EXCEEDED);
+    assert_eq!(take_numbers(&site, 19), Vec::from_iter(0..20));
+}
+
+/// The store evicts old messages only under the policy `drop_oldest`, so the store has to hear of the change.
+#[test]
+fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
+    let storage = "[storage]\ndirectory = 'data'\ndisk_limit = '36M'\n";
+    let site = Site::start(storage);
+    leave_session(&site);
+    site.reload(&format!("{storage}[sessions]\noverflow = 'reject'\n"));
+    let mut publisher = site.client("publisher");
+    let accepted =
+        (0..1000_u32).take_while(|number| publisher.publish("t", number.to_be_bytes().repeat(16_000), 1) == 0);
+    let accepted = accepted.count();
+    assert!(accepted < 1000, "64 MB do not fit");
+    assert_eq!(resume(&site).recv_publishes(accepted)[0].payload[..4], [0; 4]);
+}
+
+#[test]
+fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
+    let config = |limit: &str| format!("[node]\nmemory_limit = '{limit}'\n[sessions]\noverflow = 'reject'\n");
+    let site = Site::start(&config("4M"));
+    leave_session(&site);
+    let mut publisher = site.client("publisher");
+    let mut fill = |count: usize| (0..count).take_while(|_| publisher.publish("t", vec![0; 50_000], 1) == 0).count();
+    let first = fill(200);
+    assert!(first < 200);
+    site.reload(&config("64M"));
+    assert_eq!(fill(200), 200);
+    site.try_reload(&config("4M")).printed(1, &["the old limits stay in effect", "might drop messages"]);
+    assert_eq!(fill(10), 10);
+    site.reload(&config("32M"));
+    assert_eq!(resume(&site).recv_publishes(first + 210).len(), first + 210);
+}
+
+#[test]
+fn acknowledgements_wait_for_the_disk_once_a_reload_says_so() {
+    for keys in ["sync = 'group'", "sync = 'never'\ntopics_group = ['t']"] {
+        let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'never'\n");
+        leave_session(&site);
+        let mut publisher = site.client("publisher");
+        site.reload(&format!("[storage]\ndirectory = 'data'\n{keys}\n"));
+        assert_eq!(publisher.publish("t", "stored", 1), 0);
+        site.broker.fail_writes(true);
+        assert!(publisher.publish("t", "not stored", 1) >= 0x80, "{keys}");
+    }
+}
+
+#[test]
+fn sys_begins_and_ends_with_a_reload() {
+    let site = Site::start("[sys]\ninterval = 0\n");
+    let mut watcher = site.client("watcher");
+    watcher.subscribe("$SYS/broker/version", 0);
+    watcher.expect_no_publish_before_ping();
+    site.reload("[sys]\ninterval = '1h'\n");
+    assert!(watcher.recv().text().starts_with("primer version"));
+    site.reload("[sys]\ninterval = 0\n");
+    assert_eq!(watcher.recv().text(), "");
+}

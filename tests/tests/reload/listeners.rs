@@ -1,0 +1,254 @@
+//! Listeners that a reload adds, removes and changes.
+
+use std::{
+    net::{SocketAddr, TcpListener},
+    os::unix::{fs::PermissionsExt, net::UnixStream},
+};
+
+use primer_harness::{
+    Client, Raw,
+    http::Http,
+    wire::{Version, connect},
+};
+
+use super::fixture::{ADMINISTRATIVE_ACTION, Site, free_address, is_open, refusal, tcp};
+use crate::transports::fixture::{goes_through, stays_out};
+
+fn ssl(address: SocketAddr, keys: &str) -> String {
+    format!("[listeners.ssl.safe]\nbind = '{address}'\nkeyfile = 'server.key'\n{keys}\n")
+}
+
+#[test]
+fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
+    let [kept, added] = [free_address(), free_address()];
+    let mut site = Site::start(&tcp("kept", kept, ""));
+    let http = Http::as_role(&site.broker, "viewer");
+    let mut stays = Client::v5(kept, "stays");
+    stays.subscribe("t", 1);
+
+    site.write("primer.toml", &(tcp("kept", kept, "") + &tcp("added", added, "")));
+    site.broker.hang_up_and_wait("Reloaded");
+    let mut goes = Client::v5_with(added, "goes", |connect| connect.clean(false).session_expiry(600));
+    goes.subscribe("later", 1);
+    goes.publish("t", "through the new one", 1);
+    assert_eq!(stays.recv().text(), "through the new one");
+    http.expect("GET listeners", 200, &["tcp:added", &added.to_string()]);
+
+    site.write("primer.toml", &tcp("kept", kept, ""));
+    site.broker.hang_up_and_wait("Listener tcp:added has closed");
+    assert_eq!(goes.expect_closed(), ADMINISTRATIVE_ACTION);
+    assert!(!is_open(added));
+    assert!(!http.send("GET listeners").body.contains("tcp:added"));
+    stays.publish("later", "the session has stayed", 1);
+    let mut back = Client::v5_with(kept, "goes", |connect| connect.clean(false).session_expiry(600));
+    assert_eq!(back.recv().text(), "the session has stayed");
+}
+
+#[test]
+fn a_listener_moves_to_another_port_and_to_all_addresses_of_that_port() {
+    let [first, second] = [free_address(), free_address()];
+    let site = Site::start(&tcp("moves", first, ""));
+    let mut client = Client::v5(first, "c");
+    site.reload(&tcp("moves", second, ""));
+    assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
+    assert!(!is_open(first) && is_open(second));
+
+    let other_address = SocketAddr::from(([127, 0, 0, 2], second.port()));
+    assert!(!is_open(other_address));
+    site.reload(&tcp("moves", ([0, 0, 0, 0], second.port()).into(), ""));
+    Client::v5(other_address, "c").ping();
+}
+
+#[test]
+fn a_listener_that_cannot_be_bound_leaves_all_listeners_serving_until_the_port_is_free() {
+    let [old, added] = [free_address(), free_address()];
+    let site = Site::start(&tcp("a", old, ""));
+    let mut client = Client::v5(old, "c");
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let wanted = taken.local_addr().unwrap();
+    // `a` has to close its socket for the wider one, before `z` fails.
+    let config = tcp("a", ([0, 0, 0, 0], old.port()).into(), "") + &tcp("b", added, "") + &tcp("z", wanted, "");
+    let words = ["the old listeners", &format!("listener tcp:z: cannot listen on {wanted}, where another program")];
+    site.try_reload(&config).printed(1, &words);
+    client.ping();
+    Client::v5(old, "new").ping();
+    assert!(!is_open(added) && !is_open(([127, 0, 0, 2], old.port()).into()));
+
+    drop(taken);
+    site.try_reload(&config).printed(0, &["listeners.tcp.z: it is new", "listeners.tcp.a.bind"]);
+    Client::v5(wanted, "at-last").ping();
+}
+
+#[test]
+fn an_address_that_the_machine_lacks_does_not_replace_one_that_serves() {
+    let address = free_address();
+    let site = Site::start(&tcp("a", address, ""));
+    let mistyped = SocketAddr::from(([198, 51, 100, 7], address.port()));
+    site.try_reload(&tcp("a", mistyped, "")).printed(1, &["is no address of this machine"]);
+    Client::v5(address, "c").ping();
+}
+
+#[test]
+fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
+    let address = free_address();
+    let site = Site::start(&tcp("plain", address, ""));
+    let mut plain = Client::v5(address, "plain");
+    site.write("bad.pem", "no certificate");
+    site.try_reload(&ssl(address, "certfile = 'bad.pem'")).printed(1, &["listener ssl:safe", "bad.pem"]);
+    plain.ping();
+
+    site.reload(&ssl(address, "certfile = 'server.pem'"));
+    assert_eq!(plain.expect_closed(), ADMINISTRATIVE_ACTION);
+    let port = address.port().to_string();
+    goes_through(&site.broker, &["-h", "127.0.0.1", "-p", &port, "--cafile", &site.place.arg("ca.pem")]);
+    stays_out(&["-h", "127.0.0.1", "-p", &port]);
+
+    let mut fresh = primer_harness::certificates::Authority::new("fresh");
+    let _paths = fresh.expired_server(&["localhost"]).write(site.place.path(), "server");
+    let http = Http::as_role(&site.broker, "viewer");
+    http.await_words("alarms", &["the certificate of ssl:safe has expired"]);
+    site.reload("");
+    primer_harness::eventually("the alarm ends", || !http.send("GET alarms").body.contains("ssl:safe"));
+}
+
+#[test]
+fn a_listener_that_wants_passwords_now_keeps_only_the_clients_that_have_given_one() {
+    let address = free_address();
+    let config =
+        |keys| format!("[access]\nusers = ['van:secret']\nallow_anonymous = true\n{}", tcp("a", address, keys));
+    let site = Site::start(&config(""));
+    let mut user = Client::v5_with(address, "user", |connect| connect.user("van").password(b"secret"));
+    let mut anonymous = Client::v5(address, "anonymous");
+    // This client is accepted now, and sends its CONNECT only after the reload.
+    let slow = Raw::connect(address);
+    Client::v5(address, "behind-the-slow-one").ping();
+    site.reload(&config("allow_anonymous = false"));
+    assert_eq!(anonymous.expect_closed(), ADMINISTRATIVE_ACTION);
+    assert!(Client::try_over(slow, &connect(Version::V5, "slow")).is_err());
+    assert_eq!(refusal(address), Some(0x87));
+    user.ping();
+
+    site.reload(&config("allow_anonymous = false\nproxies = ['10.0.0.5']"));
+    assert_eq!(user.expect_closed(), ADMINISTRATIVE_ACTION);
+}
+
+#[test]
+fn a_lower_limit_of_a_listener_counts_its_present_clients_and_keeps_them() {
+    let address = free_address();
+    let site = Site::start(&tcp("a", address, ""));
+    let mut clients = ["1", "2", "3"].map(|id| Client::v5(address, id));
+    site.reload(&tcp("a", address, "max_connections = 2"));
+    assert_eq!(refusal(address), None);
+    clients.iter_mut().for_each(Client::ping);
+    site.reload(&tcp("a", address, "max_connections = 10"));
+    Client::v5(address, "4").ping();
+}
+
+#[test]
+fn a_listener_comes_with_its_own_rules_or_not_at_all() {
+    let address = free_address();
+    let site = Site::start("");
+    let own = tcp("own", address, "acl_file = 'own.acl'");
+    site.write("own.acl", "nonsense\n");
+    site.try_reload(&own).printed(1, &["own.acl"]);
+    assert!(!is_open(address));
+
+    site.write("own.acl", "topic a\n");
+    site.reload(&own);
+    let mut client = Client::v5(address, "c");
+    assert!(client.publish("a", "", 1) < 0x80);
+    assert_eq!(client.publish("b", "", 1), 0x87);
+
+    std::fs::remove_file(site.place.path().join("own.acl")).unwrap();
+    site.reload("");
+    assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
+}
+
+#[test]
+fn a_listener_that_gets_rules_of_its_own_admits_its_clients_anew() {
+    let address = free_address();
+    let site = Site::start(&tcp("a", address, ""));
+    let mut client = Client::v5(address, "c");
+    site.write("own.acl", "topic a\n");
+    site.reload(&tcp("a", address, "acl_file = 'own.acl'"));
+    assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
+    assert_eq!(Client::v5(address, "c").publish("b", "", 1), 0x87);
+}
+
+#[test]
+fn a_unix_socket_comes_changes_its_mode_and_goes() {
+    let site = Site::start("");
+    let path = site.place.path().join("s");
+    for mode in [0o660, 0o600] {
+        site.reload(&format!("[listeners.unix.local]\nbind = 's'\nmode = '0{mode:o}'\n"));
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, mode);
+        assert!(UnixStream::connect(&path).is_ok());
+    }
+    site.reload("");
+    assert!(!path.exists());
+}
+
+#[test]
+fn a_websocket_listener_takes_a_new_path() {
+    let address = free_address();
+    let config = |path: &str| format!("[listeners.ws.web]\nbind = '{address}'\npath = '{path}'\n");
+    let site = Site::start(&config("/old"));
+    site.reload(&config("/new"));
+    let status_of = |path: &str| {
+        use std::io::{BufRead, Write};
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        let upgrade = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                       Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: mqtt";
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n{upgrade}\r\n\r\n").unwrap();
+        std::io::BufReader::new(stream).lines().next().unwrap().unwrap()
+    };
+    assert!(status_of("/new").contains("101"));
+    assert!(status_of("/old").contains("404"));
+}
+
+/// Gives the listening socket of the test to the broker, as descriptor 3.
+const ACTIVATE: &str = "import os, sys\n\
+    os.dup2(0, 3)\n\
+    os.set_inheritable(3, True)\n\
+    os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS='1', LISTEN_FDNAMES='tcp.given')\n\
+    os.execv(sys.argv[1], sys.argv[1:])\n";
+
+/// Ends a process when a test ends.
+struct Killed(std::process::Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        // The process may have ended by itself.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
+    let place = crate::transports::fixture::Place::new();
+    let write = |config: &str| std::fs::write(place.path().join("primer.toml"), config).unwrap();
+    let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+    let given = socket.local_addr().unwrap();
+    let [control, added] = [free_address(), free_address()];
+    let others = tcp("control", control, "");
+    write(&format!("{others}[listeners.tcp.given]\n"));
+    let mut command = std::process::Command::new("python3");
+    command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());
+    command.args(["serve", "--no-http", "--config", &place.arg("primer.toml")]);
+    command.env_remove("PRIMER_BIN").stdin(std::os::fd::OwnedFd::from(socket)).stderr(std::process::Stdio::null());
+    let _broker = Killed(command.spawn().expect("python3"));
+    let mut client = Client::v5(given, "c");
+    let reload = |config: &str| {
+        write(config);
+        crate::transports::fixture::run(&["reload", "-p", &control.port().to_string()])
+    };
+
+    reload(&format!("{others}[listeners.tcp.given]\n{}", tcp("added", added, ""))).printed(0, &["tcp.added"]);
+    client.ping();
+    Client::v5(given, "new").ping();
+    reload(&format!("{others}[listeners.tcp.given]\nallow_anonymous = false\n")).printed(0, &[]);
+    assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
+    // Without its table, the socket would admit everybody.
+    reload(&others).printed(1, &["tcp:given has a socket of the service manager"]);
+    assert_eq!(refusal(given), Some(0x87));
+}

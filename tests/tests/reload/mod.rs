@@ -1,0 +1,8 @@
+//! A reload of a running broker changes its listeners and its limits.
+
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod command;
+mod fixture;
+mod limits;
+mod listeners;
