@@ -6,14 +6,10 @@
 //! need more room than is free, the image is abandoned.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     io,
     ops::{ControlFlow, Range},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-        mpsc::{SyncSender, sync_channel},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed, mpsc::sync_channel},
     time::{Duration, Instant},
 };
 
@@ -23,6 +19,7 @@ use redb::StorageBackend;
 use crate::{
     folder::Disk,
     history,
+    image_hold::{Held, ImageHold},
     journal::RowMap,
     limits::{IMAGE_READ_BYTES, IMAGE_REREADS, READ_ROWS_MAX, REREAD_PAUSE},
     record::Seal,
@@ -31,12 +28,14 @@ use crate::{
     show::Show,
     state::StoreState,
     store::{Shared, Store},
-    writer::Writer,
+    writer::{Errand, Writer},
 };
 
 const NO_ROOM: &str = "the store needs the room of old files that the backup has not read yet: download faster, try \
                        again with less traffic, or raise the disk limit";
 const STOPPED: &str = "the store is closed";
+
+type Hold = ImageHold<Segment>;
 
 /// Content of a store at one moment: the same that a start would find after a kill at that moment.
 #[derive(Debug)]
@@ -54,34 +53,6 @@ pub struct Image {
 pub struct ImageHandle {
     shared: Arc<Shared>,
     hold: Arc<Hold>,
-}
-
-/// Request for an image, which waits for the writer.
-#[derive(Debug)]
-pub(crate) struct ImageRequest {
-    pause: Duration,
-    answer: SyncSender<(Image, Arc<dyn Disk>)>,
-}
-
-/// State that an image shares with the writer.
-#[derive(Debug, Default)]
-pub(crate) struct Hold {
-    held: Mutex<Held>,
-    total_bytes: AtomicU64,
-    read_bytes: AtomicU64,
-}
-
-#[derive(Debug, Default)]
-struct Held {
-    /// Segments that the image has not read to their end.
-    unread: BTreeSet<u64>,
-    /// Unread segments that the store has removed.
-    removed: BTreeMap<u64, Arc<Segment>>,
-    log_files: BTreeMap<String, Arc<dyn StorageBackend>>,
-    /// Time until which the writer pauses for the image.
-    paused_until: Option<Instant>,
-    /// Reason why the image cannot be read any more.
-    abandoned: Option<&'static str>,
 }
 
 /// Place in one table of a segment, or in the rows of the journal.
@@ -104,11 +75,10 @@ impl Store {
     /// Fails if the store is closed, or if a file of a log does not open.
     pub fn image(&self, pause: Duration) -> io::Result<(Image, ImageHandle)> {
         let (answer, answered) = sync_channel(1);
-        self.shared.tell_writer(move |pending| {
-            if !pending.is_stopped {
-                pending.image_requests.push(ImageRequest { pause, answer });
-            }
-        });
+        self.shared.send_errand(Errand(Box::new(move |writer| {
+            // The caller waits for the answer.
+            let _ = answer.try_send((writer.take_image(pause), Arc::clone(&writer.opener.disk)));
+        })));
         let (image, disk) = answered.recv().map_err(|_| io::Error::other(STOPPED))?;
         let handle = ImageHandle { shared: Arc::clone(&self.shared), hold: Arc::clone(&image.hold) };
         // Records leave the store only after a file has them, so files that are opened later lack none.
@@ -208,7 +178,7 @@ impl Drop for ImageHandle {
 }
 
 impl Writer {
-    pub(crate) fn take_image(&mut self, ImageRequest { pause, answer }: ImageRequest) {
+    fn take_image(&mut self, pause: Duration) -> Image {
         let tail: RowMap = self.journal.tail.read().clone();
         // A later checkpoint writes only some rows of the journal to the segment.
         let end = tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first);
@@ -222,14 +192,12 @@ impl Writer {
         }
         let state = self.state.clone();
         let paused_until = Some(self.now + pause);
-        let held = Held { unread: self.ledger.segments().collect(), paused_until, ..Held::default() };
+        let held = Held { unread: self.ledger.segments().collect(), paused_until, ..Held::nothing() };
         let total_bytes = self.ledger.total().bytes.into();
-        let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, ..Hold::default() });
+        let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
         self.images.push(Arc::clone(&hold));
         let report = Report { incarnation: self.incarnation, ..Report::default() };
-        let image = Image { shared: Arc::clone(&self.shared), hold, seal: self.seal, state, report, cursors };
-        // The caller waits for the answer.
-        let _ = answer.try_send((image, Arc::clone(&self.opener.disk)));
+        Image { shared: Arc::clone(&self.shared), hold, seal: self.seal, state, report, cursors }
     }
 
     /// Returns the end of the pause that an image has asked for; `None` if the writer may go on.
@@ -301,7 +269,7 @@ impl Hold {
     fn abandon(&self, why: &'static str) {
         let mut held = self.held.lock();
         let abandoned = held.abandoned.or(Some(why));
-        let files = std::mem::replace(&mut *held, Held { abandoned, ..Held::default() });
+        let files = std::mem::replace(&mut *held, Held { abandoned, ..Held::nothing() });
         drop(held);
         drop(files);
     }
@@ -315,12 +283,6 @@ impl Hold {
         let held = self.held.lock();
         held.check()?;
         Ok(in_store.or_else(|| held.removed.get(&number).cloned()))
-    }
-}
-
-impl Held {
-    fn check(&self) -> io::Result<()> {
-        self.abandoned.map_or(Ok(()), |why| Err(io::Error::other(why)))
     }
 }
 

@@ -25,6 +25,7 @@ pub mod folder;
 pub mod history;
 mod identity;
 mod image;
+mod image_hold;
 mod intervals;
 mod journal;
 mod ledger;

@@ -11,7 +11,6 @@ use std::{
 
 use crate::{
     draft::{Draft, Patience},
-    image::ImageRequest,
     limits::{GROUP_BYTES_MAX, GROUP_MESSAGES_MAX, LAZY_FLUSH},
 };
 
@@ -74,8 +73,8 @@ pub(crate) struct Pending {
     pub(crate) waker: Option<Waker>,
     /// Number of messages that wakes the writer during a commit delay; 0 at all other times.
     pub(crate) wake_at: usize,
-    /// Callers that wait for an image.
-    pub(crate) image_requests: Vec<ImageRequest>,
+    /// True if errands wait for the writer.
+    pub(crate) has_errands: bool,
     pub(crate) is_closed: bool,
     /// True once the writer has stopped.
     pub(crate) is_stopped: bool,

@@ -32,7 +32,7 @@ use crate::{
     stats::{Cause, Figures, Stats},
     steps,
     wear::Wear,
-    writer::Writer,
+    writer::{Errand, Writer},
 };
 
 /// Identifier of the commit of one draft. Commits end in ascending order of their identifiers.
@@ -91,6 +91,8 @@ pub(crate) struct Shared {
     pub(crate) options: Live<Options>,
     pub(crate) pending: Mutex<Pending>,
     pub(crate) requests: Mutex<Requests>,
+    /// Errands for the writer, one for each thread that waits. Locked under `pending`.
+    pub(crate) errands: Mutex<Vec<Errand>>,
     /// Last draft that has ended. All drafts up to this number were written or have failed.
     pub(crate) done: AtomicU64,
     /// Last draft up to which the disk has everything that was written.
@@ -143,6 +145,7 @@ impl Shared {
             options: Live::new(options),
             pending: Mutex::default(),
             requests: Mutex::default(),
+            errands: Mutex::default(),
             tail: Mutex::default(),
             synced: AtomicU64::new(0),
             done: AtomicU64::new(0),
@@ -181,6 +184,16 @@ impl Shared {
         let waker = pending.waker.take();
         drop(pending);
         waker.into_iter().for_each(Waker::wake);
+    }
+
+    /// Lets the writer run an errand between two commits. A writer that has stopped drops the errand.
+    pub(crate) fn send_errand(&self, errand: Errand) {
+        self.tell_writer(|pending| {
+            if !pending.is_stopped {
+                self.errands.lock().push(errand);
+                pending.has_errands = true;
+            }
+        });
     }
 
     pub(crate) fn next_queue(&self) -> u32 {
@@ -250,7 +263,7 @@ impl Shared {
     fn refuse_pending(&self) -> RangeInclusive<u64> {
         let mut pending = self.pending.lock();
         pending.is_stopped = true;
-        pending.image_requests.clear();
+        self.errands.lock().clear();
         let count = pending.len();
         pending.take(count).0.iter_mut().for_each(Draft::refuse);
         pending.last += 1; // a caller may wait for the next commit

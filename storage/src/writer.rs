@@ -14,7 +14,7 @@ use crate::{
     commit::Prepared,
     commit_delay::{CommitDelay, Waiting},
     draft::Draft,
-    image::{Hold, ImageRequest},
+    image_hold::ImageHold,
     journal::Journal,
     ledger::Ledger,
     limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT},
@@ -54,7 +54,7 @@ pub struct Writer {
     pub(crate) cleaning: Option<Cleaning>,
     pub(crate) spared: Option<Spared>,
     /// Images that are being read.
-    pub(crate) images: Vec<Arc<Hold>>,
+    pub(crate) images: Vec<Arc<ImageHold<Segment>>>,
     /// Segments with damaged rows or a failed sync, and the number of damaged rows.
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Failed attempts to clean, by segment.
@@ -109,12 +109,21 @@ pub struct Writer {
     on_their_way: usize,
 }
 
+/// Work of another thread that needs the writer between two commits.
+pub(crate) struct Errand(pub(crate) Box<dyn FnOnce(&mut Writer) + Send>);
+
+impl std::fmt::Debug for Errand {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Errand")
+    }
+}
+
 /// Next task of the writer.
 enum Work {
     Commit(Group),
     /// Sync the unawaited commits.
     Sync,
-    Image(ImageRequest),
+    Errands(Vec<Errand>),
     Idle,
     Clean,
     Reopen,
@@ -232,7 +241,7 @@ impl Writer {
         match work {
             Work::Commit(group) => self.group(group),
             Work::Sync => self.sync_unawaited(),
-            Work::Image(request) => self.take_image(request),
+            Work::Errands(errands) => errands.into_iter().for_each(|Errand(run)| run(self)),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
             Work::Reopen => self.reopen_broken(),
@@ -256,8 +265,8 @@ impl Writer {
         let mut pending = shared.pending.lock();
         // Registered first: a segment that breaks after the look below must wake the writer.
         pending.waker = Some(waker.clone());
-        if let Some(request) = pending.image_requests.pop() {
-            return Work::Image(request);
+        if std::mem::take(&mut pending.has_errands) {
+            return Work::Errands(std::mem::take(&mut *shared.errands.lock()));
         }
         if let Some(until) = self.pause_for_images() {
             return Work::Wait(Some(until));
