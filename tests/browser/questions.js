@@ -113,10 +113,10 @@ play({
     await tab.page.getByLabel('Script', { exact: true }).fill(plant.heat(75));
     await tab.shows(/^$/, 'main .fault');
     await tab.press('Dry run');
-    await tab.shows(/version 1 is active.* (\d+) of the last .* \1 more go to \$queue\/alarms/);
+    await tab.shows(/version 1 is active.* (\d+) of the last \d{3} messages.* \1 more go to \$queue\/alarms/);
     await tab.picture('dry-run', 664);
     await tab.audit('dry run');
-    await office.says('rules test lower.rhai --last 500', /alarms/);
+    await office.says('rules test lower.rhai --last 500', /\$queue\/alarms {"celsius":7[6-9]/);
     await tab.press('Apply');
     await tab.shows(/version 2 is active/);
     await tab.press('Activate');

@@ -15,7 +15,7 @@ use super::{
     difference::Trial,
     figures, folder, history,
     library::From,
-    reload,
+    recent, reload,
     trace::Wanted,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         ListResting, ListRules, Reload, ReloadReport, RemoveScript, ResetState, Resting, RollbackScript, RolledBack,
         RuleCalls, RuleHistory, RuleList, ScriptText, StateCleared, StateEntries, TraceRules, TryScript,
     },
-    record, state,
+    state,
 };
 
 /// Maximum number of calls in one trace.
@@ -141,7 +141,8 @@ async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, Com
 }
 
 async fn dry_run(shared: Arc<Shared>, request: TryScript) -> Result<Difference, CommandError> {
-    let trial = Trial::new(request)?;
+    let mut trial = Trial::new(request)?;
+    trial.gather(&shared).await;
     Ok(beside(&shared, move |shared| trial.run(shared)).await??)
 }
 
@@ -190,19 +191,9 @@ async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<FiguresByRule, 
 /// Returns the last messages of a rule, as many as fit into the answer.
 async fn get_history(shared: Arc<Shared>, request: GetHistory, call: Call) -> Result<RuleHistory, CommandError> {
     let last = within("last", request.last, 100, 1..=history::MESSAGES_MAX)?;
-    let all = shared.member(&request.rule)?.history.lock().last(last);
-    let mut messages = Vec::new();
-    let mut bytes = SPARE;
-    for message in all.iter().rev() {
-        let one = record::to_json(message);
-        bytes += one.to_string().len();
-        if bytes > call.room && !messages.is_empty() {
-            break;
-        }
-        messages.push(one);
-    }
-    messages.reverse();
-    Ok(RuleHistory { messages })
+    shared.member(&request.rule)?; // names the rules that there are
+    let all = recent::of_cluster(&shared, &request.rule, last).await;
+    Ok(RuleHistory { messages: recent::newest_within(&all, call.room.saturating_sub(SPARE)) })
 }
 
 async fn trace(shared: Arc<Shared>, request: TraceRules, call: Call) -> Result<RuleCalls, CommandError> {

@@ -14,7 +14,7 @@ use super::{
     active::{Candidate, Wish},
     folder, history,
     library::From,
-    view,
+    recent, view,
 };
 use crate::{
     Msg, Rule, Ruleset,
@@ -37,6 +37,8 @@ pub(super) struct Trial {
     name: String,
     text: String,
     last: usize,
+    /// Last messages of the active rules of the script, by identifier.
+    histories: BTreeMap<String, Vec<Msg>>,
     /// Messages for a rule without matching messages in any history.
     spare: Vec<Msg>,
 }
@@ -48,8 +50,20 @@ impl Trial {
             name: folder::name(&request.name)?,
             text: request.text,
             last: within("last", request.last, 500, 1..=history::MESSAGES_MAX)?,
+            histories: BTreeMap::new(),
             spare: spare.map_err(|error| format!("`messages`: {error}"))?,
         })
+    }
+
+    /// Fetches the last messages of the script's rules from all nodes.
+    pub(super) async fn gather(&mut self, shared: &Shared) {
+        let end = Instant::now() + PATIENCE;
+        for member in shared.members() {
+            if member.rule().file() == self.name && Instant::now() < end {
+                let messages = recent::of_cluster(shared, &member.id, self.last).await;
+                self.histories.insert(member.id.to_string(), messages);
+            }
+        }
     }
 
     pub(super) fn run(&self, shared: &Shared) -> Result<Difference, String> {
@@ -68,14 +82,14 @@ impl Trial {
 
     /// Returns the history of a rule. A new rule gets the largest other source of matching messages.
     fn messages(&self, shared: &Shared, rule: &Rule) -> Vec<Msg> {
-        let own = shared.member(rule.id()).map(|member| member.history.lock().last(self.last)).unwrap_or_default();
-        if !own.is_empty() {
-            return own;
+        if let Some(own) = self.histories.get(rule.id()).filter(|own| !own.is_empty()) {
+            return own.clone();
         }
         let sources = shared
             .members()
             .into_iter()
             .map(|member| member.history.lock().last(self.last))
+            .chain(self.histories.values().cloned())
             .chain([self.spare.clone()]);
         sources
             .map(|all| all.into_iter().filter(|one| rule.is_match(one)).take(self.last).collect())

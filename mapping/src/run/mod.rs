@@ -19,6 +19,7 @@ mod ingress;
 mod library;
 mod log_source;
 mod member;
+mod recent;
 mod reload;
 mod rule_queue;
 mod silence;
@@ -151,6 +152,7 @@ impl Mapping {
         node.backend().set_ingress(Arc::new(Gate { clock: node.backend().clock(), guards, tracers }));
         node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
         figures::serve(&shared);
+        recent::serve(&shared);
         node.backend()
             .set_common_values(library::COMMON, Arc::new(common_scripts::CommonScripts(Arc::downgrade(&shared))));
         let watch = tokio::spawn(watch(Arc::downgrade(&shared)));

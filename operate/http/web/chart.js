@@ -33,7 +33,7 @@ function options(labels, isMeasurement) {
   return {
     width: 0,
     height: HEIGHT,
-    padding: [12, 28, 0, 0],
+    padding: /** @type {uPlot.Padding} */ ([12, 28, 0, 0]),
     legend: { markers: { stroke: (_, at) => `var(--${STYLES[at - 1]?.name})` } },
     cursor: { y: false, drag: { x: false } },
     scales: { y: isMeasurement ? {} : fromZero },
@@ -91,7 +91,7 @@ const HISTORIES = {
   queue: {
     Backlog: { waiting: level('messages'), 'at consumers': level('leased') },
     'Messages a second': { in: rate('in'), out: rate('out'), dropped: rate('dropped') },
-    'Age of the oldest message': { seconds: level('oldest_s') },
+    'Oldest message': { seconds: level('oldest_s') },
   },
   log: {
     'Size and lag': { records: level('messages'), 'largest lag': level('lag') },
@@ -108,7 +108,7 @@ const HISTORIES = {
 export function History({ kind, name, isNamed = false }) {
   const latest = place().query.range ? 86_400 : 3_600;
   const points = useGet('/charts/{kind}/{name}', { kind, name, latest }, true, 10_000).data ?? [];
-  const subject = isNamed && html` <span class="muted">${name}</span>`;
+  const subject = isNamed && html` <span class="muted">· ${name}</span>`;
   const chart = ([title, lines]) => html`<section><h2>${title}${subject}</h2>${timeline(points, lines)}</section>`;
   return html`
     <div class="history">

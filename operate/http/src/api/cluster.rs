@@ -1,15 +1,21 @@
 //! The cluster as this node sees it, through the commands of `$CONTROL/cluster/v1`.
 
-use axum::{Extension, Json};
+use axum::{Extension, Json, extract::Path};
 use primer::cluster::Cluster;
-use primer_broker::cluster::commands::{GetStatus, Heals, ListHeals, Members, Readiness, Ready};
+use primer_broker::cluster::commands::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 use utoipa_axum::routes;
 
 use super::routes::Routes;
-use crate::{app::AppState, auth::caller::Caller, error::Answer, options::Role};
+use crate::{
+    app::AppState,
+    auth::caller::Caller,
+    error::{Answer, Done},
+    options::Role,
+};
 
 pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(get_cluster), routes!(get_readiness), routes!(list_heals)]);
+    all.add(Role::Administrator, [routes!(forget_node)]);
 }
 
 /// Lists the members and links. A broker without a cluster has none.
@@ -33,4 +39,10 @@ async fn list_heals(app: AppState, caller: Extension<Caller>) -> Answer<Heals> {
     let mut all = app.call(ListHeals {}).await?;
     all.heals.iter_mut().filter(|_| !caller.sees_payloads()).for_each(|heal| heal.changed_on_both_sides.clear());
     Ok(all)
+}
+
+/// Removes a lost node for good, as `primer cluster forget` does. A node that is connected is refused.
+#[utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204)))]
+async fn forget_node(app: AppState, Path(node): Path<String>) -> Done {
+    app.run(Forget { node, force: false }).await
 }

@@ -6,14 +6,15 @@ use axum::{
     http::StatusCode,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer::face::RetainedMessage;
-use primer_broker::console::Branch;
+use primer::{cluster::Call, face::RetainedMessage};
+use primer_broker::console::{Branch, Console};
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
 use super::{
+    gather::NodeRequest,
     page::{Page, Paging, cut, time},
     routes::Routes,
 };
@@ -32,13 +33,16 @@ pub(super) fn add(all: &mut Routes<'_>) {
 /// Bytes of a payload in the tree.
 const PREVIEW_BYTES_MAX: usize = 256;
 
+/// Number of messages of an answer whose publishers are asked for at other nodes.
+const PUBLISHERS_MAX: usize = 100;
+
 #[derive(Serialize, ToSchema)]
 struct Retained {
     topic: String,
     qos: u8,
     bytes: usize,
     publish_at: Option<String>,
-    /// Known at the publisher's node.
+    /// Known while the publisher's node answers, and for the first 100 messages of a list.
     from_clientid: Option<String>,
     /// Base64.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,6 +59,39 @@ impl Retained {
             publish_at: (one.unix_s > 0).then(|| time(u64::from(one.unix_s) * 1_000)),
             from_clientid: one.publisher.as_deref().map(str::to_owned),
             payload: bytes_max.map(|max| BASE64_STANDARD.encode(payload.get(..max).unwrap_or(payload))),
+        }
+    }
+}
+
+/// Asks a node for the publishers of some retained topics. Copies at other nodes do not have the publisher.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListPublishers(Vec<String>);
+
+impl Call for ListPublishers {
+    const CHANNEL: &'static str = "$cluster/http/retained-publishers";
+
+    /// An entry for each topic.
+    type Reply = Vec<Option<String>>;
+}
+
+impl NodeRequest for ListPublishers {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        let publisher = |topic: &String| Some(app.console.retained(topic)?.publisher?.to_string());
+        Some(self.0.iter().map(publisher).collect())
+    }
+}
+
+/// Adds the publishers that only other nodes know.
+async fn add_publishers(app: &App, messages: &mut [Retained]) {
+    let lacks_publisher = |one: &&mut Retained| one.from_clientid.is_none() && !one.topic.starts_with("$SYS/");
+    let mut unknown: Vec<_> = messages.iter_mut().take(PUBLISHERS_MAX).filter(lacks_publisher).collect();
+    if unknown.is_empty() {
+        return;
+    }
+    let question = ListPublishers(unknown.iter().map(|one| one.topic.clone()).collect());
+    for (_, publishers) in app.console.node().backend().call_others(&question, |_| true).await.by_node {
+        for (message, publisher) in unknown.iter_mut().zip(publishers) {
+            message.from_clientid = message.from_clientid.take().or(publisher);
         }
     }
 }
@@ -85,16 +122,18 @@ async fn list_retained(
     let part = query.like_topic.unwrap_or_default().to_lowercase();
     let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
     check_filter(&filter).map_err(|error| ApiError::bad(format!("`topic` {error}")))?;
-    app.walk(move |console| {
+    let list = move |console: &Console| {
         let mut page = paging.begin();
         console.visit_retained(&filter, |one| {
             if part.is_empty() || one.message.topic().to_lowercase().contains(&part) {
                 page.offer(|| Retained::of(one, bytes_max));
             }
         });
-        Json(page)
-    })
-    .await
+        page
+    };
+    let mut page = app.walk(list).await?;
+    add_publishers(&app, &mut page.data).await;
+    Ok(Json(page))
 }
 
 fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
@@ -104,7 +143,9 @@ fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
 /// Returns a retained message.
 #[utoipa::path(get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained)))]
 async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
-    Ok(Json(Retained::of(&find(&app, &topic)?, Some(usize::MAX))))
+    let mut message = Retained::of(&find(&app, &topic)?, Some(usize::MAX));
+    add_publishers(&app, std::slice::from_mut(&mut message)).await;
+    Ok(Json(message))
 }
 
 /// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
@@ -134,6 +175,12 @@ struct Level {
 /// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
 #[utoipa::path(get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level)))]
 async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {
+    let mut level = level_of(&app, &caller, &query);
+    add_publishers(&app, &mut level.messages).await;
+    Json(level)
+}
+
+fn level_of(app: &App, caller: &Caller, query: &Below) -> Level {
     let mut all =
         app.console.branches(query.prefix.as_deref().unwrap_or_default(), query.from.as_deref().unwrap_or_default());
     let mut level = Level::default();
@@ -149,5 +196,5 @@ async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>
         Branch::Prefix(prefix) => prefix,
         Branch::Leaf(one) => one.message.topic().to_owned(),
     });
-    Json(level)
+    level
 }

@@ -3,7 +3,9 @@
 import { request, url, useGet } from '../api.js';
 import { count } from '../format.js';
 import { may } from '../live.js';
-import { action, asCommand, choice, code, field, form, html, pending, table, trouble } from '../ui.js';
+import {
+  action, asCommand, choice, code, field, form, heading, html, incidents, pending, table, trouble,
+} from '../ui.js';
 
 const ADMIN = 'administrator';
 
@@ -97,14 +99,16 @@ function AclRules({ accounts }) {
 
 export function Access() {
   const { data, error } = useGet('/access', {}, may(ADMIN));
+  const refusals = useGet('/incidents', { kind: 'refusal', limit: 100 }, may(ADMIN)).data?.data;
   if (!may(ADMIN)) return html`<h1>Access</h1><p class="muted">Users and ACL rules need the role administrator.</p>`;
   if (!data) return html`<h1>Access</h1>${pending(error)}`;
   return html`
-    <h1>Access</h1>
-    <p class="muted">Who may connect over MQTT, and which topics they may use. A change holds at all nodes.</p>
+    ${heading('Access', 'Who may connect over MQTT, and which topics they may use. A change holds at all nodes.')}
     <div class="columns">
       <section class="panel"><${Users} accounts=${data} /></section>
       <section class="panel"><${AclRules} accounts=${data} /></section>
     </div>
+    <h2>Refused lately</h2>
+    ${incidents(refusals, 10)}
     ${asCommand(['primer', 'acl', 'ls'], url('/access'))}`;
 }

@@ -66,7 +66,7 @@ function Client({ query: { name: clientid, topic } }) {
   const { data: client, error } = useGet('/clients/{clientid}', { clientid });
   const subscriptions = useGet('/clients/{clientid}/subscriptions', { clientid }).data ?? [];
   const why = useGet('/why', { client: clientid, topic });
-  const steps = why.data?.steps.map((step) => finding(step));
+  const steps = why.data?.steps.map((step, at) => finding(step, at, null));
   const trace = state.trace?.client === clientid ? state.trace : null;
   const end = (discard) => () => request('delete', '/clients/{clientid}', { clientid, discard });
   const waiting = plural(client ? client.mqueue_len + client.inflight_cnt : 0, 'message');

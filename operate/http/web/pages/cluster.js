@@ -89,8 +89,8 @@ const report = (heal) => html`
     <h2>Merged at ${clock(heal.id)}, after ${span(heal.duration_ms)} apart</h2>
     ${!heal.is_complete && trouble('warning', 'messages were still being copied at the time of this report')}
     ${figures([
-      [`This side: ${heal.this_side.join(', ')}`, count(heal.short), 'accepted with too few copies'],
-      [`Other side: ${heal.other_side.join(', ')}`, count(heal.merged), 'messages came from there'],
+      [`This side: ${[...heal.this_side].sort().join(', ')}`, count(heal.short), 'accepted with too few copies'],
+      [`Other side: ${[...heal.other_side].sort().join(', ')}`, count(heal.merged), 'messages came from there'],
     ])}
     ${table(Object.entries({
       ...Object.fromEntries(Object.entries(heal.merged_by_queue).map(([name, all]) => [`Messages for ${name}`, all])),
