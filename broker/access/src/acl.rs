@@ -447,8 +447,8 @@ impl Acl {
         self.may(client, Right::Write, topic)
     }
 
-    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter. A rule of the
-    /// accounts has no number.
+    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter. A rule
+    /// of the accounts has no number.
     #[must_use]
     pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(Option<usize>, &str)> {
         let denies = |line: &&DenyingLine| {

@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 
 use crate::{
     access::Identity,
+    accounts,
     hub::Hub,
     inspect::model::AuditKind,
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
@@ -74,6 +75,10 @@ pub(crate) fn take_in(
     tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
     let body = publication.payload.to_vec();
     let identity = identity.clone();
+    let is_about_accounts = publication.topic == accounts::TOPIC;
+    if is_about_accounts {
+        answering.direct.set_awaits_accounts(true);
+    }
     tokio::spawn(async move {
         let rights = || Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone() }) as Arc<dyn Caller>;
         let caller = hub.decider.restricts(&identity).then(rights);
@@ -83,6 +88,9 @@ pub(crate) fn take_in(
         }
         if answering.direct.has_room().await {
             answering.send(&answers);
+        }
+        if is_about_accounts {
+            answering.direct.set_awaits_accounts(false);
         }
         drop(permit);
     });

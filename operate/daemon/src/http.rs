@@ -19,6 +19,8 @@ use crate::{
     table::{Align::Left, Table},
 };
 
+const KEY_ROLES: [&str; 4] = ["viewer", "operator", "administrator", "publisher"];
+
 /// Options of `primer dashboard`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
@@ -42,7 +44,7 @@ pub(crate) enum Key {
         /// Name of the key.
         name: String,
         /// Rights of the key.
-        #[arg(long, default_value = "viewer", value_parser = role_among(&["viewer", "operator", "administrator", "publisher"]))]
+        #[arg(long, default_value = "viewer", value_parser = role_among(&KEY_ROLES))]
         role: Role,
         #[command(flatten)]
         target: Target,

@@ -10,6 +10,8 @@ use serde_json::json;
 
 use crate::cluster::fixture::{Cluster, DATA, eventually, json};
 
+const WITH_ACL_FILE: &str = "[access]\nacl_file = 'acl'\n";
+
 const BAD_PASSWORD: u8 = 0x86;
 const NOT_AUTHORIZED: u8 = 0x87;
 
@@ -88,9 +90,9 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
 #[test]
 fn a_rule_beside_an_acl_file_keeps_the_messages_of_a_session_over_a_reload_and_a_power_cut() {
     let folder = ScratchDir::new("accounts");
-    let acl = folder.path().join("acl");
-    std::fs::write(&acl, "topic write #\ntopic write $CONTROL/#\n").expect("a file");
-    let mut broker = Broker::with_args(&[DATA, &["--acl-file", acl.to_str().expect("a path")]].concat());
+    folder.write("acl", "topic write #\ntopic write $CONTROL/#\n");
+    folder.write("primer.toml", WITH_ACL_FILE);
+    let mut broker = Broker::with_args(&[DATA, &["--config", &folder.arg("primer.toml")]].concat());
     with_password(&broker, "add", "van", "secret").said(0, &[]);
     against(&broker, "acl add --user van read orders").printed(0, &["added"]);
     let mut van = log_in(&broker, "van", "secret").expect("a user");
@@ -128,16 +130,16 @@ fn rest_manages_users_and_rules_and_refuses_bad_ones() {
 #[test]
 fn nodes_whose_files_differ_raise_one_alarm() {
     let folder = ScratchDir::new("accounts");
-    let acl = folder.path().join("acl");
     let rules = "topic #\ntopic $CONTROL/#\n";
-    std::fs::write(&acl, rules).expect("a file");
-    let mut cluster = Cluster::start_with(2, &["--acl-file", acl.to_str().expect("a path")]);
+    folder.write("acl", rules);
+    folder.write("primer.toml", WITH_ACL_FILE);
+    let mut cluster = Cluster::start_with(2, &["--config", &folder.arg("primer.toml")]);
     let alarms = |cluster: &Cluster| {
         let mut all = json(&cluster.nodes[0], &["top"])["alarms"].as_array().expect("a list").clone();
         all.retain(|alarm| alarm["name"] == "access_files");
         all
     };
-    std::fs::write(&acl, format!("{rules}topic deny safe\n")).expect("a file");
+    folder.write("acl", format!("{rules}topic deny safe\n"));
     cluster.nodes[1].hang_up_and_wait("Reloaded");
     eventually(
         "both nodes raise the alarm",
@@ -145,7 +147,7 @@ fn nodes_whose_files_differ_raise_one_alarm() {
     );
     let text = "the ACL file differs between the nodes: one version at node0, one version at node1";
     assert_eq!(alarms(&cluster)[0]["text"], text);
-    std::fs::write(&acl, format!("# a comment is no difference\n{rules}topic deny safe\n")).expect("a file");
+    folder.write("acl", format!("# a comment is no difference\n{rules}topic deny safe\n"));
     cluster.nodes[0].hang_up_and_wait("Reloaded");
     eventually("the alarm ends", || alarms(&cluster).is_empty());
 }

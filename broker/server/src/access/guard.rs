@@ -1,5 +1,5 @@
 //! Access control with a password file, an ACL file, a list of users, and authorities for all other users. A listener
-//! can have files of its own. For all other listeners, the users and rules of the [accounts](crate::accounts) count too.
+//! can have files of its own. All other listeners also have the [accounts](crate::accounts) that commands manage.
 //!
 //! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
 //! A reload with a faulty file changes nothing.

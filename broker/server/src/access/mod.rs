@@ -174,8 +174,8 @@ pub trait Authenticator: Send + Sync + 'static {
         false
     }
 
-    /// Returns the guard behind this authenticator. Only with a guard does the broker accept the commands about users and
-    /// ACL rules ([`accounts`](crate::accounts)).
+    /// Returns the guard behind this authenticator. Only with a guard does the broker accept the commands about users
+    /// and ACL rules ([`accounts`](crate::accounts)).
     fn guard(&self) -> Option<&Guard> {
         None
     }

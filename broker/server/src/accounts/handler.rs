@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    TABLE, apply,
+    TABLE, TOPIC, apply,
     commands::{
         Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, GetAccess,
         HANDLER, RemoveAclRule, Requirement, SetPassword, SetRequirement,
@@ -30,9 +30,6 @@ use crate::{
     inspect::inspector::Inspector,
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
 };
-
-/// Topic of these commands.
-const OWN_TOPIC: &str = "$CONTROL/access/v1";
 
 /// State of one command.
 struct Context {
@@ -210,7 +207,7 @@ fn check_no_lockout(guard: &Guard, requirement: Requirement) -> Result<(), Comma
     let lets_give_commands = |rule: &AclRule| {
         let is_possible = rule.who != AclSubject::Anonymous || guard.admits_anonymous();
         let may_write = matches!(rule.access, Access::Write | Access::Both);
-        is_possible && may_write && primer_core::topic::matches(&rule.topic, OWN_TOPIC)
+        is_possible && may_write && primer_core::topic::matches(&rule.topic, TOPIC)
     };
     match requirement {
         Requirement::Login if !guard.has_logins() => {

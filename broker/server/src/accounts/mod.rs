@@ -10,6 +10,9 @@ mod handler;
 pub(crate) use self::handler::serve;
 use crate::{access::Guard, heavy, hub::Hub};
 
+/// Topic of the commands.
+pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
+
 const TABLE: &str = "access";
 
 /// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages

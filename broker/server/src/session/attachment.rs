@@ -39,6 +39,8 @@ pub(crate) struct Connected {
     /// True once the connection has handled all input that had arrived when its end was requested or the
     /// broker stopped.
     pub(crate) is_heard_out: bool,
+    /// True while the client waits for the answer to a change of the accounts, which may end its own login.
+    pub(crate) awaits_accounts: bool,
     /// Longest permitted silence of the client in milliseconds; 0 for no limit.
     pub(crate) silence_ms_max: u32,
     /// Bytes charged for the client's topic aliases.
@@ -126,6 +128,7 @@ impl Connected {
             gate: None,
             close: None,
             is_heard_out: false,
+            awaits_accounts: false,
             silence_ms_max,
             alias_bytes: 0,
             ack_timer: None,

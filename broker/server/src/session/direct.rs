@@ -51,6 +51,16 @@ impl Direct {
         is_there.then(|| !is_held && state.backlog() < self.hub.options.outbox_bytes_max / 4)
     }
 
+    /// Says whether the connection has to stay open for the answer to a change of the accounts. A connection whose end
+    /// is requested already cannot gain time with further commands.
+    pub(crate) fn set_awaits_accounts(&self, awaits: bool) {
+        let mut state = self.session.lock();
+        let is_same = state.connection == self.connection;
+        let Some(connected) = state.attachment.connected_mut().filter(|_| is_same) else { return };
+        connected.awaits_accounts = awaits && connected.close.is_none();
+        state.wake();
+    }
+
     /// Returns the length in bytes of the largest packet that the client accepts.
     pub(crate) fn packet_bytes_max(&self) -> usize {
         self.session.lock().machine.packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
