@@ -13,7 +13,7 @@ mod sim;
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{Consumer, Delivery, Message, Node, face::Fields, journal};
+use primer::{Consumer, Delivery, Message, Node, face::Call, journal};
 use primer_mapping::{Host, Mapping};
 use serde_json::{Value, json};
 
@@ -69,7 +69,7 @@ async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String>
     node.backend()
         .commands(primer_mapping::COMMANDS)
         .unwrap()
-        .carry_out(command, Fields::new(fields), 1 << 20)
+        .carry_out(command, fields, Call { caller: None, room: 1 << 20 })
         .await
         .map_err(|error| error.message)
 }

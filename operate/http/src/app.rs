@@ -15,7 +15,6 @@ use primer::{
     face::{self, Command},
 };
 use primer_broker::console::{Console, WebEntrance};
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
@@ -107,16 +106,6 @@ impl App {
     /// Carries out a command, and leaves out its answer.
     pub(crate) async fn run(&self, request: impl Command) -> Done {
         self.call(request).await.map(|_| StatusCode::NO_CONTENT)
-    }
-
-    /// Carries out a command of `$CONTROL/NAME/v1`.
-    pub(crate) async fn ask<T: DeserializeOwned>(&self, name: &str, command: &str, fields: Value) -> Answer<T> {
-        crate::command::ask(self.console.node(), name, command, fields).await.map(Json)
-    }
-
-    /// Carries out a command whose answer has no news.
-    pub(crate) async fn tell(&self, name: &str, command: &str, fields: Value) -> Done {
-        self.ask::<Value>(name, command, fields).await.map(|_| StatusCode::NO_CONTENT)
     }
 
     /// Runs a walk over all sessions or topics beside the runtime's workers. Walks take one core at most.

@@ -7,7 +7,6 @@
 mod api;
 mod app;
 mod auth;
-mod command;
 mod csv_export;
 mod error;
 mod guard;

@@ -7,10 +7,14 @@
 
 use std::sync::Arc;
 
+use serde_json::{Map, Value};
+
 use crate::{
     cluster::Channels,
     cluster::saved_rows::SavedRows,
+    commands::write_json,
     journal, log,
+    node::Node,
     queue::{self, QueueError},
     queue_commands::{
         self,
@@ -25,12 +29,11 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Call, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty, ErrorCode, Router, call,
-        execute, read_request, refuse, stored, within,
+        Call, Caller, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty, ErrorCode, Router,
+        execute, read_request, refuse, within,
     },
     delayed::{DelayedStore, delayed_note},
     drops::Drops,
-    fields::{Caller, Fields},
     ingress::{Admission, Arriving, Ingress, Product, Undo},
     journal::{Journal, Room},
     keyed::{
@@ -49,6 +52,26 @@ pub use crate::{
     routes::{Routes, SubscriberKey},
     transaction::Along,
 };
+
+/// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.
+///
+/// # Errors
+/// Returns the error of the command, or [`ErrorCode::NotFound`] if the node has no handler for it.
+pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
+    let missing = || CommandError::not_found(format!("this broker runs without {}", C::HANDLER));
+    let handler = node.backend().commands(C::HANDLER).ok_or_else(missing)?;
+    let fields = if let Value::Object(fields) = write_json(&request)? { fields } else { Map::new() };
+    let answer = handler.carry_out(C::NAME, fields, Call { caller: None, room }).await?;
+    serde_json::from_value(answer).map_err(|error| CommandError::unavailable(format!("cannot read JSON: {error}")))
+}
+
+/// Waits until the changes of a command are durable.
+///
+/// # Errors
+/// Fails if the disk has not taken the changes.
+pub async fn stored(node: &Node) -> Result<(), CommandError> {
+    if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
+}
 
 impl<'n> Backend<'n> {
     /// Registers `commands` as the handler of the commands with this name.

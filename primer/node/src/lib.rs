@@ -16,7 +16,6 @@ mod delayed;
 pub mod drops;
 pub mod error;
 pub mod face;
-mod fields;
 pub mod info;
 mod ingress;
 mod inner;

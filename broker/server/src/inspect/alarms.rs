@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use primer::{
     cluster::{Cluster, Peer},
-    face::{Fields, name::DEAD},
+    face::{Call, name::DEAD},
     log::LogInfo,
 };
 use primer_core::readable::span;
@@ -158,8 +158,14 @@ fn of_certificates(hub: &Hub) -> Vec<Finding> {
 }
 
 async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
-    let resting =
-        hub.plane.node.backend().commands("rules")?.carry_out("listResting", Fields::new(Map::new()), 0).await.ok()?;
+    let resting = hub
+        .plane
+        .node
+        .backend()
+        .commands("rules")?
+        .carry_out("listResting", Map::new(), Call { caller: None, room: 0 })
+        .await
+        .ok()?;
     let alarm = |id| {
         Finding::new(
             Fault,
@@ -172,8 +178,14 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
 }
 
 async fn of_component(hub: &Hub, name: &str) -> Option<Vec<Finding>> {
-    let alarms =
-        hub.plane.node.backend().commands(name)?.carry_out("listAlarms", Fields::new(Map::new()), 0).await.ok()?;
+    let alarms = hub
+        .plane
+        .node
+        .backend()
+        .commands(name)?
+        .carry_out("listAlarms", Map::new(), Call { caller: None, room: 0 })
+        .await
+        .ok()?;
     serde_json::from_value(alarms).ok()
 }
 

@@ -80,57 +80,39 @@ struct TlsArgs {
     insecure: bool,
 }
 
-/// Control channel of the broker for one kind of commands.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Channel {
-    /// NAME in `$CONTROL/NAME/v1`.
-    pub(crate) name: &'static str,
-    /// Plural noun for the objects of the commands, for error messages.
-    pub(crate) about: &'static str,
-}
-
 /// Connection to the broker for commands.
 pub(crate) struct Control {
     client: Client,
-    channel: Channel,
     asked: u64,
 }
 
 impl Control {
-    pub(crate) fn connect(target: &Target, channel: &Channel) -> anyhow::Result<Self> {
-        Ok(Self { client: Client::connect(target, None)?, channel: *channel, asked: 0 })
-    }
-
     /// Connects to the broker, for commands of any handler.
     pub(crate) fn open(target: &Target) -> anyhow::Result<Self> {
-        Self::connect(target, &Channel { name: "", about: "" })
+        Ok(Self { client: Client::connect(target, None)?, asked: 0 })
     }
 
     /// Sends one command to the broker, and returns the answer.
     pub(crate) fn call<C: Command>(&mut self, request: &C) -> anyhow::Result<C::Answer> {
-        self.channel = Channel { name: C::HANDLER, about: subject(C::HANDLER) };
         let mut fields = serde_json::to_value(request)?;
         // An older broker refuses a field that it does not know, also without a value.
         fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
-        read(&self.ask(C::NAME, &fields)?)
+        read(&self.ask(C::HANDLER, C::NAME, fields)?)
     }
 
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
-    pub(crate) fn ask(&mut self, command: &str, fields: &Value) -> anyhow::Result<Value> {
+    fn ask(&mut self, handler: &'static str, command: &str, mut fields: Value) -> anyhow::Result<Value> {
         self.asked += 1;
-        let mut one = fields.clone();
-        if let Some(one) = one.as_object_mut() {
-            one.insert("command".to_owned(), json!(command));
-        }
-        let topic = format!("$CONTROL/{}/v1", self.channel.name);
+        fields["command"] = command.into();
+        let topic = format!("$CONTROL/{handler}/v1");
         let response = format!("{topic}/response");
-        let body = json!({"commands": [one]}).to_string();
+        let body = json!({"commands": [fields]}).to_string();
         let correlation = self.asked.to_be_bytes();
         let mut properties = PropertiesBuf::new();
         properties.push(&Property::ResponseTopic(&response));
         properties.push(&Property::CorrelationData(&correlation));
         self.client.publish(&topic, &properties, body.as_bytes())?;
-        self.client.await_acks().map_err(|error| explain(error, self.channel.about))?;
+        self.client.await_acks().map_err(|error| explain(error, subject(handler)))?;
         let end = Instant::now() + PATIENCE;
         while let Some(arrived) = self.client.next(end)? {
             if arrived.topic != response || arrived.correlation.as_deref() != Some(&correlation) {
@@ -204,25 +186,6 @@ pub(crate) fn show<C: Command>(
     people: impl FnOnce(&C::Answer) -> String,
 ) -> anyhow::Result<()> {
     print(target, &call(target, request)?, people)
-}
-
-/// Sends one command to the broker and prints the answer.
-pub(crate) fn tell(
-    target: &Target,
-    channel: &Channel,
-    command: &str,
-    fields: &Value,
-    people: impl FnOnce(&Value) -> String,
-) -> anyhow::Result<()> {
-    print(target, &ask(target, channel, command, fields)?, people)
-}
-
-/// Sends one command to the broker and returns the answer.
-pub(crate) fn ask(target: &Target, channel: &Channel, command: &str, fields: &Value) -> anyhow::Result<Value> {
-    let mut control = Control::connect(target, channel)?;
-    let data = control.ask(command, fields)?;
-    control.end()?;
-    Ok(data)
 }
 
 /// Reads an answer into its type.

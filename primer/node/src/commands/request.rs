@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::{CommandError, Commands};
-use crate::fields::{Caller, Fields};
+use super::{Call, Caller, CommandError, Commands};
 
 /// Maximum number of commands in a request.
 pub(crate) const COMMANDS_MAX: usize = 100;
@@ -79,7 +78,7 @@ pub async fn execute(
     for Request { name, correlation, fields } in requests {
         let done = match fields {
             Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".into()),
-            Ok(fields) => commands.carry_out(&name, Fields::new(fields).of_caller(caller.clone()), room).await,
+            Ok(fields) => commands.carry_out(&name, fields, Call { caller: caller.clone(), room }).await,
             Err(why) => Err(why.into()),
         };
         let answer = entry(&name, correlation, done);

@@ -9,7 +9,12 @@ use super::{
     Carrying, CommandError, Commands, REQUEST_BYTES_MAX,
     command::{Command, Effect},
 };
-use crate::fields::{Caller, Fields};
+
+/// Rights of the client that has sent a command.
+pub trait Caller: Send + Sync + fmt::Debug {
+    /// Returns true if the client may read messages of this topic.
+    fn may_read(&self, topic: &str) -> bool;
+}
 
 /// Circumstances of one call of a command.
 #[derive(Debug, Clone)]
@@ -65,7 +70,7 @@ impl<S> Router<S> {
     {
         let function: Box<Function<S>> = Box::new(move |state, fields, call| {
             let answer = function(state, read_request(fields)?, call);
-            Ok(Box::pin(async move { write(&answer.await?) }))
+            Ok(Box::pin(async move { write_json(&answer.await?) }))
         });
         self.routes.push(Route { name: C::NAME, effect: C::EFFECT, function });
         self
@@ -80,12 +85,11 @@ impl<S> Router<S> {
 }
 
 impl<S> Commands for Router<S> {
-    fn carry_out<'c>(&'c self, command: &'c str, fields: Fields, room: usize) -> Carrying<'c> {
+    fn carry_out<'c>(&'c self, command: &'c str, fields: Map<String, Value>, call: Call) -> Carrying<'c> {
         Box::pin(async move {
             let route = self.route(command)?;
             let state = (self.state)().ok_or_else(CommandError::stopping)?;
-            let call = Call { caller: fields.caller, room };
-            let carrying = (route.function)(state, fields.left, call)?;
+            let carrying = (route.function)(state, fields, call)?;
             carrying.await
         })
     }
@@ -121,6 +125,6 @@ fn explain(error: &serde_path_to_error::Error<serde_json::Error>) -> CommandErro
     if names_field { why.into() } else { format!("{field}: {why}").into() }
 }
 
-pub(super) fn write(value: &impl Serialize) -> Result<Value, CommandError> {
+pub(crate) fn write_json(value: &impl Serialize) -> Result<Value, CommandError> {
     serde_json::to_value(value).map_err(|error| CommandError::unavailable(format!("cannot write JSON: {error}")))
 }

@@ -14,7 +14,6 @@ use crate::{
     commands::{
         Call, CommandError, DefinitionChanges, Router,
         page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
-        stored,
     },
     error::QueueError,
     info::Page,
@@ -227,7 +226,7 @@ async fn settle(node: &Node, name: &str) -> Outcome<()> {
         // Absent nodes learn of the change when they return.
         let _ = known.wait().await;
     }
-    stored(node).await
+    if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
 }
 
 fn changed(base: &Definition, changes: DefinitionChanges) -> Result<Definition, String> {

@@ -24,11 +24,10 @@ use super::{
 };
 use crate::{
     commands::{
-        Call, CommandError, Router,
+        Call, Caller, CommandError, Router,
         page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
     },
     definition::Definition,
-    fields::Caller,
     message::Message,
     node::Node,
 };
