@@ -72,9 +72,13 @@ pub(super) struct Rows<T> {
 }
 
 impl Scope {
-    /// Returns the replies of the nodes. Fails if a single node is wanted, and is unknown or silent.
+    /// Returns the reply of this node, and then the others by name. Fails if a single node is wanted, and is unknown or
+    /// silent.
     pub(super) async fn ask<R: NodeRequest>(&self, app: &App, request: R) -> Result<Replies<R::Reply>, ApiError> {
-        Ok(app.console.gather(&request, self.node.as_deref(), request.clone().answer(app)).await?)
+        let mut replies = app.console.gather(&request, self.node.as_deref(), request.clone().answer(app)).await?;
+        let own = app.console.node_name();
+        replies.by_node.sort_by_cached_key(|(name, _)| (*name != own, name.clone()));
+        Ok(replies)
     }
 
     /// Returns a page of a list that has the rows of one node after another, in the order of their names.
