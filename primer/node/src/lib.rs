@@ -16,6 +16,7 @@ mod delayed;
 pub mod drops;
 pub mod error;
 pub mod face;
+mod gathering;
 pub mod info;
 mod ingress;
 mod inner;

@@ -24,7 +24,7 @@ fn rank(method: &str, path: &str) -> usize {
     match method {
         _ if has("}/shadow") => 2,
         _ if !has("/api/") || has("/login /status /prometheus") => 0,
-        "get" if has("/config /users /keys /audit /backup") => 3,
+        "get" if has("/config /users /keys /audit /backup /access") => 3,
         "get" if has("_messages }/messages /message/ /scripts /state /history /trace /records }/last }/csv") => 2,
         "get" => 1,
         _ if has("/logout") => 1,

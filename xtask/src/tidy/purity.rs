@@ -23,7 +23,7 @@ const DRIVERS: [&str; 9] = [
 ];
 
 /// Files among these that drive no machine: the commands of operators, and the dump of logs.
-const NO_DRIVERS: [&str; 2] = ["/commands.rs", "/log/offline.rs"];
+const NO_DRIVERS: [&str; 3] = ["/commands.rs", "/commands/", "/log/offline.rs"];
 
 /// Lines of the cluster, with their comments and without their tests.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl Purity {
         let is_driver = DRIVERS.iter().any(|path| file.starts_with(path));
         if file.starts_with(PURE) {
             self.pure += lines;
-        } else if is_driver && !NO_DRIVERS.iter().any(|name| file.ends_with(name)) {
+        } else if is_driver && !NO_DRIVERS.iter().any(|name| file.contains(name)) {
             self.drivers += lines;
         }
     }

@@ -3,7 +3,7 @@
 //! The receiver confirms a call at once, and sends the reply later as a request of its own. Both are JSON, so that a
 //! new version can add fields.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use primer_mesh::{channel::Request, id::NodeId, queue::query::Begun};
@@ -14,7 +14,7 @@ use super::{
     Cluster, Peer,
     channels::{Channels, Responder},
 };
-use crate::{commands::CommandError, limits::CALL_PATIENCE, node::Backend, system::random};
+use crate::system::random;
 
 /// Request with a typed reply. Each type has a channel of its own.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
@@ -113,7 +113,13 @@ impl Calls {
 
     /// Calls a node. Returns `None` if the node is silent, does not know the call, or takes too long. The call may have
     /// been carried out all the same.
-    async fn call<C: Call>(self, cluster: Cluster, peer: Peer, call: C) -> Option<C::Reply> {
+    pub(crate) async fn call<C: Call>(
+        self,
+        cluster: Cluster,
+        peer: Peer,
+        call: C,
+        patience: Duration,
+    ) -> Option<C::Reply> {
         // On a link that is too thin, the replies would hold up the messages of devices.
         if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
             return None;
@@ -127,61 +133,6 @@ impl Calls {
             cluster.ask(node, &NumberedCall { from: cluster.node().0, number, call }).await?;
             serde_json::from_slice(&reply.await.ok()?).ok()
         };
-        timeout(CALL_PATIENCE, exchange).await.ok()?
-    }
-}
-
-/// # Calls to other nodes
-impl Backend<'_> {
-    /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
-    pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
-        let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
-        let Some(cluster) = self.node.cluster().filter(|cluster| !cluster.has_ended()) else { return replies };
-        let mut tasks = Vec::new();
-        for peer in cluster.brokers() {
-            let name = peer.member.name.clone();
-            if peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&name) {
-                let calls = self.node.inner.node_calls.clone();
-                tasks.push((name, tokio::spawn(calls.call(cluster.clone(), peer, call.clone()))));
-            }
-        }
-        for (name, task) in tasks {
-            match task.await {
-                Ok(Some(reply)) => replies.by_node.push((name, reply)),
-                _ => replies.missing.push(name),
-            }
-        }
-        replies.missing.sort();
-        replies
-    }
-
-    /// Returns the replies of all brokers, or of the broker `only`. `own` is the reply of this node, and comes first.
-    ///
-    /// Nothing crosses a link if `only` names this node. A node without a cluster replies under any name.
-    ///
-    /// # Errors
-    /// The node `only` does not exist, or does not answer.
-    pub async fn call_all<C: Call>(
-        self,
-        call: &C,
-        only: Option<&str>,
-        own: impl Future<Output = C::Reply>,
-    ) -> Result<Replies<C::Reply>, CommandError> {
-        let name = self.node.cluster().filter(|cluster| !cluster.has_ended()).map(Cluster::name);
-        if let Some(only) = only.filter(|only| name.is_some_and(|name| name != *only)) {
-            let replies = self.call_others(call, |node| node == only).await;
-            return match (&replies.by_node[..], &replies.missing[..]) {
-                ([], []) => {
-                    Err(CommandError::not_found(format!("there is no node {only:.300?}: see `primer cluster status`")))
-                }
-                ([], _) => {
-                    Err(CommandError::unavailable(format!("the node {only:?} does not answer: ask it directly")))
-                }
-                _ => Ok(replies),
-            };
-        }
-        let (mut replies, reply) = tokio::join!(biased; self.call_others(call, |_| only.is_none()), own);
-        replies.by_node.insert(0, (name.unwrap_or_default().to_owned(), reply));
-        Ok(replies)
+        timeout(patience, exchange).await.ok()?
     }
 }

@@ -3,6 +3,7 @@
 mod changes;
 mod command;
 mod error;
+mod macros;
 pub(crate) mod page;
 pub(crate) mod request;
 mod router;
