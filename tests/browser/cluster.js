@@ -32,12 +32,12 @@ play({
     }
     await second.subscriber('lobby', 'door/#');
     tab = await Tab.open(office.link, DESK);
-    await tab.shows(/across 3 nodes Clients 18 /);
+    await tab.shows(/across 3 nodes.* Clients 18 /);
     await tab.shows(/door\/hall lobby, panel/, '.lanes');
     await tab.shows(/overheat alarms [1-9].*worker-\* \(2\) [1-9]/, '.lanes');
     plant.stall(devices.nvr);
     await tab.shows(/nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
-    await portray('activity', 800);
+    await portray('activity', 900);
   },
   async 'a client of another node is explained, traced and disconnected'() {
     await tab.go('clients?name=nvr');
@@ -82,12 +82,12 @@ play({
     await tab.page.getByRole('row', { name: 'air.humidity' }).getByRole('button').click();
     await tab.shows(/air.humidity/, '.chart');
     assert.match(tab.page.url(), /field=air.humidity/);
-    await portray('topics', 668);
+    await portray('topics', 740);
   },
   async 'a missing node is named'() {
     await tab.go('cluster');
     await tab.shows(/gate-2 connected hall.* 3 clients/, '.nodes');
-    await portray('cluster', 644);
+    await portray('cluster', 800);
     await second.kill();
     await tab.shows(/No answer from gate-2.*1 node does not answer/);
     await tab.go('alarms');

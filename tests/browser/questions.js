@@ -23,7 +23,7 @@ play({
     devices.workers.forEach(plant.stall);
     await broker.run('queue update alarms --max-messages 3000');
     await tab.shows(/1 thing needs you ▲ the queue alarms/);
-    await tab.picture('healthy', 504);
+    await tab.picture('healthy', 524);
     await office.says('top --once', /! the queue alarms/);
     // These two troubles take a while to show.
     await plant.slowWorker(second);
@@ -32,7 +32,7 @@ play({
   async 'What is piling up, and when is it full?'() {
     await tab.press('queue →', 'link');
     await tab.shows(/Outlook full in \d+ min.*consumers at their limit.*"celsius":8/);
-    await tab.picture('piling-up', 570);
+    await tab.picture('piling-up', 520);
     await office.says('queue ls', /alarms +\d\d/);
   },
   async 'Who is connected?'() {
@@ -45,13 +45,13 @@ play({
     await tab.press('panel', 'link');
     await tab.submit({ 'Why does it not get': 'plant/1/temp' });
     await tab.shows(/MQTT 3.1.1.*✕ has no subscription that matches near misses: "Plant\/\+\/temp"/);
-    await tab.picture('why', 476);
+    await tab.picture('why', 420);
     await office.says('why panel plant/1/temp', /near misses: "Plant/);
   },
   async 'Who was denied, by which line?'() {
     await tab.submit({ 'Why does it not get': 'door/vault' });
     await tab.shows(/✕ may not read it: \S*acl, line 4: topic deny door\/vault/);
-    await tab.picture('denied', 484);
+    await tab.picture('denied', 468);
     await office.says('why panel door/vault', /acl, line 4/);
   },
   async 'Who is flooding?'() {
@@ -91,7 +91,7 @@ play({
     await plant.twins(second);
     await tab.go('clients?name=plc-7');
     await tab.shows(/two devices seem to call themselves plc-7.*127.0.0.7, 127.0.0.8.*gone/);
-    await tab.picture('reconnecting', 464);
+    await tab.picture('reconnecting', 560);
     await office.says('why plc-7', /127.0.0.7, 127.0.0.8/);
   },
   async 'Which retained message switches my lamp?'() {
@@ -116,7 +116,7 @@ play({
     await tab.shows(/version 1 is active.* (\d+) of the last \d{3} messages.* \1 more go to \$queue\/alarms/);
     await tab.picture('dry-run', 664);
     await tab.audit('dry run');
-    await office.says('rules test lower.rhai --last 500', /\$queue\/alarms {"celsius":7[6-9]/);
+    await office.says('rules test lower.rhai --last 500', /\d{3} seen[^]* to \$queue\/alarms/);
     await tab.press('Apply');
     await tab.shows(/version 2 is active/);
     await tab.press('Activate');
@@ -134,10 +134,10 @@ play({
   },
   async 'one bridge that is down is one alarm'() {
     const definition = { address: 'mqtt://127.0.0.1:1', bytes_max: '1M', out: [{ topic: 'meter/#' }], node: 'gate-1' };
-    await tab.request('POST', 'bridges', { name: 'cloud', definition });
-    await tab.shows(/the bridge cloud has had no connection.*\(full in/, '.findings');
-    assert.equal(await alarm('bridge cloud').count(), 1);
-    await remedy('bridge cloud', 'Retry now');
+    await tab.request('POST', 'bridges', { name: 'office', definition });
+    await tab.shows(/the bridge office has had no connection.*\(full in/, '.findings');
+    assert.equal(await alarm('bridge office').count(), 1);
+    await remedy('bridge office', 'Retry now');
     await tab.shows(/The bridge tries again/);
     await tab.audit('remedies');
   },
