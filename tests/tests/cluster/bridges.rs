@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     bridge::database::Database,
-    cluster::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, primer, publish_numbers, worker},
+    cluster::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, publish_numbers, worker},
 };
 
 /// Returns the bridge as one node sees it; `null` while the node does not know the bridge.

@@ -33,7 +33,7 @@ fn a_rule_counts_on_at_the_next_node() {
 #[test]
 fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     let mut cluster = Cluster::start(3);
-    let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("late", "in", |msg| { ok });"#;
+    let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "in", |msg| { ok });"#;
     apply(&cluster.nodes, script);
     for (node, count) in cluster.nodes.iter().zip([1, 20, 300]) {
         publish_numbers(node, "in", 0..count);
@@ -41,7 +41,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     let first = &cluster.nodes[0];
     eventually("each call counts once", || {
         let all = &json(first, &["rules", "stats"])["rules"];
-        json!([all["gate"]["calls"], all["late"]["calls"], all["late"]["waiting"]]) == json!([321, 321, 0])
+        json!([all["gate"]["calls"], all["r"]["calls"], all["r"]["waiting"]]) == json!([321, 321, 0])
     });
     assert_eq!(json(first, &["rules", "stats", "gate", "--node", "node1"])["rules"]["gate"]["calls"], 20);
     against(first, "rules ls --node node9").failed(1, &["there is no node"]);

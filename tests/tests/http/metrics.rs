@@ -104,7 +104,7 @@ fn the_calls_of_emqx_exporter_are_answered() {
     http.expect("GET /api/v4/nodes", 404, &[]);
     http.expect("GET bridges", 200, &[r#"[{"type":"mqtt","status":""#, r#""name":"x""#]);
     http.expect("GET nodes", 200, &[r#""node_status":"running""#, "Opensource"]);
-    http.expect("GET rules", 200, &[r#""id":"x","name":"x","enable":true"#]);
+    http.expect("GET rules", 200, &[r#""name":"x","enable":true,"id":"x""#]);
     for (path, field) in [
         ("nodes", "/0/uptime"),
         ("nodes", "/0/max_fds"),

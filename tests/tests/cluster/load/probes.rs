@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_harness::{Broker, Client, ran::against};
+use primer_harness::{Broker, Client};
 
 use super::clients::{Number, Run, WILLS, lock, number_in};
 use crate::cluster::{
