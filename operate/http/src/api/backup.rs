@@ -9,14 +9,13 @@ use axum::{
     http::header::{CONTENT_DISPOSITION, CONTENT_TYPE},
     response::IntoResponse,
 };
-use percent_encoding::{CONTROLS, utf8_percent_encode};
 use primer::face::{self, CommandError};
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::routes;
 
-use super::routes::Routes;
+use super::{gather::missing_header, routes::Routes};
 use crate::{
     app::{App, AppState},
     auth::caller::Caller,
@@ -37,7 +36,7 @@ struct BackupOptions {
     with_secrets: Option<bool>,
 }
 
-/// Returns a backup of all nodes for `primer restore`. The header `Primer-Missing-Nodes` names nodes that it lacks.
+/// Returns a backup of all nodes for `primer restore`. The header `x-missing-nodes` names nodes that it lacks.
 #[utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))
@@ -56,11 +55,9 @@ async fn download_backup(
     let time = jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S");
     let lack = if started.missing.is_empty() { "" } else { "-incomplete" };
     let disposition = format!("attachment; filename=\"primer-{time}{lack}.jsonl.gz\"");
-    let missing = utf8_percent_encode(&started.missing.join(", "), CONTROLS).to_string();
-    let missing = (!missing.is_empty()).then_some([("primer-missing-nodes", missing)]);
     let headers = [(CONTENT_TYPE, "application/gzip".to_owned()), (CONTENT_DISPOSITION, disposition)];
     let chunks = futures_util::stream::try_unfold(Some(download), Download::next_chunk);
-    Ok((headers, missing, Body::from_stream(chunks)))
+    Ok((headers, missing_header(&started.missing), Body::from_stream(chunks)))
 }
 
 /// Backup that is being sent. Dropping the value ends the backup, as when the caller hangs up.
