@@ -160,7 +160,7 @@ impl Broker {
         hub.plane.node.backend().set_commands("cluster", Arc::new(cluster::handler::router(Arc::downgrade(&hub))));
         let inspector = Inspector::start(&hub);
         hub.plane.node.backend().set_commands("broker", Arc::new(commands::router(inspector.clone())));
-        accounts::serve(&hub, inspector.clone());
+        accounts::serve(&hub);
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
         prepare(&Bridging(Arc::clone(&hub)));

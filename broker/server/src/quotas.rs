@@ -41,13 +41,8 @@ impl Quotas {
     ///
     /// # Errors
     /// A pool has all of its connections. Returns the reason for the client.
-    pub(crate) fn admit(
-        &self,
-        options: &Options,
-        identity: &Identity,
-        now_ms: u64,
-    ) -> Result<Option<Permit>, &'static str> {
-        match self.enter(options, identity, now_ms, false) {
+    pub(crate) fn admit(&self, options: &Options, identity: &Identity) -> Result<Option<Permit>, &'static str> {
+        match self.enter(options, identity, false) {
             (permit, None) => Ok(permit),
             (_, Some(QuotaScope::User(_))) => Err("the user has all the connections of its quota"),
             (_, Some(QuotaScope::Group(_))) => Err("the group has all the connections of its quota"),
@@ -56,8 +51,8 @@ impl Quotas {
     }
 
     /// Enters a connected client into its pools after a reload, even into full ones.
-    pub(crate) fn keep(&self, options: &Options, identity: &Identity, now_ms: u64) -> Option<Permit> {
-        self.enter(options, identity, now_ms, true).0
+    pub(crate) fn keep(&self, options: &Options, identity: &Identity) -> Option<Permit> {
+        self.enter(options, identity, true).0
     }
 
     /// Returns the permit, and the scope of the first pool that refuses the client. A connected client is never refused.
@@ -65,14 +60,13 @@ impl Quotas {
         &self,
         options: &'o Options,
         identity: &Identity,
-        now_ms: u64,
         is_connected: bool,
     ) -> (Option<Permit>, Option<&'o QuotaScope>) {
         let mut permit = Permit { client_id: Arc::clone(&identity.client_id), pools: Vec::new() };
         for (is_rate, quotas) in [(false, &options.connection_quotas), (true, &options.publish_quotas)] {
             for (number, quota) in quotas.iter().enumerate().filter(|_| !identity.is_operator) {
                 for name in pools_of(quota, quotas, identity) {
-                    let publishes = is_rate.then(|| Bucket::new(quota.max, now_ms));
+                    let publishes = is_rate.then(|| Bucket::new(quota.max));
                     let new = || Arc::new(Mutex::new(Pool { members: HashMap::new(), publishes }));
                     let key = (is_rate, number, quota.max, name);
                     let shared = Arc::clone(self.0.lock().entry(key).or_insert_with(new));

@@ -27,7 +27,6 @@ use super::{
 use crate::{
     access::Guard,
     hub::Hub,
-    inspect::inspector::Inspector,
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
 };
 
@@ -35,7 +34,6 @@ use crate::{
 struct Context {
     hub: Arc<Hub>,
     guard: Guard,
-    inspector: Inspector,
 }
 
 /// Asks a node to apply the table as soon as an entry has a value.
@@ -51,7 +49,7 @@ impl Call for AwaitEntry {
 }
 
 /// Registers the commands, unless the host program has an authenticator of its own.
-pub(crate) fn serve(hub: &Arc<Hub>, inspector: Inspector) {
+pub(crate) fn serve(hub: &Arc<Hub>) {
     let Some(guard) = hub.authenticator.guard().cloned() else { return };
     let backend = hub.plane.node.backend();
     // Opening the table shares it with the cluster.
@@ -62,7 +60,7 @@ pub(crate) fn serve(hub: &Arc<Hub>, inspector: Inspector) {
         async move { timeout(primer::limits::CALL_PATIENCE, await_entry(&*hub?, &call)).await.ok() }
     });
     let weak = Arc::downgrade(hub);
-    let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone(), inspector: inspector.clone() });
+    let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone() });
     let router = Router::new(context)
         .on(get_access)
         .on(create_user)
@@ -91,7 +89,7 @@ impl Context {
         node.shared_table(TABLE).set(&key, bytes).map_err(|error| error.to_string())?;
         apply(&self.hub, &self.guard);
         face::stored(node).await?;
-        let missing = self.inspector.call_others(&AwaitEntry { key, value }, |_| true).await.missing;
+        let missing = node.backend().call_others(&AwaitEntry { key, value }, |_| true).await.missing;
         Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning: None })
     }
 

@@ -24,8 +24,8 @@ impl Limiter {
         let wait_ms = permit.as_ref().map_or(0, |permit| permit.spend(0, now_ms));
         (options.publish_rate_max > 0 || options.byte_rate_max > 0 || permit.is_some()).then(|| {
             Box::new(Self {
-                publishes: Bucket::new(options.publish_rate_max, now_ms),
-                bytes: Bucket::new(options.byte_rate_max, now_ms),
+                publishes: Bucket::new(options.publish_rate_max),
+                bytes: Bucket::new(options.byte_rate_max),
                 permit,
                 pause: Box::pin(sleep_until(hub.plane.clock.instant(now_ms + wait_ms).into())),
                 is_paused: wait_ms > 0,

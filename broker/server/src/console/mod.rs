@@ -201,12 +201,13 @@ impl Console {
 
     /// Calls all other brokers of the cluster, and waits for 3 seconds at most.
     pub async fn call_others<C: Call>(&self, call: &C) -> Replies<C::Reply> {
-        self.inspector.call_others(call, |_| true).await
+        self.node().backend().call_others(call, |_| true).await
     }
 
     /// Calls one other broker, like [`call_others`](Self::call_others). Returns `None` without a reply.
     pub async fn call_node<C: Call>(&self, node: &str, call: &C) -> Option<C::Reply> {
-        self.inspector.call_others(call, |name| name == node).await.by_node.pop().map(|(_, reply)| reply)
+        let mut replies = self.node().backend().call_others(call, |name| name == node).await;
+        replies.by_node.pop().map(|(_, reply)| reply)
     }
 
     /// Sets or lifts a ban, and disconnects the banned clients. [`Node::sync`] waits for the disk. Blocks.

@@ -167,7 +167,7 @@ fn judge(
         let why = "the sessions of this user, or of this address, have their share of the memory";
         return Err((ReasonCode::QUOTA_EXCEEDED, why));
     }
-    let permit = hub.quotas.admit(&hub.options, &identity, hub.plane.clock.now_ms());
+    let permit = hub.quotas.admit(&hub.options, &identity);
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
 }
 

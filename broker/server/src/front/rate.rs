@@ -13,7 +13,7 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     /// Returns a full bucket. If `per_second` is 0, the rate is unlimited.
-    pub(crate) fn new(per_second: u32, _now_ms: u64) -> Self {
+    pub(crate) fn new(per_second: u32) -> Self {
         Self { per_second, limiter: RateLimiter::new(Duration::from_secs(1)) }
     }
 
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn a_second_s_worth_goes_at_once_and_then_the_rate_holds() {
-        let mut bucket = Bucket::new(100, 0);
+        let mut bucket = Bucket::new(100);
         assert_eq!(bucket.spend(100, 0), 0);
         let wait = bucket.spend(50, 0);
         assert!((500..=501).contains(&wait), "{wait}");
@@ -47,6 +47,6 @@ mod tests {
 
     #[test]
     fn rate_zero_never_waits() {
-        assert_eq!(Bucket::new(0, 0).spend(u64::MAX, 0), 0);
+        assert_eq!(Bucket::new(0).spend(u64::MAX, 0), 0);
     }
 }

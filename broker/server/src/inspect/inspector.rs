@@ -134,12 +134,6 @@ impl Inspector {
         })
     }
 
-    /// Calls the other brokers that are wanted, all at once.
-    pub(crate) async fn call_others<C: Call>(&self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
-        let Some(hub) = self.hub.upgrade() else { return Replies { by_node: Vec::new(), missing: Vec::new() } };
-        hub.plane.node.backend().call_others(call, is_wanted).await
-    }
-
     pub(super) fn hub(&self) -> Result<Arc<Hub>, CommandError> {
         self.hub.upgrade().ok_or_else(CommandError::stopping)
     }
@@ -180,11 +174,13 @@ impl Inspector {
         is_wanted: impl Fn(&str) -> bool,
         own: impl Future<Output = Option<C::Reply>>,
     ) -> Result<Replies<C::Reply>, CommandError> {
-        let name = self.hub()?.node_name().into_owned();
+        let hub = self.hub()?;
+        let backend = hub.plane.node.backend();
+        let name = hub.node_name().into_owned();
         if !is_wanted(&name) {
-            return Ok(self.call_others(call, is_wanted).await);
+            return Ok(backend.call_others(call, is_wanted).await);
         }
-        let (reply, mut replies) = join(own, self.call_others(call, is_wanted)).await;
+        let (reply, mut replies) = join(own, backend.call_others(call, is_wanted)).await;
         match reply {
             Some(reply) => replies.by_node.insert(0, (name, reply)),
             None => replies.missing.push(name),

@@ -22,8 +22,9 @@ pub(super) struct Download {
     /// Name of each node with an image, and the size of its store. The local node is the first.
     nodes: Vec<(String, u64)>,
     missing: Vec<String>,
-    /// Index of the node whose part is being read, and the offset in that part.
+    /// Index of the node whose part is being read.
     present: usize,
+    /// Offset of the next chunk in that part.
     offset: u64,
     left_out: u64,
     kept_at: Instant,

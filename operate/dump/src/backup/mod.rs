@@ -133,7 +133,8 @@ async fn start(service: Arc<Service>, request: StartBackup) -> Result<Started, C
 async fn read(service: Arc<Service>, ReadBackup { backup }: ReadBackup) -> Result<Chunk, CommandError> {
     let download = service.downloads.get(&backup).map_err(CommandError::not_found)?;
     let chunk = download.lock().await.read().await;
-    if !chunk.as_ref().is_ok_and(|chunk| !chunk.is_last) {
+    let has_more = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
+    if !has_more {
         service.downloads.remove(&backup);
     }
     chunk.map_err(CommandError::unavailable)

@@ -163,7 +163,7 @@ impl Part {
         if is_last {
             dumping.output = None;
         }
-        // An image that was abandoned looks like a damaged store, and knows better.
+        // The dump takes an abandoned image for a damaged store, so the error of the image comes first.
         self.handle.check().map_err(|error| error.to_string())?;
         let outcome = outcome.transpose().map_err(|error| error.to_string())?;
         let left_out = outcome.transpose().map_err(|error| with_sources(&error))?.unwrap_or(0);

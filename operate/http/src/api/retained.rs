@@ -89,7 +89,7 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
         return;
     }
     let question = ListPublishers(unknown.iter().map(|one| one.topic.clone()).collect());
-    for (_, publishers) in app.console.node().backend().call_others(&question, |_| true).await.by_node {
+    for (_, publishers) in app.console.call_others(&question).await.by_node {
         for (message, publisher) in unknown.iter_mut().zip(publishers) {
             message.from_clientid = message.from_clientid.take().or(publisher);
         }
