@@ -346,8 +346,12 @@ impl<T: Item> Backlog<T> {
     /// Changes the limits, unless the next push would then trim messages that the queue has accepted under the present
     /// limits. Returns false in that case; the caller tries again when the queue is shorter.
     pub fn set_bounds(&mut self, bounds: &Arc<Bounds>) -> bool {
-        let has_too_many = bounds.messages_max < self.bounds.messages_max && self.len() >= bounds.messages_max;
-        let has_too_much = bounds.bytes_max < self.bounds.bytes_max && self.bytes() >= bounds.bytes_max;
+        // Without trimming, the queue may have stayed above a limit that an earlier change has lowered.
+        let begins_to_trim = self.bounds.overflow != OverflowPolicy::DropOldest;
+        let allows_fewer = begins_to_trim || bounds.messages_max < self.bounds.messages_max;
+        let allows_less = begins_to_trim || bounds.bytes_max < self.bounds.bytes_max;
+        let has_too_many = allows_fewer && self.len() >= bounds.messages_max;
+        let has_too_much = allows_less && self.bytes() >= bounds.bytes_max;
         if bounds.overflow == OverflowPolicy::DropOldest && (has_too_many || has_too_much) {
             return false;
         }

@@ -244,3 +244,17 @@ fn a_message_that_is_appended_goes_beyond_the_bounds_once() {
     assert!(queue.is_full(), "by bytes");
     assert_eq!((queue.len(), queue.bytes(), queue.take_dropped()), (2, 560, Dropped::default()));
 }
+
+/// Regression: one reload lowered the limit of a queue that rejects, and a second one let it trim down to that limit.
+#[test]
+fn two_changes_of_the_bounds_trim_no_accepted_message() {
+    let mut queue = queue(100, OverflowPolicy::Reject);
+    for id in 0..50 {
+        let _accepted = queue.push(0, job(id)).unwrap();
+    }
+    let lower = |overflow| Arc::new(Bounds { messages_max: 10, bytes_max: usize::MAX, overflow });
+    assert!(queue.set_bounds(&lower(OverflowPolicy::Reject)));
+    assert!(!queue.set_bounds(&lower(OverflowPolicy::DropOldest)));
+    assert_eq!(queue.push(0, job(50)).unwrap_err(), Refused::QueueFull);
+    assert_eq!(queue.len(), 50);
+}
