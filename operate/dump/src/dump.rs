@@ -173,7 +173,7 @@ pub(super) fn write<C: Contents>(
     left_out += gathering.left_out + store.report().damaged;
     left_out += keyed::visit(&gathering.rows, store.state(), &mut |row| writer.row(row));
     let logs = gathering.of_logs.into_logs(store.state(), &store.disk());
-    let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING));
+    let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, is_part));
     left_out += of_logs.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
     let progress = writer.end(left_out)?;
     Ok(Dumped { progress, left_out, files_damaged: store.report().files_damaged() })
@@ -283,11 +283,11 @@ impl<'w> Writer<'w> {
     }
 
     /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.
-    fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool) -> io::Result<u64> {
+    fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool, is_part: bool) -> io::Result<u64> {
         let mut left_out = 0;
         logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
         for mut log in logs {
-            self.write(&Line::Log(logs::line(&log.header)));
+            self.write(&Line::Log(logs::line(&log.header, is_part.then_some(log.epoch))));
             let missing = log.visit(&mut |record| {
                 self.done.messages += 1;
                 self.write(&Line::Record(logs::record_line(record)));

@@ -168,6 +168,9 @@ pub(super) struct Log<'a> {
     pub(super) name: String,
     pub(super) definition: primer::LogDefinition,
     pub(super) next_offset: u64,
+    /// Epoch of the replica, in a part of a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) epoch: Option<u64>,
     #[serde(borrow)]
     pub(super) entries: std::collections::BTreeMap<String, Base64<'a>>,
 }

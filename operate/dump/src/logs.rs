@@ -17,9 +17,15 @@ use super::{
     inward::{self, Wrong, wrong},
 };
 
-pub(super) fn line(header: &LogHeader) -> Log<'_> {
+pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> Log<'_> {
     let entries = header.entries.iter().map(|(key, value)| (key.clone(), Base64(Cow::Borrowed(value)))).collect();
-    Log { name: header.name.clone(), definition: header.definition.clone(), next_offset: header.next_offset, entries }
+    Log {
+        name: header.name.clone(),
+        definition: header.definition.clone(),
+        next_offset: header.next_offset,
+        epoch,
+        entries,
+    }
 }
 
 pub(super) fn record_line(record: &log::Record) -> Record<'_> {
@@ -37,7 +43,7 @@ pub(super) fn record_line(record: &log::Record) -> Record<'_> {
 
 pub(super) fn begin(
     import: &mut LogImport,
-    Log { name, definition, next_offset, entries }: Log<'_>,
+    Log { name, definition, next_offset, entries, .. }: Log<'_>,
 ) -> Result<(), Wrong> {
     const VALID: &str = "a valid log with an offset below 2^63, once in a dump";
     i64::try_from(next_offset).map_err(|_| wrong(format!("the offset {next_offset}"), VALID))?;

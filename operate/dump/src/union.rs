@@ -61,6 +61,7 @@ struct LogReader {
     /// Name of the present log, and the offset of the present record; `None` for the line of the log itself.
     at: (String, Option<u64>),
     next_offset: u64,
+    epoch: Option<u64>,
 }
 
 impl Union {
@@ -183,8 +184,9 @@ impl Union {
                 }
                 Line::Log(log) => {
                     let next_offset = log.next_offset;
+                    let epoch = log.epoch;
                     let at = (log.name, None);
-                    return Ok(Some(LogReader { lines, at, next_offset }));
+                    return Ok(Some(LogReader { lines, at, next_offset, epoch }));
                 }
                 _ => {}
             }
@@ -229,6 +231,7 @@ impl LogReader {
         match self.lines.next()? {
             Some(Line::Log(log)) => {
                 self.next_offset = log.next_offset;
+                self.epoch = log.epoch;
                 self.at = (log.name, None);
             }
             Some(Line::Record(record)) => self.at.1 = Some(record.offset),
@@ -236,11 +239,20 @@ impl LogReader {
         }
         Ok(Some(self))
     }
+
+    /// Returns the rank of the present line among the equal lines of other parts. The highest counts.
+    ///
+    /// A former head may still have records that were never committed, at offsets that a later chain has used again.
+    /// The line of the log itself is that of the longest replica, so that all records fit.
+    fn rank(&self) -> (Option<u64>, u64) {
+        let is_record = self.at.1.is_some();
+        (self.epoch.filter(|_| is_record), self.next_offset)
+    }
 }
 
-/// Merges the logs of all parts, which are sorted by name and offset. Of equal lines, the longest replica's counts.
+/// Merges the logs of all parts, which are sorted by name and offset.
 fn visit_logs(mut readers: Vec<LogReader>, take: Take<'_>) -> Result<(), DumpError> {
-    while let Some(first) = readers.iter().min_by_key(|reader| (&reader.at, Reverse(reader.next_offset))) {
+    while let Some(first) = readers.iter().min_by_key(|reader| (&reader.at, Reverse(reader.rank()))) {
         take(first.lines.current()?, first.lines.number)?;
         let at = first.at.clone();
         let advanced = readers.into_iter().map(|one| if one.at == at { one.advance() } else { Ok(Some(one)) });

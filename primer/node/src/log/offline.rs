@@ -48,6 +48,8 @@ pub struct StoredLog {
     pub header: LogHeader,
     /// False if the node was no replica, so that the latest records are elsewhere.
     pub is_current: bool,
+    /// Epoch of the last chain in which the node was a replica; 0 if it never was one.
+    pub epoch: u64,
     first: u64,
     recent: Vec<Row>,
     history: History,
@@ -78,6 +80,7 @@ impl FoundBatches {
                 },
                 // A node that stops hands its place in the chain on.
                 is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
+                epoch: replica.checkpoint.epoch,
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
                 recent: encoded::rows(replica.batches.iter()).collect(),
                 history: History::open(Arc::clone(disk), layout.id, &names),
