@@ -180,7 +180,10 @@ fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done:
             eprintln!("primer: {warning}");
         }
         if !changed.missing.is_empty() {
-            eprintln!("primer: no answer from {}; the change holds there once it is back", changed.missing.join(", "));
+            let nodes = changed.missing.join(", ");
+            eprintln!(
+                "primer: no answer from {nodes}. A node applies the change once it is back, and has this version"
+            );
         }
         if !changed.is_kept {
             eprintln!("primer: without --data, the change ends with the broker");

@@ -90,7 +90,13 @@ impl Scope {
             let range = ListRange { list: list.clone(), home: home.clone(), skip, take };
             let of_home = Self { node: Some(home.clone()) };
             let rows = match of_home.ask(app, range.clone()).await {
-                Ok(mut replies) => replies.by_node.pop().map(|(_, rows)| rows),
+                Ok(replies) => {
+                    let mut namesakes = replies.by_node.into_iter();
+                    let first = namesakes.next();
+                    // Boxes from one image can have one name, and a range of rows is that of one node.
+                    missing.extend(namesakes.map(|(name, _)| name).chain(replies.missing));
+                    first.map(|(_, rows)| rows)
+                }
                 Err(error) if self.node.is_some() => return Err(error),
                 Err(_) => {
                     missing.push(home);

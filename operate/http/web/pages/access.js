@@ -18,7 +18,7 @@ const ADMIN = 'administrator';
 function remarks({ missing, is_kept, warning }) {
   const all = [
     warning && `Done, but ${warning}.`,
-    missing.length > 0 && `No answer from ${missing.join(', ')}: the change holds there once it is back.`,
+    missing.length > 0 && `No answer from ${missing.join(', ')}. A node applies it once it is back, and has this version.`,
     !is_kept && 'Without `--data`, the change ends with the broker.',
   ];
   return all.filter(Boolean).join(' ') || undefined;

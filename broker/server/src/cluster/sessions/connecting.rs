@@ -24,6 +24,7 @@ use tokio::{
 use super::{reconcile, reports, rows::Rows};
 use crate::{
     access::Identity,
+    accounts,
     cluster::client_ids,
     hub::Hub,
     limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_PATIENCE, REPLICA_TURN},
@@ -40,6 +41,7 @@ pub(crate) async fn await_nodes(hub: &Hub, stream: &mut (impl AsyncRead + Unpin)
         cluster.ready().await;
     }
     hub.replication.awake(&hub.plane.clock).await;
+    accounts::follow_cluster(hub); // a node that has just met the others must judge its first client by their accounts
     let may_be_gone = rest.is_empty() && begun.elapsed() >= REPLICA_TURN;
     !(may_be_gone && matches!(timeout(REPLICA_TURN, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
 }
