@@ -479,8 +479,8 @@ impl Store {
     ///
     /// # Errors
     /// The options have changed too often, and stay as they are.
-    pub fn set_options(&self, options: Options) -> Result<(), TooManyChanges> {
-        self.shared.options.set(Options { budget_bytes: self.shared.options.budget_bytes, ..options })
+    pub fn set_options(&self, options: &Options) -> Result<(), TooManyChanges> {
+        self.shared.options.set(Options { budget_bytes: self.shared.options.budget_bytes, ..options.clone() })
     }
 
     /// Returns [`Options::delivery_wait`].

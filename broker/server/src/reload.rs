@@ -51,7 +51,7 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
     let options = &*hub.options;
     hub.queue_bounds.set(Arc::new(options.queue))?;
     if let Some((journal, data)) = hub.plane.journal().zip(options.data.as_ref()) {
-        journal.store().set_options(data.store.clone())?;
+        journal.store().set_options(&data.store)?;
     }
     hub.plane.budget.set_limit(limit_bytes);
     front.follow_options();

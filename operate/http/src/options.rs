@@ -33,7 +33,7 @@ pub struct Policy {
 }
 
 /// Key of the configuration.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Setting {
     /// Full name.
     pub key: String,

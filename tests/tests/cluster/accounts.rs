@@ -63,9 +63,14 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     as_ann(first, "acl rm --everybody deny home/%u/safe").printed(0, &["removed"]);
     assert_eq!(ann.publish("home/ann/safe", "open", 1), 0);
 
+    as_ann(first, "acl rm --user ann write $CONTROL/#").failed(1, &["nobody could give commands"]);
+    as_ann(first, "user rm ann").failed(1, &["nobody could log in"]);
+    let port = first.port().to_string();
+    ran::run(&["user", "add", "bob", "-p", &port, "-u", "ann", "-P", "secret"], b"secret").said(0, &[]);
+    as_ann(first, "user rm ann").failed(1, &["nobody could give commands"]);
+    as_ann(first, "acl add --user bob write $CONTROL/#").said(0, &[]);
     as_ann(first, "user rm ann").printed(0, &["deleted"]);
     assert_eq!(log_in(second, "ann", "secret").err(), Some(Some(BAD_PASSWORD)));
-    assert_eq!(connect_anonymously(first).err(), Some(Some(NOT_AUTHORIZED)), "the last user's end opens nothing");
 }
 
 #[test]
@@ -79,6 +84,7 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     against(&cluster.nodes[0], "user rm bob -u ann -P secret").said(0, &["no answer from node1"]);
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
+    let _line = cluster.nodes[1].wait_for_line("for users with passwords");
     let mut bob = log_in(&cluster.nodes[1], "bob", "secret").expect("the node cannot know yet");
     cluster.nodes[0].start_again();
     assert_eq!(bob.expect_closed(), Some(NOT_AUTHORIZED));

@@ -72,3 +72,15 @@ fn a_name_that_is_taken_has_its_own_code() {
         http.expect(&format!(r#"POST {kind} {{"name":"a","definition":{{"bind":["t"]}}}}"#), 400, &["ALREADY_EXISTS"]);
     }
 }
+
+/// Regression: `node` was ignored, and the node that was asked reloaded itself.
+#[test]
+fn another_node_is_reloaded_and_shows_its_own_configuration() {
+    let cluster = Cluster::start(2);
+    let http = Http::as_role(&cluster.nodes[0], "administrator");
+    http.await_words("config?node=node1", &[r#"\"node1\""#]);
+    http.expect("POST reload?node=node1", 200, &["applied"]);
+    let _line = cluster.nodes[1].wait_for_line("Reloaded");
+    assert!(!cluster.nodes[0].stderr().contains("Reloaded"));
+    http.expect("POST reload?node=node9", 404, &["no node"]);
+}

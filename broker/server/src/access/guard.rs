@@ -197,6 +197,12 @@ impl Guard {
         self.now().loaded()
     }
 
+    /// Returns true if a command has made a login necessary at the listeners without settings of their own.
+    #[must_use]
+    pub fn requires_login(&self) -> bool {
+        self.now().general.requires_login()
+    }
+
     fn replace(&self, mut present: Present, accounts: Option<Arc<Accounts>>) {
         present.general = present.general.with_accounts(accounts);
         let mut held = self.0.present.write();
@@ -251,10 +257,9 @@ impl Guard {
         self.now().general.has_configured(name)
     }
 
-    /// Returns true if there is a user, or an authority that can admit one.
-    pub(crate) fn has_logins(&self) -> bool {
-        let general = &self.now().general;
-        general.has_users() || !general.authorities.is_empty()
+    /// Returns true if the configuration has users, or an authority that can admit one.
+    pub(crate) fn has_configured_logins(&self) -> bool {
+        self.now().general.has_configured_logins()
     }
 
     pub(crate) fn admits_anonymous(&self) -> bool {

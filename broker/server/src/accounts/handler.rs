@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    TABLE, TOPIC, apply,
+    TABLE, apply,
     commands::{
-        Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, GetAccess,
-        HANDLER, RemoveAclRule, Requirement, SetPassword, SetRequirement,
+        AccessChanged, AccountList, AddAclRule, CreateUser, DeleteUser, GetAccess, HANDLER, RemoveAclRule, Requirement,
+        SetPassword, SetRequirement,
     },
-    follow_cluster,
+    follow_cluster, lockout,
 };
 use crate::{
     access::Guard,
@@ -161,6 +161,7 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
 
 async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
     context.check_user_exists(&name)?;
+    lockout::check_without_user(&context.guard, &name)?;
     context.change(user_key(&name), None).await
 }
 
@@ -180,12 +181,13 @@ async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Re
     if !context.guard.accounts().rules.contains(&rule) {
         return Err(CommandError::not_found(format!("there is no rule {rule}: `primer acl ls` lists the rules")));
     }
+    lockout::check_without_rule(&context.guard, &rule)?;
     context.change(rule.key(), None).await
 }
 
 async fn set_requirement(context: Context, request: SetRequirement) -> Result<AccessChanged, CommandError> {
     if request.is_on {
-        check_no_lockout(&context.guard, request.name)?;
+        lockout::check_requirement(&context.guard, request.name)?;
     }
     let key = match request.name {
         Requirement::Login => REQUIRE_LOGIN,
@@ -198,24 +200,6 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
     };
     let is_overruled = is_in_force && !request.is_on;
     Ok(AccessChanged { warning: is_overruled.then(|| "the configuration still requires it".to_owned()), ..changed })
-}
-
-/// Refuses a requirement that would leave nobody who can turn it off again.
-fn check_no_lockout(guard: &Guard, requirement: Requirement) -> Result<(), CommandError> {
-    let lets_give_commands = |rule: &AclRule| {
-        let is_possible = rule.who != AclSubject::Anonymous || guard.admits_anonymous();
-        let may_write = matches!(rule.access, Access::Write | Access::Both);
-        is_possible && may_write && primer_core::topic::matches(&rule.topic, TOPIC)
-    };
-    match requirement {
-        Requirement::Login if !guard.has_logins() => {
-            Err("nobody could log in: first create a user, with `primer user add NAME`".into())
-        }
-        Requirement::Rule if !guard.applies_rules() && !guard.accounts().rules.iter().any(lets_give_commands) => {
-            Err("nobody could give commands any more: first run `primer acl add --user NAME write '$CONTROL/#'`".into())
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Returns the hash that a request has, or computes it beside the runtime's workers.

@@ -6,6 +6,7 @@
 pub mod commands;
 pub(crate) mod files;
 mod handler;
+mod lockout;
 
 pub(crate) use self::handler::serve;
 use crate::{access::Guard, heavy, hub::Hub};

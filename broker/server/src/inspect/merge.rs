@@ -55,7 +55,7 @@ fn append(mut all: Overview, part: Overview) -> Overview {
     all.flow_count = all.flow_count.saturating_add(part.flow_count);
     all.in_rate += part.in_rate;
     all.out_rate += part.out_rate;
-    all.store = all.store.into_iter().chain(part.store).reduce(add_store);
+    all.store = all.store.into_iter().chain(part.store).reduce(|all, part| add_store(&all, &part));
     all.nodes.extend(part.nodes);
     all.alarms.extend(part.alarms);
     all.clients.extend(part.clients);
@@ -64,7 +64,7 @@ fn append(mut all: Overview, part: Overview) -> Overview {
     all
 }
 
-fn add_store(all: StoreRow, part: StoreRow) -> StoreRow {
+fn add_store(all: &StoreRow, part: &StoreRow) -> StoreRow {
     StoreRow {
         written_today_bytes: all.written_today_bytes.saturating_add(part.written_today_bytes),
         daily_budget_bytes: all.daily_budget_bytes.saturating_add(part.daily_budget_bytes),

@@ -358,7 +358,8 @@ impl Inquiry<'_> {
     fn right(&mut self, denial: Option<String>) -> Option<()> {
         match denial {
             Some(rule) => {
-                self.add(Fault, "right", format!("may not read it: {rule}"), "change the rules, and reload the broker")
+                let advice = "change the rules with `primer acl`, or in the file and reload the broker";
+                self.add(Fault, "right", format!("may not read it: {rule}"), advice);
             }
             None => self.add(Fine, "right", "may read it", ""),
         }

@@ -439,7 +439,8 @@ impl SessionState {
             .attachment
             .connected()
             .is_some_and(|connected| connected.awaits_accounts && connected.close == Some(ReasonCode::NOT_AUTHORIZED));
-        self.attachment.close_reason().filter(|_| !(drains && waits) && !owes_answer)
+        let stays = owes_answer || drains && waits;
+        self.attachment.close_reason().filter(|_| !stays)
     }
 
     /// Returns true if no connection has the session, or is opening or releasing it.

@@ -157,10 +157,10 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
     let said = error.to_string();
     if said.contains(ReasonCode::NOT_AUTHORIZED.name()) {
         return error.context(format!(
-            "a broker without an ACL file accepts commands about {about} from its own machine alone (127.0.0.1 or \
-             ::1). With an ACL file, it accepts them from permitted users: add `user NAME` and `topic write \
-             $CONTROL/#` to the file, reload the broker, and use -u NAME -P PASSWORD. Root needs no permission at a \
-             socket with `operators = true` (--unix PATH)"
+            "a broker without ACL rules accepts commands about {about} from its own machine alone (127.0.0.1 or ::1). \
+             With rules, use -u NAME -P PASSWORD of a user who may write to $CONTROL/#: add `user NAME` and `topic \
+             write $CONTROL/#` to the ACL file and reload, or add that rule on the dashboard's page Access. Root \
+             needs no permission at a socket with `operators = true` (--unix PATH)"
         ));
     }
     if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {

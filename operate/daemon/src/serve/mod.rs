@@ -98,7 +98,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
         Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")?;
     let (bridges, mapping, fleet) = parts.context("the broker did not start")?;
     let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
-    tell::tell(settings, &broker, begun);
+    tell::tell(settings, &guard, &broker, begun);
     let admin = match http::start(&broker, settings) {
         Ok(admin) => admin,
         Err(error) => {

@@ -215,7 +215,10 @@ impl Running<'_> {
         for closed in before.iter().filter(|entrance| !after.contains(entrance)) {
             tracing::info!("Listener {} has closed {}", closed.name, closed.place);
         }
-        after.iter().filter(|entrance| !before.contains(entrance)).for_each(|opened| tell::tell_entrance(new, opened));
+        after
+            .iter()
+            .filter(|entrance| !before.contains(entrance))
+            .for_each(|opened| tell::tell_entrance(new, self.guard, opened));
         true
     }
 

@@ -2,14 +2,22 @@
 
 use std::time::Instant;
 
-use primer_broker::{Broker, Entrance, access::AccessFiles, options::CertificateName};
+use primer_broker::{
+    Broker, Entrance,
+    access::{AccessFiles, Guard},
+    options::CertificateName,
+};
 use primer_config::{Access, Settings};
 
 /// Logs the listeners and the storage.
-pub(super) fn tell(settings: &Settings, broker: &Broker, begun: Instant) {
-    broker.entrances().iter().for_each(|entrance| tell_entrance(settings, entrance));
+pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: Instant) {
+    broker.entrances().iter().for_each(|entrance| tell_entrance(settings, guard, entrance));
     if !broker.addresses().is_empty() && broker.addresses().iter().all(|address| address.ip().is_loopback()) {
-        let users = if settings.asks_for_passwords() { "" } else { "; --user NAME:PASSWORD requires passwords" };
+        let users = if settings.asks_for_passwords() || guard.requires_login() {
+            ""
+        } else {
+            "; --user NAME:PASSWORD requires passwords"
+        };
         match settings.listeners_of_file() {
             0 => tracing::info!("Only local clients can connect; --bind 0.0.0.0 admits others{users}"),
             _ => tracing::info!("Only local clients can connect; set `bind` of a listener to admit others"),
@@ -31,14 +39,14 @@ pub(super) fn tell_ready(broker: &Broker) {
 }
 
 /// Logs where a listener serves, and for which clients.
-pub(super) fn tell_entrance(settings: &Settings, entrance: &Entrance) {
+pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entrance) {
     let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
-    let who = who(settings, &entrance.name);
+    let who = who(settings, guard, &entrance.name);
     tracing::info!("MQTT 3.1, 3.1.1 and 5.0{over} on {} ({}), for {who}", entrance.place, entrance.name);
 }
 
 /// Describes the clients that a listener accepts.
-fn who(settings: &Settings, listener: &str) -> &'static str {
+fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
     let Access { allow_anonymous, .. } = &settings.access;
     let options = settings.broker.listeners.iter().find(|options| options.name == listener);
     let is_certified = options.is_some_and(|options| {
@@ -52,8 +60,8 @@ fn who(settings: &Settings, listener: &str) -> &'static str {
     let allow_anonymous = options
         .and_then(|options| options.allow_anonymous)
         .or(own.map(|files| files.allows_anonymous(*allow_anonymous)))
-        .unwrap_or(*allow_anonymous);
-    let has_users = own.map_or(settings.asks_for_passwords(), AccessFiles::has_users);
+        .unwrap_or(*allow_anonymous && !guard.requires_login());
+    let has_users = own.map_or(settings.asks_for_passwords() || guard.requires_login(), AccessFiles::has_users);
     match (is_certified, has_users, allow_anonymous) {
         (true, ..) => "clients with a certificate",
         (_, true, true) => "anonymous clients, and users with passwords",

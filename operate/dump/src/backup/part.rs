@@ -92,12 +92,14 @@ struct Part {
     dumping: Mutex<Dumping>,
 }
 
+/// Chunks of a dump, and the task that returns the number of records that are left out.
+type Output = (mpsc::Receiver<Vec<u8>>, JoinHandle<Result<u64, DumpError>>);
+
 #[derive(Debug, Default)]
 struct Dumping {
     /// The image, until the first read.
     image: Option<Image>,
-    /// Chunks of the dump, and the task that returns the number of records that are left out.
-    output: Option<(mpsc::Receiver<Vec<u8>>, JoinHandle<Result<u64, DumpError>>)>,
+    output: Option<Output>,
     /// Last chunk with its offset. The reply may have been lost.
     last: Option<(u64, Chunk)>,
 }

@@ -97,6 +97,8 @@ pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     gather::serve::<figures::ListListeners>(app);
     gather::serve::<inspect::GetStore>(app);
     gather::serve::<retained::ListPublishers>(app);
+    gather::serve::<settings::ListSettings>(app);
+    gather::serve::<settings::ReloadNode>(app);
     gather::serve::<ListRange<clients::Clients>>(app);
     gather::serve::<ListRange<subscriptions::Filter>>(app);
     gather::serve::<ListRange<subscriptions::Exact>>(app);

@@ -1,19 +1,28 @@
 //! Configuration, log level, users and keys.
 
-use axum::{Extension, Json, extract::Path, response::IntoResponse};
-use serde::Serialize;
-use utoipa::ToSchema;
+use axum::{
+    Extension, Json,
+    extract::{Path, Query},
+    response::IntoResponse,
+};
+use primer::{cluster::Call, face};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 
-use super::routes::Routes;
+use super::{
+    gather::{NodeRequest, Scope},
+    routes::Routes,
+};
 use crate::{
-    app::AppState,
+    app::{App, AppState},
     auth::{
         commands::{CreateKey, CreatedKey, DeleteKey, ListKeys},
         keys::KeyRow,
     },
     error::{Answer, ApiError, Done},
     guard::Audit,
+    limits::BODY_BYTES_MAX,
     logging::{GetLevel, LogLevel},
     options::{Role, Setting},
     reload::{Reload, Reloaded},
@@ -35,16 +44,60 @@ pub(super) fn add(all: &mut Routes<'_>) {
     all.add(Role::Viewer, [routes!(get_log_level)]);
 }
 
-/// Lists the keys of the configuration with their origins, without secrets.
-#[utoipa::path(get, path = "/api/v5/config", responses((status = 200, body = Vec<Setting>)))]
-async fn list_settings(app: AppState) -> Json<Vec<Setting>> {
-    Json(app.policy.read().settings.clone())
+/// Node that a request about the configuration is for.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct OneNode {
+    /// Name of a node; by default the node that is asked.
+    node: Option<String>,
 }
 
-/// Makes this node read its configuration again, like SIGHUP.
-#[utoipa::path(post, path = "/api/v5/reload", responses((status = 200, body = Reloaded)))]
-async fn reload(app: AppState) -> Answer<Reloaded> {
-    app.call(Reload {}).await
+impl OneNode {
+    async fn ask<R: NodeRequest>(self, app: &App, request: R) -> Result<R::Reply, ApiError> {
+        let scope = Scope { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
+        let first = scope.ask(app, request).await?.by_node.into_iter().next();
+        first.map(|(_, reply)| reply).ok_or_else(|| ApiError::unavailable("the node does not answer"))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListSettings;
+
+impl Call for ListSettings {
+    const CHANNEL: &'static str = "$cluster/http/settings";
+    type Reply = Vec<Setting>;
+}
+
+impl NodeRequest for ListSettings {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        Some(app.policy.read().settings.clone())
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReloadNode;
+
+impl Call for ReloadNode {
+    const CHANNEL: &'static str = "$cluster/http/reload";
+    type Reply = Result<Reloaded, String>;
+}
+
+impl NodeRequest for ReloadNode {
+    async fn answer(self, app: &App) -> Option<Self::Reply> {
+        Some(face::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(|error| error.message))
+    }
+}
+
+/// Lists the keys of a node's configuration with their origins, without secrets.
+#[utoipa::path(get, path = "/api/v5/config", params(OneNode), responses((status = 200, body = Vec<Setting>)))]
+async fn list_settings(app: AppState, Query(node): Query<OneNode>) -> Answer<Vec<Setting>> {
+    node.ask(&app, ListSettings).await.map(Json)
+}
+
+/// Makes a node read its configuration again, like SIGHUP.
+#[utoipa::path(post, path = "/api/v5/reload", params(OneNode), responses((status = 200, body = Reloaded)))]
+async fn reload(app: AppState, Query(node): Query<OneNode>) -> Answer<Reloaded> {
+    node.ask(&app, ReloadNode).await?.map(Json).map_err(ApiError::bad)
 }
 
 /// Returns the log level.

@@ -99,6 +99,10 @@ impl Realm {
         self.has_configured_users() || self.managed_users().is_some_and(|users| users.users().len() > 0)
     }
 
+    pub(super) fn has_configured_logins(&self) -> bool {
+        self.has_configured_users() || !self.authorities.is_empty()
+    }
+
     /// Returns true if a command has made a login necessary.
     pub(super) fn requires_login(&self) -> bool {
         self.accounts.as_ref().is_some_and(|accounts| accounts.requires_login)
@@ -107,7 +111,7 @@ impl Realm {
     /// Returns true if a user name needs a proof. The first user of the accounts does not shut out the clients of an
     /// open broker that send other names.
     pub(super) fn checks_name(&self, username: &str) -> bool {
-        self.has_configured_users() || !self.authorities.is_empty() || self.requires_login() || self.knows(username)
+        self.has_configured_logins() || self.requires_login() || self.knows(username)
     }
 
     /// Returns true if the user exists, regardless of the password.
