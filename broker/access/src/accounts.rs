@@ -134,6 +134,9 @@ pub enum AclRuleError {
     /// The rule has a name, and is for no user and no group.
     #[error("only a rule for a user or a group has a `name`")]
     NeedlessName,
+    /// The name has a control character.
+    #[error("`name` has a control character")]
+    ControlCharacter,
     /// The topic has a placeholder that would not be replaced.
     #[error("%u and %c work only in rules for a group or for everybody")]
     Placeholder,
@@ -158,6 +161,7 @@ impl AclRule {
         match self.name.as_deref() {
             None | Some("") if needs_name => return Err(AclRuleError::NoName),
             Some(_) if !needs_name => return Err(AclRuleError::NeedlessName),
+            Some(name) if name.contains(char::is_control) => return Err(AclRuleError::ControlCharacter),
             _ => {}
         }
         if !self.is_pattern() && acl::has_names(&self.topic) {

@@ -153,6 +153,12 @@ impl Passwords {
         self.users.contains_key(user)
     }
 
+    /// Returns the hash of a user.
+    #[must_use]
+    pub fn hash_of(&self, user: &str) -> Option<&Hash> {
+        self.users.get(user)
+    }
+
     /// Returns the users, sorted by name.
     pub fn users(&self) -> impl ExactSizeIterator<Item = (&str, &Hash)> {
         self.users.iter().map(|(name, hash)| (&**name, hash))

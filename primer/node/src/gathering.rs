@@ -5,10 +5,20 @@ use crate::{
     commands::CommandError,
     limits::CALL_PATIENCE,
     node::Backend,
+    queue::cluster::replicator::REMOVED,
 };
 
 /// # Calls to other nodes
 impl Backend<'_> {
+    /// Returns true if the node is to join a cluster, and has never reached another member. It then lacks all tables of
+    /// that cluster.
+    #[must_use]
+    pub fn has_met_nobody(self) -> bool {
+        let has_forgotten_some = self.find_table(REMOVED).is_some_and(|table| !table.entries("").is_empty());
+        let is_alone = |cluster: &Cluster| !cluster.has_ended() && !cluster.is_first() && cluster.peers().len() == 1;
+        self.node.cluster().is_some_and(is_alone) && !has_forgotten_some
+    }
+
     /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
     pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
         let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };

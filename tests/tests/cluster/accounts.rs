@@ -3,12 +3,13 @@
 use primer_harness::{
     Broker, Client, ScratchDir,
     http::Http,
+    port::free_port,
     ran::{self, Ran, against},
     wire::{self, Version},
 };
 use serde_json::json;
 
-use crate::cluster::fixture::{Cluster, DATA, eventually, json};
+use crate::cluster::fixture::{Cluster, DATA, SECRET, cluster_args, eventually, json};
 
 const WITH_ACL_FILE: &str = "[access]\nacl_file = 'acl'\n";
 
@@ -156,4 +157,49 @@ fn nodes_whose_files_differ_raise_one_alarm() {
     folder.write("acl", format!("# a comment is no difference\n{rules}topic deny safe\n"));
     cluster.nodes[0].hang_up_and_wait("Reloaded");
     eventually("the alarm ends", || alarms(&cluster).is_empty());
+}
+
+/// Regression: a program on a new box made itself a user there, which then held in the whole closed cluster.
+#[test]
+fn a_node_that_has_never_reached_its_cluster_changes_no_user() {
+    let own = cluster_args("new", free_port());
+    let join = format!("{SECRET}@127.0.0.1:{}", free_port());
+    let node = Broker::with_args(&own.iter().map(String::as_str).chain(["--join", &join]).collect::<Vec<_>>());
+    with_password(&node, "add", "mallory", "secret").failed(1, &["never reached the cluster"]);
+}
+
+/// Regression: one damaged byte took the requirement along, and the broker admitted everybody.
+#[test]
+fn a_broker_that_has_lost_its_store_stays_closed() {
+    let mut broker = Broker::with_args(DATA);
+    with_password(&broker, "add", "ann", "secret").said(0, &[]);
+    against(&broker, "user require on").said(0, &[]);
+    against(&broker, "user require off -u ann -P secret").said(0, &[]);
+    broker.restart();
+    against(&broker, "user require on").said(0, &[]);
+    broker.kill9();
+    for file in std::fs::read_dir(broker.dir().join("data")).expect("the directory").flatten() {
+        if !file.file_name().to_string_lossy().starts_with("REQUIRE_") {
+            std::fs::remove_file(file.path()).expect("a file");
+        }
+    }
+    broker.start_again();
+    assert_eq!(connect_anonymously(&broker).err(), Some(Some(NOT_AUTHORIZED)));
+    let _line = broker.wait_for_line("turned on again");
+}
+
+/// Regression: the token of a deleted user worked again for a new user of the same name.
+#[test]
+fn a_sign_in_ends_with_the_password() {
+    let folder = ScratchDir::new("accounts");
+    folder.write("primer.toml", "[http]\noperators = ['bob']\n");
+    let broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
+    with_password(&broker, "add", "bob", "old").said(0, &[]);
+    let http = Http::of(&broker);
+    let signed_in = http.expect(r#"POST login {"username":"bob","password":"old"}"#, 200, &["token"]).json();
+    let bob = http.with(&format!("Authorization: Bearer {}", signed_in["token"].as_str().expect("a token")));
+    bob.expect("GET clients", 200, &[]);
+    against(&broker, "user rm bob").said(0, &[]);
+    with_password(&broker, "add", "bob", "new").said(0, &[]);
+    bob.expect("GET clients", 401, &[]);
 }

@@ -18,7 +18,9 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
-use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
+use primer_access::{
+    Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch, fingerprint,
+};
 use primer_core::address::rule_topic;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
@@ -251,6 +253,11 @@ impl Guard {
 
     pub(crate) fn accounts(&self) -> Arc<Accounts> {
         self.now().general.accounts.clone().unwrap_or_default()
+    }
+
+    /// Returns a text that changes with the password of a user of the accounts.
+    pub(crate) fn password_version(&self, name: &str) -> Option<String> {
+        Some(fingerprint(self.accounts().users.hash_of(name)?.to_string().as_bytes()))
     }
 
     pub(crate) fn has_configured_user(&self, name: &str) -> bool {

@@ -85,6 +85,12 @@ impl Context {
     /// Sets or removes an entry at all nodes.
     async fn change(&self, key: String, value: Option<String>) -> Result<AccessChanged, CommandError> {
         let node = &self.hub.plane.node;
+        // Such a node does not know yet who may give commands, and its change would later hold at all nodes.
+        if node.backend().has_met_nobody() {
+            return Err(CommandError::unavailable(
+                "this node has never reached the cluster that it joins: start another node, or give the command there",
+            ));
+        }
         let bytes = value.as_deref().map(str::as_bytes);
         node.shared_table(TABLE).set(&key, bytes).map_err(|error| error.to_string())?;
         apply(&self.hub, &self.guard);

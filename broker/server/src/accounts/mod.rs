@@ -7,6 +7,7 @@ pub mod commands;
 pub(crate) mod files;
 mod handler;
 mod lockout;
+mod markers;
 
 pub(crate) use self::handler::serve;
 use crate::{access::Guard, heavy, hub::Hub};
@@ -19,8 +20,10 @@ const TABLE: &str = "access";
 /// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages
 /// and wills are dropped if their rights are missing.
 pub(crate) fn restore(hub: &Hub) {
+    markers::restore(hub, TABLE);
     if let Some((guard, table)) = hub.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
         guard.set_accounts(&table);
+        markers::save(hub, &table);
     }
 }
 
@@ -37,8 +40,10 @@ pub(crate) fn follow_cluster(hub: &Hub) {
 /// Applies the present table to new clients, and to all sessions.
 fn apply(hub: &Hub, guard: &Guard) {
     heavy::run(true, || {
-        guard.set_accounts(&hub.plane.node.shared_table(TABLE));
+        let table = hub.plane.node.shared_table(TABLE);
+        guard.set_accounts(&table);
         check_sessions(hub);
+        markers::save(hub, &table);
     });
 }
 

@@ -117,6 +117,12 @@ impl WebEntrance {
         hub.authenticator.may_stay(&identity) && !bans::is_banned(&hub.plane.node, &identity)
     }
 
+    /// Returns a text that changes whenever a command sets the user's password; `None` for other users.
+    #[must_use]
+    pub fn password_version(&self, name: &str) -> Option<String> {
+        self.front.hub.authenticator.guard()?.password_version(name)
+    }
+
     async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {
         let hub = &self.front.hub;
         let [user, password] = [&*actor.name, secret].map(|text| hub.hasher.hash_one(text.as_bytes()));

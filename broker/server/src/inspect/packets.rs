@@ -81,7 +81,7 @@ pub(super) fn payload(topic: &str, payload: &[u8]) -> String {
     match std::str::from_utf8(head) {
         _ if len == 0
             || payload.starts_with(br#"{"responses":"#)
-            || topic.starts_with(CONTROL)
+            || topic.contains(CONTROL) // also behind `$delayed/`
             || [PROVISION_REQUEST, PROVISION_RESPONSE].contains(&topic) =>
         {
             format!("{len} bytes")

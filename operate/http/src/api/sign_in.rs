@@ -75,7 +75,7 @@ async fn login(
         )
     })?;
     app.console.note_sign_in(&actor, "with a password");
-    let token = app.sessions.issue(Holder::User(Arc::clone(&actor.name)));
+    let token = app.sessions.issue(Holder::User(Arc::clone(&actor.name), app.entrance.password_version(&actor.name)));
     Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
 }
 

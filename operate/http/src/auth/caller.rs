@@ -86,7 +86,8 @@ impl Caller {
         let proof = proof(token.to_owned());
         match app.sessions.touch(token)? {
             Holder::Link(role) => Some(Self { actor: Actor { name: "sign-in link".into(), peer }, role, proof }),
-            Holder::User(name) => {
+            Holder::User(name, version) if version != app.entrance.password_version(&name) => None,
+            Holder::User(name, _) => {
                 let role = *app.policy.read().users.get(&*name)?;
                 Some(Self { actor: Actor { name, peer }, role, proof })
                     .filter(|caller| app.entrance.knows_user(&caller.actor))

@@ -15,7 +15,8 @@ use crate::{limits::TOKENS_MAX, options::Role};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Holder {
     Link(Role),
-    User(Arc<str>),
+    /// Name of a user, and the version of the password with which the user has signed in.
+    User(Arc<str>, Option<String>),
 }
 
 #[derive(Debug)]
@@ -47,7 +48,7 @@ impl Tokens {
     }
 
     pub(crate) fn retain_users(&self, stays: impl Fn(&str) -> bool) {
-        self.all.lock().retain(|_, (holder, _)| !matches!(holder, Holder::User(name) if !stays(name)));
+        self.all.lock().retain(|_, (holder, _)| !matches!(holder, Holder::User(name, _) if !stays(name)));
     }
 
     /// Returns the holder of a valid token, and prolongs the token.
@@ -90,8 +91,8 @@ mod tests {
     #[test]
     fn a_script_that_signs_in_for_each_request_displaces_only_itself() {
         let tokens = Tokens::new(Duration::MAX);
-        let [alice, first] = ["alice", "script"].map(|name| tokens.issue(Holder::User(name.into())));
-        (0..2 * TOKENS_MAX).for_each(|_| drop(tokens.issue(Holder::User("script".into()))));
+        let [alice, first] = ["alice", "script"].map(|name| tokens.issue(Holder::User(name.into(), None)));
+        (0..2 * TOKENS_MAX).for_each(|_| drop(tokens.issue(Holder::User("script".into(), None))));
         assert!(tokens.touch(&alice).is_some() && tokens.touch(&first).is_none());
         assert_eq!(tokens.all.lock().len(), TOKENS_MAX + 1);
     }

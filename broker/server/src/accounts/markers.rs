@@ -1,0 +1,61 @@
+//! A second record of the two requirements: an empty file in the data directory for each one that is on.
+//!
+//! A missing entry of the table means that a requirement is off. Without these files, a damaged store, or a dump that is
+//! restored over it, would open the broker to everybody.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+};
+
+use primer::Table;
+use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
+
+use crate::hub::Hub;
+
+/// Keys of the table, each with the name of its file.
+const MARKERS: [(&str, &str); 2] = [(REQUIRE_LOGIN, "REQUIRE_LOGIN"), (REQUIRE_RULE, "REQUIRE_RULE")];
+
+/// Makes the files agree with the table.
+pub(super) fn save(hub: &Hub, table: &Table) {
+    let Some(directory) = directory(hub) else { return };
+    for (key, name) in MARKERS {
+        if let Err(error) = set(directory, name, table.get(key).is_some()) {
+            tracing::warn!(%error, "cannot change the file {name} in the data directory");
+        }
+    }
+}
+
+/// Turns on each requirement that has its file, and that the store has lost. Called before the node joins its cluster,
+/// so that every change in the cluster wins against these entries.
+pub(super) fn restore(hub: &Hub, table_name: &str) {
+    let Some(directory) = directory(hub) else { return };
+    for (key, name) in MARKERS.into_iter().filter(|(_, name)| directory.join(name).exists()) {
+        let table = hub.plane.node.table(table_name);
+        if table.get(key).is_none() {
+            tracing::warn!(
+                "The store has lost the requirement that the file {name} records, and it is turned on again. Check the \
+                 users and the rules on the dashboard's page Access"
+            );
+            // The entry is small, and its key is valid.
+            let _ = table.set(key, Some(PRESENT.as_bytes()));
+        }
+    }
+}
+
+/// Returns the data directory, unless the host program has a disk of its own.
+fn directory(hub: &Hub) -> Option<&Path> {
+    let data = hub.options.data.as_ref().filter(|_| hub.options.ports.disk.is_none())?;
+    Some(&data.directory)
+}
+
+fn set(directory: &Path, name: &str, is_on: bool) -> io::Result<()> {
+    let path = directory.join(name);
+    match (path.exists(), is_on) {
+        (false, true) => File::create(path)?.sync_all()?,
+        (true, false) => fs::remove_file(path)?,
+        _ => return Ok(()),
+    }
+    File::open(directory)?.sync_all()
+}
