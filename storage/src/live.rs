@@ -27,7 +27,7 @@ pub struct Live<T> {
 
 /// Error of a [`Live`] that has no room for another version. The value has not changed.
 #[derive(Debug, thiserror::Error)]
-#[error("the options have changed {} times since the start; a further change needs a restart", (1_u32 << LIVE_PAGES) - 2)]
+#[error("the options have changed {} times; a further change needs a restart", (1_u32 << LIVE_PAGES) - 2)]
 pub struct TooManyChanges;
 
 impl<T> Live<T> {

@@ -55,7 +55,7 @@ impl Quotas {
         self.enter(options, identity, true).0
     }
 
-    /// Returns the permit, and the scope of the first pool that refuses the client. A connected client is never refused.
+    /// Returns the permit, and the scope of a pool that refuses the client. No pool refuses a connected client.
     fn enter<'o>(
         &self,
         options: &'o Options,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer_harness::{
-    Client, eventually,
+    Client,
     http::Http,
     wire::{Version, prop, publish},
 };
@@ -122,10 +122,8 @@ fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
     site.try_reload(&config(10)).printed(0, &["1 sessions have more messages than the new limits"]);
     publish_numbers(&mut publisher, 50..60);
     assert_eq!(take_numbers(&site, 59), Vec::from_iter(0..60));
-    eventually("the session has the new limit", || {
-        publish_numbers(&mut publisher, 0..30);
-        take_numbers(&site, 29).len() <= 10
-    });
+    publish_numbers(&mut publisher, 0..30);
+    assert!(take_numbers(&site, 29).len() <= 10);
 
     site.reload(&config(100));
     publish_numbers(&mut publisher, 0..90);
@@ -161,13 +159,15 @@ fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
 #[test]
 fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
     let config = |limit: &str| format!("[node]\nmemory_limit = '{limit}'\n[sessions]\noverflow = 'reject'\n");
-    let site = Site::start(&config("4M"));
+    let mut site = Site::start(&config("4M"));
     leave_session(&site);
     let mut publisher = site.client("publisher");
     let mut fill = |count: usize| (0..count).take_while(|_| publisher.publish("t", vec![0; 50_000], 1) == 0).count();
     let first = fill(200);
     assert!(first < 200);
-    site.reload(&config("64M"));
+    // This address has its share of the memory, so the command could not connect.
+    site.write("primer.toml", &config("64M"));
+    site.broker.hang_up_and_wait("Reloaded");
     assert_eq!(fill(200), 200);
     site.try_reload(&config("4M")).printed(1, &["the old limits stay in effect", "might drop messages"]);
     assert_eq!(fill(10), 10);

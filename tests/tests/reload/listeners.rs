@@ -112,6 +112,33 @@ fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
 }
 
 #[test]
+fn a_client_over_tls_stays_for_another_certificate_of_the_server_and_goes_for_a_stricter_rule() {
+    const DISMISSED: &str = "because its listener is closed or has changed";
+    let address = free_address();
+    let site = Site::start(&ssl(address, "certfile = 'server.pem'"));
+    let mut watcher = site.client("watcher");
+    watcher.subscribe("t", 1);
+    let port = address.port().to_string();
+    let authority = site.place.arg("ca.pem");
+    let words = ["pub", "-l", "-q", "1", "-t", "t", "-h", "127.0.0.1", "-p", &port, "--cafile", &authority];
+    let mut publisher = Killed(primer_harness::ran::start(&words));
+    let mut passes = |line: &str| {
+        use std::io::Write;
+        writeln!(publisher.0.stdin.as_mut().unwrap(), "{line}").unwrap();
+        assert_eq!(watcher.recv().text(), line);
+    };
+    passes("before");
+    std::fs::copy(site.place.path().join("server.pem"), site.place.path().join("other.pem")).unwrap();
+    site.reload(&ssl(address, "certfile = 'other.pem'"));
+    passes("after");
+    assert!(!site.broker.stderr().contains(DISMISSED));
+
+    site.reload(&ssl(address, "certfile = 'other.pem'\ncafile = 'ca.pem'\nrequire_certificate = true"));
+    let _line = site.broker.wait_for_line(DISMISSED);
+    stays_out(&words[6..]);
+}
+
+#[test]
 fn a_listener_that_wants_passwords_now_keeps_only_the_clients_that_have_given_one() {
     let address = free_address();
     let config =
@@ -230,7 +257,7 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let given = socket.local_addr().unwrap();
     let [control, added] = [free_address(), free_address()];
-    let others = tcp("control", control, "");
+    let others = tcp("control", control, "") + "[access]\nusers = ['van:secret']\nallow_anonymous = true\n";
     write(&format!("{others}[listeners.tcp.given]\n"));
     let mut command = std::process::Command::new("python3");
     command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());

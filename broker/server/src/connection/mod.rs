@@ -6,6 +6,7 @@
 
 mod durable;
 pub(crate) mod finish;
+mod input;
 mod limiter;
 mod link_use;
 mod pace;
@@ -37,15 +38,17 @@ use tokio::{
     time::Sleep,
 };
 
-use self::{limiter::Limiter, link_use::LinkUse, unconfirmed::Unconfirmed};
+use self::{
+    input::{lets_others_first, poll_read},
+    limiter::Limiter,
+    link_use::LinkUse,
+    unconfirmed::Unconfirmed,
+};
 use crate::{
     access::Identity,
     front::{authentication::Exchange, listener::Counted},
     hub::Hub,
-    limits::{
-        LAST_BYTES_MAX, PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX,
-        YIELD_BYTES_MAX,
-    },
+    limits::{LAST_BYTES_MAX, PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX},
     loops::BrokerName,
     publish::ack_collector::Acks,
     quotas::Permit,
@@ -63,9 +66,6 @@ thread_local! {
     /// Read buffer of a worker thread. Idle connections have no read buffer.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BUFFER_BYTES]);
 }
-
-/// Packet type of PUBLISH, in the upper half of a packet's first byte.
-const PUBLISH: u8 = 3;
 
 /// Session and terms of a client that has been admitted.
 #[derive(Debug)]
@@ -498,32 +498,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             (Some(commit), Some(journal)) => journal.store().wake_when(commit, cx.waker()),
             _ => true,
         }
-    }
-}
-
-/// Returns true for short input that starts with a publish. If several connections become readable together, the
-/// runtime polls the last one first. Without this check, a publish could overtake a SUBSCRIBE that another client had
-/// sent earlier (docs/decisions/0025). Clients that publish a lot are not delayed.
-fn lets_others_first(bytes: &[u8]) -> bool {
-    bytes.len() <= YIELD_BYTES_MAX && bytes.first().is_some_and(|first| first >> 4 == PUBLISH)
-}
-
-fn poll_read<S: AsyncRead + Unpin>(
-    stream: &mut S,
-    cx: &mut Context<'_>,
-    buffer: &mut ReadBuf<'_>,
-) -> Poll<Result<usize, Ending>> {
-    match Pin::new(stream).poll_read(cx, buffer) {
-        Poll::Pending => Poll::Pending,
-        Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
-            Poll::Ready(Err(Ending::lost("the client closed the connection")))
-        }
-        Poll::Ready(Ok(())) => Poll::Ready(Ok(buffer.filled().len())),
-        Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {
-            cx.waker().wake_by_ref();
-            Poll::Pending
-        }
-        Poll::Ready(Err(error)) => Poll::Ready(Err(Ending::lost(error.to_string()))),
     }
 }
 

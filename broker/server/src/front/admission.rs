@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use primer_access::device_secret::looks_like_secret;
-use primer_core::address::SHADOW;
 use primer_mqtt::ReasonCode;
 
 use crate::{
@@ -97,13 +96,4 @@ impl Login {
 pub(super) fn is_device(hub: &Hub, username: &str, password: &[u8]) -> bool {
     let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
     hub.devices.service().is_some_and(|registry| registry.is_secret(secret))
-}
-
-/// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
-/// also without a name.
-pub(super) fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {
-    match username.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW)) {
-        Some((name, _)) => Some(name).filter(|name| !name.is_empty()),
-        None => Some(username),
-    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use primer_core::address::SHADOW;
 use primer_mqtt::{
     ReasonCode, Version, Violation,
     codec::{
@@ -14,7 +15,7 @@ use primer_mqtt::{
 
 use crate::{
     access::without_secret,
-    front::{admission::without_metrics, transport},
+    front::transport,
     hub::Hub,
     inspect::{
         incidents::{CONNECT_REFUSED, Event},
@@ -135,6 +136,15 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         limits,
         reloads,
     })
+}
+
+/// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
+/// also without a name.
+fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {
+    match username.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW)) {
+        Some((name, _)) => Some(name).filter(|name| !name.is_empty()),
+        None => Some(username),
+    }
 }
 
 /// Reads the user property `primer-prefetch` of a CONNECT.

@@ -56,7 +56,7 @@ use crate::{
     access::Identity,
     hub::Hub,
     inspect::traffic::{Ages, Traffic, Visit},
-    limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
+    limits::{PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     loops::Claim,
     publish::batch::{Batch, Burst},
     schema::{self, Share},
@@ -407,18 +407,6 @@ impl SessionState {
         self.outbox.len() + self.unwritten() + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
     }
 
-    /// Returns true if the client keeps causing answers without reading them.
-    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
-        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
-    }
-
-    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
-    /// ones would drop messages.
-    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
-        let bounds = &*hub.queue_bounds;
-        Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
-    }
-
     /// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
     pub(crate) fn has_room_for_retained(&self) -> bool {
         let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
@@ -498,6 +486,7 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
         self.machine.detach();
+        self.follow_bounds(hub); // the client may have taken enough by now
         self.marks = None;
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(hub);

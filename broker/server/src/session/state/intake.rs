@@ -15,7 +15,7 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS, session::Sent};
 use super::SessionState;
 use crate::{
     hub::Hub,
-    limits::{PUMP_BYTES_MAX, READY_KEPT_MAX},
+    limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, READY_KEPT_MAX},
     publish::{
         batch::{Batch, Burst, Publication},
         enqueue,
@@ -58,6 +58,18 @@ impl SessionState {
         for index in which {
             self.send_one_now(hub, batch, wish, burst.get(index));
         }
+    }
+
+    /// Returns true if the client keeps causing answers without reading them.
+    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
+        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+    }
+
+    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
+    /// ones would drop messages.
+    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
+        let bounds = &*hub.queue_bounds;
+        Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
 
     /// Returns true if the limits allow `bytes` more without a check of each message.
