@@ -80,7 +80,7 @@ fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
 /// Lets the clocks leap by an hour twice, in place of the wait for a census and for the save after it.
 fn leap(folder: &ScratchDir, http: &Http, from_hours: u32) {
     for hours in [from_hours + 1, from_hours + 2] {
-        folder.write("time", &format!("+{hours}h"));
+        folder.write("time", format!("+{hours}h"));
         for _ in 0..20 {
             http.expect("GET /readyz", 200, &[]); // wakes the timers
             sleep(TIMEOUT / 100);

@@ -64,7 +64,7 @@ impl Archive {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => file.base_bytes = Some(0),
             Err(error) => {
-                tracing::warn!("Earlier charts and incidents may be missing: {}: {error}", file.path.display())
+                tracing::warn!("Earlier charts and incidents may be missing: {}: {error}", file.path.display());
             }
         }
         Some(Self(Arc::new(Mutex::new(file))))

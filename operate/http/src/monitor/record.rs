@@ -112,8 +112,8 @@ mod tests {
     fn a_record_goes_there_and_back_and_no_cut_of_it_is_taken() {
         let row = (ChartKey(1 << 32), Values { counts: [1, 2, u64::MAX], levels: [4, 5, 6] });
         let frames = vec![Frame::new(7, 8, 2, &[row])];
-        let bytes = Record { frames: frames.clone(), ..Record::default() }.encode().unwrap();
-        assert_eq!(Record::decode(&mut Reader(&bytes)).unwrap().frames, frames);
+        let bytes = Record { frames: frames.clone(), ..Record::default() }.encode().expect("a record");
+        assert_eq!(Record::decode(&mut Reader(&bytes)).expect("a record").frames, frames);
         assert_eq!(
             [1 << 32, 5, 5 + (1 << 32)].map(|key| frames[0].values(ChartKey(key)).is_some()),
             [true, true, false]
