@@ -91,7 +91,7 @@ mod tests {
         let first = &*live;
         let last = (1 << LIVE_PAGES) - 1;
         for number in 2..=last {
-            live.set(number).unwrap();
+            live.set(number).expect("room for a version");
             assert_eq!(*live, number);
         }
         assert!(live.set(0).is_err());
