@@ -13,7 +13,8 @@ use crate::access::Guard;
 
 const NO_LOGIN: &str = "nobody could log in any more: first create a user, with `primer user add NAME`";
 
-const NO_COMMANDS: &str = "nobody could give commands any more: first run `primer acl add --user NAME write '$CONTROL/#'` for a user that stays";
+const NO_COMMANDS: &str = "nobody could give commands any more: first run \
+                           `primer acl add --user NAME write '$CONTROL/#'` for a user that stays";
 
 /// Checks that a requirement may be turned on.
 pub(super) fn check_requirement(guard: &Guard, requirement: Requirement) -> Result<(), CommandError> {

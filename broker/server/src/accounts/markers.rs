@@ -1,7 +1,7 @@
 //! A second record of the two requirements: an empty file in the data directory for each one that is on.
 //!
-//! A missing entry of the table means that a requirement is off. Without these files, a damaged store, or a dump that is
-//! restored over it, would open the broker to everybody.
+//! A missing entry of the table means that a requirement is off. Without these files, a damaged store, or a dump that
+//! is restored over it, would open the broker to everybody.
 
 use std::{
     fs::{self, File},

@@ -103,6 +103,12 @@ impl Attachment {
         }
     }
 
+    /// Returns true while a client that has ended its own login has not learned yet that the command has succeeded.
+    pub(crate) fn owes_answer(&self) -> bool {
+        let is_shut_out = self.close_reason() == Some(ReasonCode::NOT_AUTHORIZED);
+        is_shut_out && self.connected().is_some_and(|connected| connected.awaits_accounts)
+    }
+
     /// Requests the end of the connection, if there is one. The reason of an earlier request stays.
     pub(crate) fn request_close(&mut self, reason: ReasonCode) {
         if let Self::Connected(connected) = self {

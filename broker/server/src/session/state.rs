@@ -422,12 +422,7 @@ impl SessionState {
         let drains = self.attachment.close_reason() == Some(ReasonCode::SERVER_SHUTTING_DOWN) && !hub.is_cutting();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
         let waits = self.has_next() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
-        // A client that ends its own login first learns that it has succeeded.
-        let owes_answer = self
-            .attachment
-            .connected()
-            .is_some_and(|connected| connected.awaits_accounts && connected.close == Some(ReasonCode::NOT_AUTHORIZED));
-        let stays = owes_answer || drains && waits;
+        let stays = self.attachment.owes_answer() || drains && waits;
         self.attachment.close_reason().filter(|_| !stays)
     }
 
