@@ -359,7 +359,7 @@ impl Inquiry<'_> {
         match denial {
             Some(rule) => {
                 let advice = "change the rules with `primer acl`, or in the file and reload the broker";
-                self.add(Fault, "right", format!("may not read it: {rule}"), advice);
+                self.add(Fault, "right", format!("may not read it: {rule}"), advice)
             }
             None => self.add(Fine, "right", "may read it", ""),
         }
