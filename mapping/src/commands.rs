@@ -241,8 +241,11 @@ pub struct RuleHistory {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleCalls {
-    /// Calls, oldest first.
+    /// Calls. Those of one node are in their order.
     pub calls: Vec<RuleCall>,
+    /// Nodes that do not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 /// Call of a rule, step by step.

@@ -37,8 +37,8 @@ primer::commands! {
 primer::requests! {
     /// Counts the devices.
     StatDevices {}
-    /// Returns a device with all details.
-    GetDevice { id: String }
+    /// Returns a device with all details. The counters are those of the cluster, or of one `node`.
+    GetDevice { id: String, node: Option<String> }
     /// Lets a device that waits for approval have its credentials. The answer repeats the request.
     ApproveDevice { id: String }
     /// Removes all that the broker knows about a device.

@@ -58,6 +58,7 @@ impl Fleet {
         let port: Arc<dyn DeviceService> = service.clone();
         service.host.set_service(Arc::downgrade(&port), service.prefixes());
         service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
+        handler::activity::serve(&service);
         Self { task: tokio::spawn(task::run(Arc::clone(&service))), service }
     }
 

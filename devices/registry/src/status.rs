@@ -93,14 +93,17 @@ pub struct DeviceDetails {
     /// Row of the device.
     #[serde(flatten)]
     pub row: DeviceRow,
-    /// Connections to this node since its start.
+    /// Connections since the start of each node.
     pub connects: u64,
-    /// Refused connections at this node since its start.
+    /// Refused connections since the start of each node.
     pub refusals: u64,
-    /// Messages that the device has published at this node since its start.
+    /// Messages that the device has published since the start of each node.
     pub messages: u64,
-    /// Bytes from and to the device at this node since its start.
+    /// Bytes from and to the device since the start of each node.
     pub bytes: u64,
+    /// Nodes that do not answer, and whose counts are missing.
+    #[serde(default)]
+    pub missing: Vec<String>,
     /// Products that the device has announced by Home Assistant's discovery or in a Sparkplug birth.
     pub products: Vec<Product>,
     /// Names of the device's twins; an empty name for the classic shadow.

@@ -12,6 +12,7 @@ use primer_core::topic;
 use super::{
     Shared,
     active::{Candidate, Switched, UNKEPT, Wish},
+    cluster_trace,
     difference::Trial,
     figures, folder, history,
     library::From,
@@ -207,7 +208,7 @@ async fn trace(shared: Arc<Shared>, request: TraceRules, call: Call) -> Result<R
     }
     let bytes_max = call.room.saturating_sub(SPARE);
     let wanted = Wanted { rule: request.rule, topic: request.topic, calls_max, bytes_max };
-    Ok(RuleCalls { calls: shared.tracers.watch(wanted, Duration::from_secs(seconds)).await? })
+    cluster_trace::watch(&shared, wanted, Duration::from_secs(seconds)).await
 }
 
 async fn get_state(shared: Arc<Shared>, request: GetState, call: Call) -> Result<StateEntries, CommandError> {

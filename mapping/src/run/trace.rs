@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::topic;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::view;
@@ -24,7 +25,7 @@ use crate::{
 const TRACERS_MAX: usize = 16;
 
 /// Filter and limits of a trace.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Wanted {
     pub(crate) rule: Option<String>,
     /// Topic filter.

@@ -14,7 +14,10 @@ import { connect, state } from './live.js';
  */
 
 /** Paths that answer for the selected node, if there is one. */
-const NARROWED = ['/overview', '/live/topics', '/incidents', '/alarms', '/audit', '/monitor', '/store', '/listeners'];
+const NARROWED = [
+  '/overview', '/live/topics', '/incidents', '/alarms', '/audit', '/monitor', '/store', '/listeners',
+  '/bridges', '/rules',
+];
 
 /** Returns a query string without the empty values. */
 export function search(values) {

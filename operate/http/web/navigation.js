@@ -65,7 +65,7 @@ const GROUPS = [
 export const PAGES = GROUPS.flatMap((group) => group.pages);
 
 /** Pages whose figures differ from node to node. Queues, logs and the like belong to the whole cluster. */
-const NARROWABLE = ['activity', 'topics', 'overview', 'alarms', 'clients', 'store'];
+const NARROWABLE = ['activity', 'topics', 'overview', 'alarms', 'clients', 'bridges', 'rules', 'store'];
 
 export const shownPage = () => PAGES.find(({ path }) => path === place().page) ?? PAGES[0];
 

@@ -129,7 +129,8 @@ impl NodeState {
                 names.iter().map(|name| present(topics.contains(name))).collect()
             }
             Kind::Device => {
-                let commands: Vec<_> = names.iter().map(|name| json!({"command": "getDevice", "id": name})).collect();
+                let get = |name| json!({"command": "getDevice", "id": name, "node": format!("node{at}")});
+                let commands: Vec<_> = names.iter().map(get).collect();
                 succeed(world, at, "device", &commands)?.into_iter().map(present).collect()
             }
             Kind::Bridge => {

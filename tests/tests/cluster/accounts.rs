@@ -161,11 +161,13 @@ fn nodes_whose_files_differ_raise_one_alarm() {
 
 /// Regression: a program on a new box made itself a user there, which then held in the whole closed cluster.
 #[test]
-fn a_node_that_has_never_reached_its_cluster_changes_no_user() {
+fn a_node_that_has_never_reached_its_cluster_makes_no_user_no_key_and_no_backup() {
     let own = cluster_args("new", free_port());
     let join = format!("{SECRET}@127.0.0.1:{}", free_port());
     let node = Broker::with_args(&own.iter().map(String::as_str).chain(["--join", &join]).collect::<Vec<_>>());
     with_password(&node, "add", "mallory", "secret").failed(1, &["never reached the cluster"]);
+    against(&node, "key add mallory").failed(1, &["never reached the cluster"]);
+    against(&node, "backup empty.gz").failed(1, &["never reached the cluster"]);
 }
 
 /// Regression: one damaged byte took the requirement along, and the broker admitted everybody.

@@ -103,3 +103,19 @@ fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_aga
     assert_eq!(next(&mut watcher), json!(["pump", true, 3, "connected"]));
     eventually("both agree", || nodes.iter().all(|node| presence(node, "pump") == json!([true, 3, "node0"])));
 }
+
+/// Regression: a node showed no activity of a device that uses the other node.
+#[test]
+fn the_counters_of_a_device_are_those_of_all_nodes() {
+    let mut cluster = Cluster::start(2);
+    resume(&cluster.nodes[0], "pump").disconnect();
+    let mut pump = resume(&cluster.nodes[1], "pump");
+    pump.publish("flow", "7", 1);
+    let counts = |node: &Broker| {
+        let device = json(node, &["device", "show", "pump"]);
+        json!([device["connects"], device["messages"], device["missing"]])
+    };
+    eventually("both connections count", || counts(&cluster.nodes[0]) == json!([2, 1, []]));
+    cluster.nodes[1].kill9();
+    assert_eq!(counts(&cluster.nodes[0]), json!([1, 0, ["node1"]]));
+}

@@ -1,6 +1,10 @@
 //! Rules, which run at one node and go on at another.
 
-use primer_harness::{SILENCE, http::Http, ran::against};
+use primer_harness::{
+    SILENCE,
+    http::Http,
+    ran::{self, against},
+};
 use serde_json::json;
 
 use crate::cluster::fixture::{
@@ -119,4 +123,17 @@ fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
         publish_numbers(&sites.nodes[1 - at], topic, 0..1);
     }
     readers.iter_mut().for_each(|reader| (0..2).for_each(|_| expect_numbers(reader, 21..22)));
+}
+
+/// Regression: a trace saw only the calls at the node that was asked.
+#[test]
+fn a_trace_shows_the_calls_at_another_node() {
+    let cluster = start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok });"#);
+    let mut publisher = cluster.client(1, "publisher");
+    let mut trace = ran::start(&["rules", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
+    eventually("the trace has two calls", || {
+        publisher.publish("in", "far away", 1);
+        trace.try_wait().expect("a process").is_some()
+    });
+    ran::end(trace).printed(0, &["far away"]);
 }

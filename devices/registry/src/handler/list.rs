@@ -13,7 +13,10 @@ use primer_devices::{
     registration::{Registration, Stage},
 };
 
-use super::unknown;
+use super::{
+    activity::{self, Activity},
+    unknown,
+};
 use crate::{
     commands::{GetDevice, ListDevices, StatDevices},
     home_assistant,
@@ -171,20 +174,15 @@ pub(super) async fn details(service: Arc<Service>, request: GetDevice) -> Result
         return Err(unknown(id));
     }
     products.truncate(PRODUCTS_MAX);
-    let totals = service.host.totals(id);
-    let mut counters = service.presences.counters(id);
-    totals.filter(|_| counters.is_connected).into_iter().for_each(|totals| counters.add(totals, u64::wrapping_add));
-    // At the very end of a connection, its totals are in neither place.
-    let [messages, bytes] =
-        [counters.totals.messages, counters.totals.bytes].map(|sum| sum.cast_signed().max(0) as u64);
-    let connects = counters.connects;
-    let refusals = counters.refusals;
+    let (Activity { connects, refusals, messages, bytes }, missing) =
+        activity::of_cluster(&service, id, request.node.as_deref()).await?;
     Ok(DeviceDetails {
         row: row(&service, &peers(&service), id.to_owned(), known),
         connects,
         refusals,
         messages,
         bytes,
+        missing,
         products,
         twins,
     })

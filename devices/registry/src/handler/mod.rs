@@ -1,5 +1,6 @@
 //! Handler of the [commands](crate::commands) about devices.
 
+pub(crate) mod activity;
 mod claims;
 mod devices;
 mod list;

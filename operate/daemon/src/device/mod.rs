@@ -90,7 +90,9 @@ pub(crate) struct Ban {
 pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
     match command {
         DeviceCommand::Ls(ls) => ls.run(),
-        DeviceCommand::Show(Named { id, target }) => control::show(&target, &GetDevice { id }, show::device),
+        DeviceCommand::Show(Named { id, target }) => {
+            control::show(&target, &GetDevice { id, node: None }, show::device)
+        }
         DeviceCommand::Add(add) => add.run(),
         DeviceCommand::Update(update) => update.run(),
         DeviceCommand::Approve(Named { id, target }) => {

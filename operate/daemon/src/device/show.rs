@@ -26,7 +26,7 @@ pub(super) fn list(devices: &[DeviceRow]) -> String {
 }
 
 pub(super) fn device(details: &DeviceDetails) -> String {
-    let DeviceDetails { row, connects, refusals, messages, bytes, products, twins } = details;
+    let DeviceDetails { row, connects, refusals, messages, bytes, missing, products, twins } = details;
     let ago = |unix_ms: Option<u64>| unix_ms.map(|unix_ms| format!("{} ago", age(Some(unix_ms))));
     let since = row.since.map(|since| format!(" for {} (number {})", age(Some(since)), row.number)).unwrap_or_default();
     let tags: Vec<String> = row.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -47,6 +47,7 @@ pub(super) fn device(details: &DeviceDetails) -> String {
         ("tags", Some(tags.join(", "))),
         ("twins", Some(twins.join(", "))),
         ("since start", Some(counts)),
+        ("no answer", Some(missing.join(", "))),
     ];
     let all = lines.into_iter().chain(products.iter().map(|one| ("product", Some(product(one)))));
     let line = |(name, text): (&str, Option<String>)| {

@@ -54,7 +54,8 @@ pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
     };
     let traced = control::call(&watch.target, &request)?;
     print(&watch.target, &traced, |traced| {
-        (1_u64..).zip(&traced.calls).map(|(number, one)| call::shown(number, one) + "\n").collect()
+        let calls = (1_u64..).zip(&traced.calls).map(|(number, one)| call::shown(number, one) + "\n");
+        calls.chain([control::missing_nodes(&traced.missing)]).collect()
     })?;
     if traced.calls.is_empty() {
         eprintln!("primer: no rule was called within {seconds} s with a matching message");

@@ -125,6 +125,10 @@ impl Backups {
 }
 
 async fn start(service: Arc<Service>, request: StartBackup) -> Result<Started, CommandError> {
+    if service.parts.console.node().backend().has_met_nobody() {
+        let why = "this node has never reached the cluster that it joins, and lacks its data: ask another node";
+        return Err(CommandError::unavailable(why));
+    }
     let (download, started) = Download::start(&service.parts, request.with_secrets).await?;
     service.downloads.insert(&started.backup, download.into()).map_err(CommandError::unavailable)?;
     Ok(started)

@@ -17,7 +17,10 @@ use primer_fleet::{
 use serde_json::{Map, Value};
 use utoipa_axum::routes;
 
-use super::routes::Routes;
+use super::{
+    gather::{ClusterAnswer, Gathered, Scope},
+    routes::Routes,
+};
 use crate::{
     app::{App, AppState, with_path},
     error::{Answer, ApiError, Done},
@@ -58,9 +61,10 @@ async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
 }
 
 /// Returns a device with its counters, its products and the names of its twins.
-#[utoipa::path(get, path = "/api/v5/devices/{id}", responses((status = 200, body = DeviceDetails)))]
-async fn get_device(app: AppState, Path(id): Path<String>) -> Answer<DeviceDetails> {
-    call(&app, GetDevice { id }).await
+#[utoipa::path(get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails)))]
+async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
+    let Json(body) = call(&app, GetDevice { id, node: scope.node }).await?;
+    Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Registers all of the devices, or none. No other answer has their secrets.

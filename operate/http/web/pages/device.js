@@ -72,7 +72,7 @@ export function Device({ query: { name: id, twin } }) {
       ['Connections', count(device.connects), device.first_seen && `first seen ${clock(device.first_seen)}`],
       ['Refused', count(device.refusals)],
       ['Published', count(device.messages)],
-      ['Traffic', bytes(device.bytes), 'since this node’s start'],
+      ['Traffic', bytes(device.bytes), 'since the broker’s start'],
     ])}
     ${hasTwins && html`<${Twins} id=${id} names=${device.twins} name=${twin ?? ''} />`}
     <div class="columns">
