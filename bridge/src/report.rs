@@ -259,9 +259,8 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
         ..Finding::default()
     };
     let is_trying = matches!(status.state, Phase::Connecting | Phase::Disconnected);
-    let down = (is_trying || status.state == Phase::Standby && !status.is_connected)
-        .then_some(status.since_ms)
-        .filter(|ms| *ms >= DOWN_MS);
+    let is_down = is_trying || status.state == Phase::Standby && !status.is_connected;
+    let down = is_down.then_some(status.since_ms).filter(|ms| *ms >= DOWN_MS);
     let full_ms = status.full_ms.filter(|ms| *ms < FULL_SOON_MS && (*ms == 0 || status.oldest_ms >= Some(BEHIND_MS)));
     let down = down.map(|ms| {
         let why =
@@ -275,8 +274,9 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
             format!("the bridge {name} has had no connection for {time}, and {backlog} messages wait{outlook}: {why}");
         alarm(Severity::Warning, "bridge_down", text, format!("`primer bridge test {name}` shows each step"))
     });
-    // Each outage fills the outbox. That is a trouble of its own only once messages are lost.
-    let full = full_ms.filter(|ms| *ms == 0 || down.is_none()).map(|ms| {
+    // Each outage fills the outbox. That is a trouble of its own only once messages are lost. This holds from
+    // the first second, because the nodes of a cluster do not reach `DOWN_MS` at the same moment.
+    let full = full_ms.filter(|ms| *ms == 0 || !is_down).map(|ms| {
         let (severity, when) = match ms {
             0 => (Severity::Fault, "is full".to_owned()),
             _ => (Severity::Warning, format!("is full in {}", span(ms))),
