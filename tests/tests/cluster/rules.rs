@@ -128,7 +128,8 @@ fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
 /// Regression: a trace saw only the calls at the node that was asked.
 #[test]
 fn a_trace_shows_the_calls_at_another_node() {
-    let cluster = start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok });"#);
+    let cluster =
+        start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "other", |msg| { ok });"#);
     let mut publisher = cluster.client(1, "publisher");
     let mut trace = ran::start(&["rules", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
     eventually("the trace has two calls", || {
