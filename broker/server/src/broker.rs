@@ -293,7 +293,7 @@ impl Broker {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listener = Arc::clone(&self.program_listener);
-        listener::admit(&self.front, stream, Origin::new(&self.front, peer, listener));
+        listener::admit(&self.front, stream, Origin::new(&self.front.order, peer, listener));
     }
 
     /// Applies a change of the users or of their rights. Clients that the authenticator does not accept any more are

@@ -13,7 +13,7 @@ use crate::{
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
-    session::{end, keep_alive, relief},
+    session::{attachment::Connected, end, keep_alive, relief},
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
 
@@ -225,6 +225,10 @@ async fn sweep(hub: &Hub, now_ms: u64) {
             tokio::task::yield_now().await;
         }
         let mut state = session.lock();
+        let was_busy = state.attachment.connected_mut().is_some_and(Connected::forget_traffic);
+        if was_busy {
+            state.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
+        }
         state.machine.give_back();
         state.queue.give_back();
         state.follow_bounds(hub);

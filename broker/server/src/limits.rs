@@ -14,7 +14,8 @@ pub(crate) const READS_PER_TURN_MAX: usize = 4;
 /// a socket (`tcp_rmem`, 6 MiB at most by default), so that everything that has arrived is handled.
 pub(crate) const LAST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Maximum wait for the last bytes of a client that has connected again without closing its earlier connection.
+/// Maximum wait for the last bytes of a client that has connected again without closing its earlier connection, or
+/// whose keep alive has run out.
 pub(crate) const LAST_WAIT: Duration = Duration::from_millis(20);
 
 /// Number of times that a connection writes its pending bytes before it reads again. Without this limit, a client would
@@ -92,6 +93,10 @@ pub(crate) const LINGER_AT_STOP: Duration = Duration::from_millis(200);
 
 /// Interval at which expired messages are removed from queues and sessions.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Bytes of traffic between two sweeps up to which a connection gives its memory back after each turn. A busier
+/// connection keeps its memory, so that it does not allocate in each turn.
+pub(crate) const IDLE_BYTES_MAX: u16 = 1024;
 
 /// Divisor of the memory limit. While less than this part is free, the greediest party makes room at once.
 pub(crate) const URGENT_PART: usize = 16;

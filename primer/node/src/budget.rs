@@ -160,8 +160,6 @@ impl Drop for Deposit {
 #[derive(Debug, Default)]
 pub struct Charge {
     bytes: usize,
-    kept: usize,
-    stored: usize,
 }
 
 impl Charge {
@@ -169,21 +167,6 @@ impl Charge {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
-    }
-
-    /// Sets the charge to `bytes` of messages that wait for a consumer or a replacement. `stored` is the number of
-    /// their bytes on the disk that cannot be evicted.
-    pub fn keep(&mut self, budget: &Budget, bytes: usize, stored: usize) {
-        self.set(budget, bytes);
-        // Adding a difference that has wrapped subtracts.
-        if bytes != self.kept {
-            budget.kept.fetch_add(bytes.wrapping_sub(self.kept), Ordering::Relaxed);
-        }
-        if stored != self.stored {
-            budget.stored.fetch_add((stored as u64).wrapping_sub(self.stored as u64), Ordering::Relaxed);
-        }
-        self.kept = bytes;
-        self.stored = stored;
     }
 
     /// Sets the charge to `bytes`.
@@ -198,6 +181,33 @@ impl Charge {
             budget.used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
         }
         self.bytes = bytes;
+    }
+}
+
+/// Charge for messages that wait for a consumer or a replacement.
+#[derive(Debug, Default)]
+pub(crate) struct KeptCharge {
+    memory: Charge,
+    stored: usize,
+}
+
+impl KeptCharge {
+    /// Sets the charge to `bytes` in memory. `stored` is the number of bytes on the disk that cannot be evicted.
+    pub(crate) fn keep(&mut self, budget: &Budget, bytes: usize, stored: usize) {
+        // Adding a difference that has wrapped subtracts.
+        if bytes != self.memory.bytes {
+            budget.kept.fetch_add(bytes.wrapping_sub(self.memory.bytes), Ordering::Relaxed);
+        }
+        if stored != self.stored {
+            budget.stored.fetch_add((stored as u64).wrapping_sub(self.stored as u64), Ordering::Relaxed);
+        }
+        self.memory.set(budget, bytes);
+        self.stored = stored;
+    }
+
+    /// Returns the bytes in memory that are charged now.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.memory.bytes
     }
 }
 
@@ -221,7 +231,7 @@ mod tests {
     #[test]
     fn a_disk_can_hold_more_than_32_bits_count() {
         let budget = Budget::new(1000);
-        (0..9).for_each(|_| Charge::default().keep(&budget, 0, 1 << 30));
+        (0..9).for_each(|_| KeptCharge::default().keep(&budget, 0, 1 << 30));
         assert!(budget.lacks_disk_to_keep(9 << 30, 10 << 30));
     }
 
@@ -230,7 +240,7 @@ mod tests {
     #[test]
     fn what_is_kept_on_a_disk_leaves_a_fifth_whoever_has_that() {
         let budget = Budget::new(1000);
-        let mut queue = Charge::default();
+        let mut queue = KeptCharge::default();
         let mut lacks = |bytes, taken| {
             queue.keep(&budget, bytes, bytes);
             budget.lacks_disk_to_keep(taken, 100)

@@ -6,7 +6,7 @@ use primer_core::{
     delayed::Delayed,
 };
 
-use crate::budget::{Budget, Charge};
+use crate::budget::{Budget, KeptCharge};
 
 /// Approximate bytes that an entry takes beyond its own.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
@@ -27,7 +27,7 @@ pub fn delayed_note(qos: u8, retain: bool, due_ms: u64) -> Vec<u8> {
 struct DelayedState<D> {
     waiting: Delayed<(usize, D)>,
     bytes: usize,
-    charge: Charge,
+    charge: KeptCharge,
 }
 
 /// Values that are due later, such as delayed publishes.
@@ -39,7 +39,7 @@ pub struct DelayedStore<D> {
 impl<D> DelayedStore<D> {
     pub(crate) fn new(entries_max: usize) -> Self {
         let waiting = Delayed::new(entries_max);
-        Self { state: Mutex::new(DelayedState { waiting, bytes: 0, charge: Charge::default() }) }
+        Self { state: Mutex::new(DelayedState { waiting, bytes: 0, charge: KeptCharge::default() }) }
     }
 
     /// Holds `value`, of `bytes` bytes, until `due_ms`. Returns a proof of acceptance, and true if the next due time

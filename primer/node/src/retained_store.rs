@@ -11,7 +11,7 @@ use primer_core::{
 };
 
 use crate::{
-    budget::{Budget, Charge, Deposit},
+    budget::{Budget, Deposit, KeptCharge},
     cluster::Stamp,
     journal,
 };
@@ -73,7 +73,7 @@ struct RetainedState {
     topics: Retained<RetainedMessage>,
     deadlines: Deadlines<Arc<str>>,
     bytes: usize,
-    charge: Charge,
+    charge: KeptCharge,
 }
 
 /// Retained messages of a node.
@@ -88,7 +88,7 @@ impl RetainedStore {
         let topics = Retained::new();
         let deadlines = Deadlines::new();
         Self {
-            state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: Charge::default() }),
+            state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: KeptCharge::default() }),
             topics_max,
         }
     }

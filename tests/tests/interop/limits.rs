@@ -41,7 +41,12 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
 /// Returns the resident memory of the broker without the pages of the program, in megabytes.
 #[track_caller]
 fn resident_megabytes(broker: &Broker) -> usize {
+    resident_bytes(broker) / (1024 * 1024)
+}
+
+#[track_caller]
+fn resident_bytes(broker: &Broker) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker's status");
     let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("its memory");
-    resident.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") / 1024
+    resident.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") * 1024
 }

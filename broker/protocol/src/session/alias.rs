@@ -14,17 +14,18 @@ const SCORE_MAX: u8 = 8;
 #[derive(Debug, Default)]
 pub(super) struct AliasesIn {
     maximum: u16,
-    topics: BTreeMap<u16, Arc<str>>,
+    #[expect(clippy::box_collection, reason = "most clients set no alias")]
+    topics: Option<Box<BTreeMap<u16, Arc<str>>>>,
 }
 
 impl AliasesIn {
     pub(super) const fn new(maximum: u16) -> Self {
-        Self { maximum, topics: BTreeMap::new() }
+        Self { maximum, topics: None }
     }
 
     /// Returns the total length in bytes of the topics with an alias.
     pub(super) fn bytes(&self) -> usize {
-        self.topics.values().map(|topic| topic.len()).sum()
+        self.topics.as_ref().map_or(0, |topics| topics.values().map(|topic| topic.len()).sum())
     }
 
     /// Resolves or sets `alias`. Returns `None` if the topic is in the packet.
@@ -33,15 +34,15 @@ impl AliasesIn {
             let detail = "a topic alias is above the maximum that the server announced";
             return Err(Violation::with(ReasonCode::TOPIC_ALIAS_INVALID, "MQTT-3.3.2-9", detail));
         }
+        let topics = self.topics.get_or_insert_default();
         if !topic.is_empty() {
-            let topics = &mut self.topics;
             if topics.get(&alias).is_none_or(|known| **known != *topic) {
                 topics.insert(alias, topic.into());
             }
             return Ok(None);
         }
         let unknown = Violation::protocol("MQTT5 3.3.4", "a topic alias is used before it is set");
-        self.topics.get(&alias).cloned().map(Some).ok_or(unknown)
+        topics.get(&alias).cloned().map(Some).ok_or(unknown)
     }
 }
 

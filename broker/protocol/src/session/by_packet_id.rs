@@ -72,6 +72,7 @@ impl<E> ByPacketId<E> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn contains(&self, packet_id: PacketId) -> bool {
         let is_open = |index| self.slots.get(index).is_some_and(|slot| slot.exchange.is_some());
         self.find(packet_id).is_some_and(is_open) || self.stragglers.contains_key(&packet_id)

@@ -36,9 +36,10 @@ use crate::{
     violation::Violation,
 };
 
-/// All that is left of a [`Session`] without a connection and without exchanges: the numbers that it goes on from.
-#[derive(Debug, Clone, Copy)]
+/// All that is left of a [`Session`] without exchanges: its connection, if any, and the numbers that it goes on from.
+#[derive(Debug, Default)]
 pub struct HibernatedSession {
+    link: Option<Box<Link>>,
     epoch: u32,
     serials: u32,
     last_packet_id: u16,
@@ -46,7 +47,7 @@ pub struct HibernatedSession {
 
 impl From<HibernatedSession> for Session {
     fn from(hibernated: HibernatedSession) -> Self {
-        let mut session = Self { epoch: hibernated.epoch, ..Self::default() };
+        let mut session = Self { link: hibernated.link, epoch: hibernated.epoch, ..Self::default() };
         session.inbound.serials = hibernated.serials;
         session.outbound.last_packet_id = hibernated.last_packet_id;
         session
@@ -210,13 +211,15 @@ impl Session {
         self.inbound.is_empty() && self.outbound.is_empty()
     }
 
-    /// Returns the small form of the session; `None` if it has a connection, or anything is in flight.
+    /// Returns the small form of the session.
+    ///
+    /// # Panics
+    /// Panics unless the session [is idle](Self::is_idle).
     #[must_use]
-    pub fn to_hibernated(&self) -> Option<HibernatedSession> {
+    pub fn hibernate(self) -> HibernatedSession {
+        assert!(self.is_idle(), "the small form has no room for exchanges");
         let Self { link, epoch, inbound, outbound } = self;
-        let hibernated =
-            HibernatedSession { epoch: *epoch, serials: inbound.serials, last_packet_id: outbound.last_packet_id };
-        (link.is_none() && self.is_idle()).then_some(hibernated)
+        HibernatedSession { link, epoch, serials: inbound.serials, last_packet_id: outbound.last_packet_id }
     }
 
     fn answer<'p>(

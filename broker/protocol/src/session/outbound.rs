@@ -457,6 +457,7 @@ impl Session {
     }
 }
 
+#[inline(always)]
 fn write_publish(
     link: &mut Link,
     delivery: &Delivery<'_>,

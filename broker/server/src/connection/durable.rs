@@ -21,14 +21,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some((commit, acks)) = batch.submit(&self.hub)
             && !acks.is_empty()
         {
-            self.awaiting.add(commit, acks);
+            self.activity.awaiting.add(commit, acks);
         }
     }
 
     /// Writes the acknowledgements of publishes whose commits have ended, and releases the packets held for
     /// these commits.
     pub(super) fn take_durable(&mut self) -> Result<(), Ending> {
-        if self.awaiting.is_empty() && self.queue.is_none() {
+        if self.activity.awaiting.is_empty() && self.queue.is_none() {
             return Ok(());
         }
         let hub = std::sync::Arc::clone(&self.hub);
@@ -43,7 +43,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let state = &mut *guard;
         let settled = if has_acks {
             state.ensure_buffer();
-            pipeline::write_acks(&hub, &mut self.acks, state)
+            pipeline::write_acks(&hub, &mut self.activity.acks, state)
         } else {
             Ok(())
         };
@@ -75,14 +75,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
     fn count_durable(&mut self, journal: &Journal) -> bool {
         let mut has_some = false;
-        while let Some(Decided { commit, value: acks, result }) = self.awaiting.take_decided(journal) {
+        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(journal) {
             if result.is_err() {
                 self.hub.uncommitted.take_back_remembered(journal);
             }
             for ack in acks {
                 // One proof for each publish. The outcome of an ended commit never changes.
                 if let Some(answer) = Accepted::by(journal, commit) {
-                    self.acks.answer(ack, answer);
+                    self.activity.acks.answer(ack, answer);
                     has_some = true;
                 }
             }
@@ -92,15 +92,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns true if reading from the client must pause until the store has caught up.
     pub(super) fn is_ahead_of_the_store(&self) -> bool {
-        !self.awaiting.is_empty() && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
+        !self.activity.awaiting.is_empty()
+            && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
     }
 
     /// Returns the first commit that the connection or its session waits for.
     pub(super) fn waits_for(&self, state: &SessionState) -> Option<CommitId> {
-        if self.awaiting.is_empty() && state.durable.is_none() {
+        if self.activity.awaiting.is_empty() && state.durable.is_none() {
             return None;
         }
-        let mine = self.awaiting.first();
+        let mine = self.activity.awaiting.first();
         let durable = state.durable.as_ref();
         let held = durable.and_then(|durable| durable.waits_for());
         let waiting = durable.and_then(|durable| durable.waiting_for);
@@ -111,13 +112,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// session without open publishes.
     pub(super) async fn await_store(&mut self) {
         let hub = std::sync::Arc::clone(&self.hub);
-        let (Some(commit), Some(journal)) = (self.awaiting.last(), hub.plane.journal()) else { return };
+        let (Some(commit), Some(journal)) = (self.activity.awaiting.last(), hub.plane.journal()) else { return };
         // The connection ends even if this takes longer.
         let _ = timeout(STORE_PATIENCE, journal.store().ended(commit)).await;
         if self.count_durable(journal) {
             let mut guard = self.session.lock();
             // The connection is ending, so that a refusal needs no DISCONNECT.
-            let _ = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
+            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }

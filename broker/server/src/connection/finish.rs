@@ -24,21 +24,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// while there may be more input.
     pub(super) fn hear_out(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
         let close = self.session.lock().must_close(&self.hub);
-        let is_ending = close.is_some() || self.lost_because.is_some();
-        if (is_ending || self.hub.is_stopping()) && self.last_bytes > 0 {
+        let is_ending = close.is_some() || self.activity.lost_because.is_some();
+        if (is_ending || self.hub.is_stopping()) && self.activity.last_bytes > 0 {
             if !self.read_last(cx)? {
                 cx.waker().wake_by_ref();
                 return Ok(false);
             }
+            // A busy system may deliver the new CONNECT before the last packets of this connection.
             if close == Some(ReasonCode::SESSION_TAKEN_OVER) && self.waits_for_last(cx) {
                 return Ok(false);
             }
-            self.last_bytes = 0;
+            self.activity.last_bytes = 0;
             if let Some(connected) = self.session.lock().attachment.connected_mut() {
                 connected.is_heard_out = true;
             }
         }
-        match (close, &self.lost_because) {
+        match (close, &self.activity.lost_because) {
             (Some(reason), _) => {
                 if reason == ReasonCode::SESSION_TAKEN_OVER {
                     self.hub.counters.taken_over.add(1);
@@ -52,10 +53,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Returns true for a short time after the last input of a client that has connected again. The last packets and
-    /// the new CONNECT take different paths through the system, and a busy system may deliver the CONNECT first.
-    fn waits_for_last(&mut self, cx: &mut Context<'_>) -> bool {
-        let wait = self.last_wait.get_or_insert_with(|| Box::pin(sleep(LAST_WAIT)));
+    /// Returns true for a short time, in which input that the system has received can still reach the connection.
+    pub(super) fn waits_for_last(&mut self, cx: &mut Context<'_>) -> bool {
+        let wait = self.activity.last_wait.get_or_insert_with(|| Box::pin(sleep(LAST_WAIT)));
         wait.as_mut().poll(cx).is_pending()
     }
 
@@ -63,23 +63,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// input, or after as many bytes as a socket holds, so that a client cannot keep its session by sending more.
     fn read_last(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
         for _ in 0..READS_PER_TURN_MAX {
-            if std::mem::take(&mut self.has_rest) {
+            if std::mem::take(&mut self.activity.has_rest) {
                 self.work_on_pending()?;
             }
             if self.stop_waiting_for_links() {
                 continue; // the next read may find the end of the stream, so the packets that wait come first
             }
             match self.read_once(cx) {
-                Poll::Pending => return Ok(!self.has_rest),
-                Poll::Ready(read) => self.last_bytes = self.last_bytes.saturating_sub(read?),
+                Poll::Pending => return Ok(!self.activity.has_rest),
+                Poll::Ready(read) => self.activity.last_bytes = self.activity.last_bytes.saturating_sub(read?),
             }
         }
-        Ok(self.last_bytes == 0 && !self.has_rest)
+        Ok(self.activity.last_bytes == 0 && !self.activity.has_rest)
     }
 
     /// Ends the connection. Releases the session before writing the last bytes, so that a slow socket does not delay
     /// the next connection.
-    pub(crate) async fn finish(mut self, ending: Ending) {
+    pub(super) async fn finish(mut self, ending: Ending) {
         if self.hub.plane.node.cluster().is_some() {
             // After a pause of the process, another node may have published the will.
             self.session.lock().attachment.request_close(ReasonCode::UNSPECIFIED_ERROR);
@@ -93,7 +93,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if let Some((reason, why)) = &ending.tell {
                 state.machine.disconnect(*reason, why.as_deref(), &mut state.outbox);
             }
-            self.gate = Confirmation::all(self.gate.take().into_iter().chain(state.take_gate(&self.hub)));
+            self.activity.gate =
+                Confirmation::all(self.activity.gate.take().into_iter().chain(state.take_gate(&self.hub)));
             std::mem::take(&mut state.outbox)
         };
         self.trace(&last);
@@ -103,10 +104,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             events::disconnected(&self.hub, &self.session, &self.identity, &ending);
         });
         let speaks = ending.tell.is_some();
-        let writing = std::mem::take(&mut self.writing);
-        let unwritten = writing.get(self.written..).unwrap_or_default();
+        let writing = std::mem::take(&mut self.activity.writing);
+        let unwritten = writing.get(self.activity.written..).unwrap_or_default();
         let stream = &mut self.stream;
-        let gate = self.gate.take();
+        let gate = self.activity.gate.take();
         let close = async {
             if let Some(gate) = gate {
                 // Nodes never refuse a notice.

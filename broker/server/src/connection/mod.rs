@@ -1,9 +1,10 @@
-//! Future of a connection with a session, written by hand: no `select!`, and no cancellation on the hot path.
+//! Connection with a session, polled by hand: no `select!`, and no cancellation on the hot path.
 //!
 //! One turn: write the pending output; read a few times; pass each read to the session machine and carry out the steps
 //! (`work`); look up retained messages; write again; sleep. Other connections deliver into the session, and the
 //! session's waker wakes the connection.
 
+mod activity;
 mod durable;
 pub(crate) mod finish;
 mod input;
@@ -11,6 +12,7 @@ mod limiter;
 mod link_use;
 mod pace;
 mod reload;
+pub(crate) mod task;
 mod unconfirmed;
 mod work;
 
@@ -22,34 +24,26 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::{
-    cluster::Confirmation,
-    journal::{CommitId, QueueId},
-};
-use primer_core::{commit::PendingAck, pending::Pending};
+use primer::journal::QueueId;
 use primer_mqtt::{
     ReasonCode,
     codec::{Role, Rules},
     session::Terms,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::Sleep,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::{
-    input::{InputCharges, lets_others_first, poll_read},
+    activity::ActivitySlot,
+    input::{lets_others_first, poll_read},
     limiter::Limiter,
     link_use::LinkUse,
-    unconfirmed::Unconfirmed,
 };
 use crate::{
     access::Identity,
-    front::{authentication::Exchange, listener::Counted},
+    front::listener::origin::Counted,
     hub::Hub,
-    limits::{LAST_BYTES_MAX, PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX},
+    limits::{PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX},
     loops::BrokerName,
-    publish::ack_collector::Acks,
     quotas::Permit,
     session::{
         SharedSession, buffers, end,
@@ -91,18 +85,7 @@ pub(crate) struct Connection<S> {
     session: Arc<SharedSession>,
     identity: Arc<Identity>,
     rules: Rules,
-    /// Received bytes that are not handled yet, usually the start of an incomplete packet.
-    pending: Vec<u8>,
-    /// Output taken from the session, partly written.
-    writing: Vec<u8>,
-    written: usize,
-    /// Answers of other nodes that `writing` waits for.
-    gate: Option<Arc<Confirmation>>,
-    /// True if the stream may still buffer written bytes.
-    is_unflushed: bool,
-    is_blocked: bool,
-    /// Reason why the socket cannot be written to any more.
-    lost_because: Option<String>,
+    activity: ActivitySlot,
     /// Longest permitted silence of the client in milliseconds; 0 for no limit. The housekeeper wakes the connection
     /// for the check.
     silence_ms_max: u32,
@@ -111,29 +94,14 @@ pub(crate) struct Connection<S> {
     limiter: Option<Box<Limiter>>,
     /// Use of the links to other nodes; `None` without a cluster.
     link_use: Option<Box<LinkUse>>,
-    acks: Acks,
-    /// Acknowledgements that wait for the store, by the commit of their publishes.
-    awaiting: Pending<CommitId, Vec<PendingAck>>,
     /// Pace of the client's publishes; `None` without a store, and until a publish needs an answer.
     pace: Option<Box<pace::Pace>>,
-    /// Publishes and subscriptions that wait for other nodes; `None` if there are none.
-    unconfirmed: Option<Box<Unconfirmed>>,
     /// Queue of the session in the store; `None` unless the session is persistent.
     queue: Option<QueueId>,
     /// Name for the broker behind a client that has set the bridge bit.
     bridge: Option<BrokerName>,
-    exchange: Option<Box<Exchange>>,
-    /// True if `pending` may have complete packets, received with the CONNECT or deferred in favour of
-    /// other connections.
-    has_rest: bool,
     /// True if the connection went to sleep in its last turn.
     was_asleep: bool,
-    /// Bytes that may still be read once the connection has to end.
-    last_bytes: usize,
-    /// Timer for the last input of a client that has connected again.
-    last_wait: Option<Pin<Box<Sleep>>>,
-    /// Charges for `pending`; `None` as long as each read has ended with a whole packet.
-    charges: Option<Box<InputCharges>>,
     has_let_go: bool,
     /// Value of [`Hub::reloads`] that the connection has followed.
     reloads: u16,
@@ -162,28 +130,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             session,
             identity,
             rules,
-            has_rest: !rest.is_empty(),
+            activity: ActivitySlot::new(rest),
             was_asleep: false,
-            last_bytes: LAST_BYTES_MAX,
-            last_wait: None,
-            pending: rest,
-            writing: Vec::new(),
-            written: 0,
-            gate: None,
-            is_unflushed: false,
-            is_blocked: false,
-            lost_because: None,
             silence_ms_max,
             has_heard: false,
             limiter,
             link_use: None,
-            acks: Acks::default(),
-            awaiting: Pending::default(),
             pace: None,
-            unconfirmed: None,
             queue,
-            exchange: None,
-            charges: None,
             has_let_go: false,
             reloads,
             counted,
@@ -191,11 +145,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Takes one turn. Returns an error when the connection has to end.
     fn drive(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        if self.activity.is_vacant() {
+            self.leave_idle();
+        }
         if self.reloads != self.hub.reloads() {
             self.follow_reload();
         }
-        if self.unconfirmed.is_some() {
+        if self.activity.unconfirmed.is_some() {
             self.take_confirmed()?;
         }
         self.take_durable()?;
@@ -204,18 +162,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(());
         }
         let wants_more = self.read_some(cx)?;
-        self.check_silence()?;
-        if !self.is_blocked {
+        self.check_silence(cx)?;
+        if !self.activity.is_blocked && self.pulls_messages() {
             self.replay_retained();
             self.consume(cx);
         }
         self.flush(cx);
+        let is_lost = self.activity.lost_because.is_some();
         let is_done = self.go_to_sleep(cx);
-        self.was_asleep = !wants_more && is_done && self.lost_because.is_none();
+        self.was_asleep = !wants_more && is_done && !is_lost;
         if !self.was_asleep {
             cx.waker().wake_by_ref();
         }
         Ok(())
+    }
+
+    /// Takes back the memory that the connection and its session have given up while they were idle.
+    #[cold]
+    fn leave_idle(&mut self) {
+        self.activity = ActivitySlot::new(Vec::new());
+        if let Some(connected) = self.session.lock().attachment.connected_mut() {
+            connected.is_idle = false;
+        }
+    }
+
+    /// Returns true if the connection has retained messages to look up, or queues to consume.
+    fn pulls_messages(&self) -> bool {
+        let state = self.session.lock();
+        !state.replays.is_empty() || state.consuming.is_some()
     }
 
     /// Looks up retained messages for new subscriptions, as far as the connection has room.
@@ -240,22 +214,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// because a DISCONNECT that the client sent before closing still has to be read.
     fn flush(&mut self, cx: &mut Context<'_>) {
         let mut taken = 0;
-        while self.lost_because.is_none() {
+        while self.activity.lost_because.is_none() {
             match self.write_out(cx) {
                 Poll::Pending => {
                     self.forget_written();
-                    self.set_blocked(true);
+                    self.note_blocked();
                     return;
                 }
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
-                    self.lost_because = Some(error.to_string());
+                    self.activity.lost_because = Some(error.to_string());
                     return;
                 }
             }
-            self.set_blocked(false);
-            self.writing.clear();
-            self.written = 0;
+            self.activity.is_blocked = false;
+            self.activity.writing.clear();
+            self.activity.written = 0;
             let mut state = self.session.lock();
             state.note_unwritten(0, false);
             if state.outbox.is_empty() {
@@ -272,12 +246,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return;
             }
             taken += 1;
-            std::mem::swap(&mut state.outbox, &mut self.writing);
-            state.note_unwritten(self.writing.len(), false);
-            state.traffic.bytes += self.writing.len() as u64;
-            self.gate = state.take_gate(&self.hub);
+            std::mem::swap(&mut state.outbox, &mut self.activity.writing);
+            let bytes = self.activity.writing.len();
+            state.note_unwritten(bytes, false);
+            state.attachment.note_traffic(bytes);
+            state.traffic.bytes += bytes as u64;
+            self.activity.gate = state.take_gate(&self.hub);
             drop(state);
-            self.trace(&self.writing);
+            self.trace(&self.activity.writing);
         }
     }
 
@@ -292,22 +268,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Writes the taken output completely, including bytes that a stream may buffer (TLS does, a socket does not).
     fn write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.gate.as_ref().is_some_and(|gate| gate.wake_when_complete(cx.waker())) {
+        let activity = &mut *self.activity;
+        if activity.gate.as_ref().is_some_and(|gate| gate.wake_when_complete(cx.waker())) {
             return Poll::Pending;
         }
-        while let Some(rest) = self.writing.get(self.written..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = activity.writing.get(activity.written..).filter(|rest| !rest.is_empty()) {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::Error::other("the socket takes no more bytes"))),
                 n => {
-                    self.written += n;
-                    self.is_unflushed = true;
+                    activity.written += n;
+                    activity.is_unflushed = true;
                     self.hub.counters.bytes_sent.add(n as u64);
                 }
             }
         }
-        if self.is_unflushed {
+        if activity.is_unflushed {
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-            self.is_unflushed = false;
+            activity.is_unflushed = false;
         }
         Poll::Ready(Ok(()))
     }
@@ -315,17 +292,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Removes written bytes while the rest waits, because only the rest is charged. Moves the rest only if the written
     /// part is longer.
     fn forget_written(&mut self) {
-        if self.written > self.writing.len() / 2 {
-            self.writing.drain(..self.written);
-            self.written = 0;
+        let activity = &mut *self.activity;
+        if activity.written > activity.writing.len() / 2 {
+            activity.writing.drain(..activity.written);
+            activity.written = 0;
         }
     }
 
-    fn set_blocked(&mut self, is_blocked: bool) {
-        if is_blocked || self.is_blocked {
-            self.session.lock().note_unwritten(self.writing.len() - self.written, is_blocked);
-            self.is_blocked = is_blocked;
-        }
+    fn note_blocked(&mut self) {
+        self.session.lock().note_unwritten(self.activity.writing.len() - self.activity.written, true);
+        self.activity.is_blocked = true;
     }
 
     /// Reads and handles input, a few times at most. Returns true if there may be more.
@@ -333,14 +309,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.is_held_up() {
             return Ok(false);
         }
-        if std::mem::take(&mut self.has_rest) {
+        if std::mem::take(&mut self.activity.has_rest) {
             self.work_on_pending()?;
         }
         for _ in 0..READS_PER_TURN_MAX {
             if self.is_paused(cx) || self.is_ahead_of_the_store() || self.is_held_up() {
                 return Ok(false);
             }
-            if self.has_rest {
+            if self.activity.has_rest {
                 return Ok(true); // after the other connections
             }
             match self.read_once(cx) {
@@ -353,13 +329,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reads once and handles the input. Returns the number of bytes read.
     fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ending>> {
-        if self.pending.len() > READ_BUFFER_BYTES / 2 {
+        if self.activity.pending.len() > READ_BUFFER_BYTES / 2 {
             return self.read_large(cx);
         }
         SCRATCH.with_borrow_mut(|scratch| {
-            let carried = self.pending.len();
+            let carried = self.activity.pending.len();
             let (head, free) = scratch.split_at_mut(carried);
-            head.copy_from_slice(&self.pending);
+            head.copy_from_slice(&self.activity.pending);
             let mut free = ReadBuf::new(free);
             let n = match poll_read(&mut self.stream, cx, &mut free) {
                 Poll::Pending => return Poll::Pending,
@@ -372,7 +348,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.session.set_heard(self.hub.plane.clock.now_ms());
                 self.has_heard = true;
                 self.carry(bytes);
-                self.has_rest = true;
+                self.activity.has_rest = true;
                 return Poll::Ready(Ok(n));
             }
             let used = self.work(bytes)?;
@@ -384,37 +360,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Reads into memory of the connection, for a packet larger than the worker's buffer. The memory grows with the
     /// received bytes.
     fn read_large(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ending>> {
-        let carried = self.pending.len();
+        let carried = self.activity.pending.len();
         // Grows by a quarter: doubling would charge memory that is not used here and is missing elsewhere.
         let growth = READ_BUFFER_BYTES.max(carried / 4);
-        if self.pending.capacity() < carried + READ_BUFFER_BYTES {
-            let charges = self.charges.get_or_insert_default();
+        if self.activity.pending.capacity() < carried + READ_BUFFER_BYTES {
+            let charges = self.activity.charges.get_or_insert_default();
             if carried > READ_BUFFER_BYTES && growth >= charges.party.room(&self.hub.plane.budget) {
                 let why = "no memory for a large packet".to_owned();
                 return Poll::Ready(Err(Ending::told(ReasonCode::QUOTA_EXCEEDED, Some(why))));
             }
-            self.pending.reserve_exact(growth);
+            self.activity.pending.reserve_exact(growth);
         }
-        self.pending.resize(carried + READ_BUFFER_BYTES, 0);
-        let (_, free) = self.pending.split_at_mut(carried);
+        self.activity.pending.resize(carried + READ_BUFFER_BYTES, 0);
+        let (_, free) = self.activity.pending.split_at_mut(carried);
         let mut free = ReadBuf::new(free);
         let n = match poll_read(&mut self.stream, cx, &mut free) {
             Poll::Ready(Ok(n)) => n,
             other => {
-                self.pending.truncate(carried);
+                self.activity.pending.truncate(carried);
                 return other;
             }
         };
-        self.pending.truncate(carried + n);
+        self.activity.pending.truncate(carried + n);
         self.hub.counters.bytes_received.add(n as u64);
         Poll::Ready(self.work_on_pending().map(|()| n))
     }
 
     fn work_on_pending(&mut self) -> Result<(), Ending> {
-        let bytes = std::mem::take(&mut self.pending);
+        let bytes = std::mem::take(&mut self.activity.pending);
         let used = self.work(&bytes)?;
         if used == 0 {
-            self.pending = bytes; // the packet keeps growing in place
+            self.activity.pending = bytes; // the packet keeps growing in place
             self.charge_pending();
         } else {
             self.carry(bytes.get(used..).unwrap_or_default());
@@ -424,16 +400,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Keeps the start of a packet for the next read, and charges the bytes.
     fn carry(&mut self, rest: &[u8]) {
-        let is_charged = self.charges.as_ref().is_some_and(|charges| charges.node.bytes() > 0);
-        if !rest.is_empty() || !self.pending.is_empty() || is_charged {
-            self.pending = rest.to_vec();
+        let is_charged = self.activity.charges.as_ref().is_some_and(|charges| charges.node.bytes() > 0);
+        if !rest.is_empty() || !self.activity.pending.is_empty() || is_charged {
+            self.activity.pending = rest.to_vec();
             self.charge_pending();
         }
     }
 
     fn charge_pending(&mut self) {
-        let bytes = self.pending.capacity();
-        let charges = self.charges.get_or_insert_default();
+        let bytes = self.activity.pending.capacity();
+        let charges = self.activity.charges.get_or_insert_default();
         charges.node.set(&self.hub.plane.budget, bytes);
         if bytes > READ_BUFFER_BYTES && !charges.party.has_party() {
             charges.party.join(&self.hub.parties, &self.identity);
@@ -450,23 +426,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         limiter.is_paused
     }
 
-    fn check_silence(&mut self) -> Result<(), Ending> {
-        if std::mem::take(&mut self.has_heard) || self.silence_ms_max == 0 {
+    fn check_silence(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+        if std::mem::take(&mut self.has_heard) || !self.is_silent() {
+            self.activity.last_wait = None;
             return Ok(());
         }
-        if self.is_ahead_of_the_store()
-            || self.is_held_up()
-            || self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused)
-        {
-            return Ok(()); // the client is not read at the moment, so its silence does not count
+        // After a pause of the process, timers fire before the runtime has seen the pings that wait in the sockets.
+        if self.waits_for_last(cx) {
+            return Ok(());
         }
-        if keep_alive::has_timed_out(self.session.heard_at_ms(), self.silence_ms_max, self.hub.plane.clock.now_ms()) {
-            return Err(Ending::told(ReasonCode::KEEP_ALIVE_TIMEOUT, None));
-        }
-        Ok(())
+        Err(Ending::told(ReasonCode::KEEP_ALIVE_TIMEOUT, None))
     }
 
-    /// Leaves the waker in the session. Returns false if there is work to do already.
+    /// Returns true if the client has been silent for too long. Silence does not count while the client is not read.
+    fn is_silent(&self) -> bool {
+        if self.silence_ms_max == 0 {
+            return false;
+        }
+        let is_paused = self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused);
+        if is_paused || self.is_ahead_of_the_store() || self.is_held_up() {
+            return false;
+        }
+        keep_alive::has_timed_out(self.session.heard_at_ms(), self.silence_ms_max, self.hub.plane.clock.now_ms())
+    }
+
+    /// Ends the turn, and leaves the waker in the session. Returns false if there is work to do already.
     fn go_to_sleep(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.session.lock();
         if let Some(connected) = state.attachment.connected_mut() {
@@ -478,17 +462,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if state.durable.as_mut().is_some_and(|durable| durable.take_has_loaded()) {
             return false; // loaded while there was no waker
         }
-        if !self.is_blocked {
+        if !self.activity.is_blocked {
             // Checked after the flush, which may have made room for the next retained messages.
             if !state.outbox.is_empty() || state.can_replay() || state.can_consume() {
                 return false;
             }
             // Idle connections have no buffers.
             buffers::give(std::mem::take(&mut state.outbox));
-            buffers::give(std::mem::take(&mut self.writing));
+            buffers::give(std::mem::take(&mut self.activity.writing));
         } else {
             buffers::shrink(&mut state.outbox);
-            buffers::shrink(&mut self.writing);
+            buffers::shrink(&mut self.activity.writing);
         }
         state.account(&self.hub);
         self.session.note_room(&state);
@@ -496,8 +480,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if state.must_close(&self.hub).is_some() {
             return false;
         }
+        let awaits_nodes = self.activity.unconfirmed.is_some();
+        if let Some(connected) = state.attachment.connected_mut()
+            && !connected.is_busy()
+            && self.activity.is_finished()
+        {
+            self.activity.vacate();
+            connected.is_idle = true;
+        }
         drop(state);
-        if self.unconfirmed.is_some() && !self.may_sleep_until_confirmed(cx.waker()) {
+        if awaits_nodes && !self.may_sleep_until_confirmed(cx.waker()) {
             return false;
         }
         match (waits_for, self.hub.plane.journal()) {
@@ -511,24 +503,13 @@ impl<S> Drop for Connection<S> {
     /// Releases the session of a connection that is dropped early, because the runtime ends or the task panics.
     /// Otherwise no connection could open the session again.
     fn drop(&mut self) {
-        if let Some(charges) = &mut self.charges {
+        if let Some(mut charges) = self.activity.take_charges() {
             charges.node.set(&self.hub.plane.budget, 0);
             charges.party.set(0);
         }
         if !self.has_let_go {
             let report = || events::departed(&self.hub, &self.session, &self.identity, events::CLOSED);
             end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
-        }
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> Future for Connection<S> {
-    type Output = Ending;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ending> {
-        match self.drive(cx) {
-            Ok(()) => Poll::Pending,
-            Err(ending) => Poll::Ready(ending),
         }
     }
 }

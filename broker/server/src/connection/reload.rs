@@ -17,7 +17,7 @@ impl<S> Connection<S> {
         }
         self.limiter = Limiter::of(hub, permit);
         if has_other_rules {
-            self.last_bytes = 0; // rules that were never meant for this client would judge its last packets
+            self.activity.last_bytes = 0; // rules that were never meant for this client would judge its last packets
         }
         if has_other_rules || !self.counted.listener().keeps(&self.identity) {
             let listener = self.counted.listener().name();

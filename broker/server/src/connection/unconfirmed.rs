@@ -39,7 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     #[inline]
     pub(super) fn await_nodes(&mut self, batch: &mut Batch<'_>) {
         if let Some((publishes, pause)) = batch.take_unconfirmed() {
-            let unconfirmed = self.unconfirmed.get_or_insert_default();
+            let unconfirmed = self.activity.unconfirmed.get_or_insert_default();
             unconfirmed.publishes.extend(publishes);
             unconfirmed.pause = pause.or(unconfirmed.pause.take());
         }
@@ -47,24 +47,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Stops reading the client until a confirmation is complete.
     pub(super) fn pause_until(&mut self, confirmation: Arc<Confirmation>) {
-        self.unconfirmed.get_or_insert_default().pause.get_or_insert(confirmation);
+        self.activity.unconfirmed.get_or_insert_default().pause.get_or_insert(confirmation);
     }
 
     /// Holds a SUBACK until all nodes know the subscriptions.
     pub(super) fn hold_suback(&mut self, held: HeldSuback) {
-        self.unconfirmed.get_or_insert_default().subacks.push_back(held);
+        self.activity.unconfirmed.get_or_insert_default().subacks.push_back(held);
     }
 
     /// Returns true while the client is not read, because a SUBACK waits, or a log or a link is congested.
     #[inline]
     pub(super) fn is_held_up(&self) -> bool {
-        self.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())
+        self.activity.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())
     }
 
     /// Returns true while a SUBACK waits. The client is not read meanwhile, so that its packets are answered in order.
     #[inline]
     pub(super) fn awaits_suback(&self) -> bool {
-        self.unconfirmed.as_ref().is_some_and(|unconfirmed| !unconfirmed.subacks.is_empty())
+        self.activity.unconfirmed.as_ref().is_some_and(|unconfirmed| !unconfirmed.subacks.is_empty())
     }
 
     /// Answers the publishes and subscriptions that all nodes have confirmed.
@@ -74,7 +74,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut guard = self.session.lock();
         let state = &mut *guard;
         let mut has_suback = false;
-        if let Some(unconfirmed) = &mut self.unconfirmed {
+        if let Some(unconfirmed) = &mut self.activity.unconfirmed {
             while let Some(held) = unconfirmed.subacks.pop_front_if(|held| held.confirmation.is_complete()) {
                 state.ensure_buffer();
                 held.release(state);
@@ -82,13 +82,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             unconfirmed.pause.take_if(|pause| pause.is_complete());
             if unconfirmed.publishes.is_empty() && unconfirmed.pause.is_none() && unconfirmed.subacks.is_empty() {
-                self.unconfirmed = None;
+                self.activity.unconfirmed = None;
             }
         }
         let mut written = Ok(());
         if has_acks {
             state.ensure_buffer();
-            written = pipeline::write_acks(&hub, &mut self.acks, state);
+            written = pipeline::write_acks(&hub, &mut self.activity.acks, state);
         }
         drop(guard);
         if has_acks {
@@ -103,16 +103,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Applies complete confirmations to the waiting acknowledgements. Returns true if there were any.
     fn count_confirmed(&mut self) -> bool {
-        let Some(unconfirmed) = &mut self.unconfirmed else { return false };
+        let activity = &mut *self.activity;
+        let Some(unconfirmed) = &mut activity.unconfirmed else { return false };
         let mut has_some = false;
         while let Some((confirmation, ack)) =
             unconfirmed.publishes.pop_front_if(|(confirmation, _)| confirmation.is_complete())
         {
             if let Some(answer) = Accepted::by(&*confirmation, ()) {
                 if confirmation.is_duplicate() {
-                    self.acks.mark_duplicate(ack);
+                    activity.acks.mark_duplicate(ack);
                 }
-                self.acks.answer(ack, answer);
+                activity.acks.answer(ack, answer);
                 has_some = true;
             }
         }
@@ -122,13 +123,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Wakes the connection at its next confirmation. Returns false if a confirmation has arrived already, so that the
     /// connection must not sleep.
     pub(super) fn may_sleep_until_confirmed(&self, waker: &Waker) -> bool {
-        self.unconfirmed.as_ref().is_none_or(|unconfirmed| unconfirmed.wake_when_confirmed(waker))
+        self.activity.unconfirmed.as_ref().is_none_or(|unconfirmed| unconfirmed.wake_when_confirmed(waker))
     }
 
     /// Waits for the other nodes' answers to the last publishes of an ending connection, so that the next connection
     /// finds a session without open publishes.
     pub(super) async fn await_last_confirmation(&mut self) {
-        let Some(unconfirmed) = &self.unconfirmed else { return };
+        let Some(unconfirmed) = &self.activity.unconfirmed else { return };
         let all: Vec<Arc<Confirmation>> =
             unconfirmed.publishes.iter().map(|(confirmation, _)| Arc::clone(confirmation)).collect();
         let all_answers = async {
@@ -143,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let hub = Arc::clone(&self.hub);
             let mut guard = self.session.lock();
             // The connection is ending, so that a refusal needs no DISCONNECT.
-            let _ = pipeline::write_acks(&hub, &mut self.acks, &mut guard);
+            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }

@@ -135,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     && let Some(connected) = self.session.lock().attachment.connected_mut()
                     && !connected.ack_timer.as_deref().is_some_and(AckTimer::has_sample)
                 {
-                    connected.ack_timer = AckTimer::of(&steps, at, self.acks.len(), Some(answer));
+                    connected.ack_timer = AckTimer::of(&steps, at, self.activity.acks.len(), Some(answer));
                 }
             }
             used += parsed.used;
@@ -144,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 topic_bytes += steps.iter().filter_map(arrival).map(|one| one.incoming.topic.len()).sum::<usize>();
             }
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
-            self.is_unflushed |= parsed.awaits_answers;
+            self.activity.is_unflushed |= parsed.awaits_answers;
             self.observe_pace(&mut batch, tally.answerable() - answerable_before);
             let mut result = self.carry_out(&mut batch, &steps);
             STEPS.set(recycle(steps));
@@ -160,7 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.await_link_share();
             }
             if parsed.needs_share || self.awaits_suback() {
-                self.has_rest = true;
+                self.activity.has_rest = true;
                 break result;
             }
         };
@@ -180,7 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn observe_pace(&mut self, batch: &mut Batch<'_>, new: u64) {
         if new > 0 && self.hub.plane.journal().is_some() {
             let pace = self.pace.get_or_insert_default();
-            batch.patience = pace.on_publishes(batch.now_ms, self.acks.len(), new as usize);
+            batch.patience = pace.on_publishes(batch.now_ms, self.activity.acks.len(), new as usize);
         }
     }
 
@@ -258,6 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub);
+        state.attachment.note_traffic(parsed.used);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
         if tally.answerable() > 0 {
             self.time_an_answer(state, steps);
@@ -271,7 +272,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Begins to measure the time until the acknowledgement of one of the publishes, unless a measurement is running.
     fn time_an_answer(&self, state: &mut SessionState, steps: &[Step<'_>]) {
         if let Some(connected) = state.attachment.connected_mut().filter(|connected| connected.ack_timer.is_none()) {
-            connected.ack_timer = AckTimer::sample(steps, self.acks.len());
+            connected.ack_timer = AckTimer::sample(steps, self.activity.acks.len());
         }
     }
 
@@ -297,7 +298,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Step::Publish { .. } => {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
                     arrivals.extend(rest.iter().take(burst).filter_map(arrival));
-                    let is_late = self.last_bytes == 0 && self.hub.is_stopping();
+                    let is_late = self.activity.last_bytes == 0 && self.hub.is_stopping();
                     let from = Publisher {
                         session: &self.session,
                         identity: &self.identity,
@@ -305,7 +306,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         is_late,
                         bridge: self.bridge,
                     };
-                    pipeline::publish(&self.hub, batch, &mut self.acks, &from, &arrivals);
+                    pipeline::publish(&self.hub, batch, &mut self.activity.acks, &from, &arrivals);
                 }
                 Step::Subscribe(packet) => {
                     let is_heavy = packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
@@ -328,9 +329,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             rest = rest.get(burst..).unwrap_or_default();
         }
         self.abandon(rest);
-        if !self.acks.is_empty() {
+        if !self.activity.acks.is_empty() {
             let mut state = self.session.lock();
-            if let Err(violation) = pipeline::write_acks(&self.hub, &mut self.acks, &mut state) {
+            if let Err(violation) = pipeline::write_acks(&self.hub, &mut self.activity.acks, &mut state) {
                 drop(state);
                 ending.get_or_insert_with(|| self.violated(&violation));
             }
@@ -358,12 +359,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let method = self.session.lock().machine.authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {
-                self.exchange = Some(Box::new(Exchange::begin(&self.hub, &method).map_err(ended)?));
+                self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub, &method).map_err(ended)?));
             }
-            ReasonCode::CONTINUE_AUTHENTICATION if self.exchange.is_some() => {}
+            ReasonCode::CONTINUE_AUTHENTICATION if self.activity.exchange.is_some() => {}
             _ => return Err(ended(ReasonCode::PROTOCOL_ERROR)),
         }
-        let Some(exchange) = &mut self.exchange else { return Ok(()) };
+        let Some(exchange) = &mut self.activity.exchange else { return Ok(()) };
         let data = outcome.properties.authentication_data().unwrap_or_default();
         let (reason, data) = match exchange.step(&self.hub, data).map_err(ended)? {
             Reply::Continue(data) => (ReasonCode::CONTINUE_AUTHENTICATION, data),
@@ -371,7 +372,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if self.identity.username.as_ref() != Some(&username) {
                     return Err(ended(ReasonCode::NOT_AUTHORIZED)); // the user cannot change
                 }
-                self.exchange = None;
+                self.activity.exchange = None;
                 (ReasonCode::SUCCESS, data)
             }
         };

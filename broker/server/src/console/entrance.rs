@@ -67,7 +67,7 @@ impl WebEntrance {
 
     /// Serves MQTT on a stream after a WebSocket handshake. A page never counts as a local program.
     pub fn serve_page<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S, peer: SocketAddr) {
-        let origin = Origin { is_local: false, ..Origin::new(&self.front, peer, Arc::clone(&self.listener)) };
+        let origin = Origin { is_local: false, ..Origin::new(&self.front.order, peer, Arc::clone(&self.listener)) };
         listener::admit(&self.front, WebSocket::new(stream), origin);
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, task::Waker};
 use primer::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 
-use crate::{access::Identity, inspect::traffic::AckTimer};
+use crate::{access::Identity, inspect::traffic::AckTimer, limits::IDLE_BYTES_MAX};
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
 #[derive(Debug)]
@@ -28,6 +28,10 @@ pub(crate) struct Connected {
     pub(crate) identity: Arc<Identity>,
     /// Waker of the connection while it sleeps.
     pub(crate) waker: Option<Waker>,
+    /// Bytes that the connection has read and written since the last sweep. Saturates.
+    recent_bytes: u16,
+    /// True between two turns of a connection that is not busy, and has nothing in progress.
+    pub(crate) is_idle: bool,
     /// Number of bytes that the connection has taken and not written yet.
     pub(crate) unwritten: usize,
     /// True while the socket is full. New output then does not wake the connection, because the socket will.
@@ -95,6 +99,20 @@ impl Attachment {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
     }
 
+    /// Counts bytes that the connection has read or written.
+    #[inline]
+    pub(crate) fn note_traffic(&mut self, bytes: usize) {
+        if let Self::Connected(connected) = self {
+            connected.recent_bytes = connected.recent_bytes.saturating_add(bytes.try_into().unwrap_or(u16::MAX));
+        }
+    }
+
+    /// Returns true if the session is free, or its connection [is idle](Connected::is_idle).
+    #[inline]
+    pub(crate) const fn is_unused(&self) -> bool {
+        matches!(self, Self::Free | Self::Connected(Connected { is_idle: true, .. }))
+    }
+
     /// Returns the reason for which the broker ends the connection, until the session is free again.
     pub(crate) const fn close_reason(&self) -> Option<ReasonCode> {
         match self {
@@ -129,6 +147,8 @@ impl Connected {
         Self {
             identity,
             waker: None,
+            recent_bytes: 0,
+            is_idle: false,
             unwritten: 0,
             is_blocked: false,
             gate: None,
@@ -142,5 +162,17 @@ impl Connected {
             expects_successor: false,
             announced_unix_ms: None,
         }
+    }
+
+    /// Forgets the recent traffic. Returns true if the connection was busy.
+    pub(crate) const fn forget_traffic(&mut self) -> bool {
+        let was_busy = self.is_busy();
+        self.recent_bytes = 0;
+        was_busy
+    }
+
+    /// Returns true if the connection has so much traffic that it should keep its memory between turns.
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.recent_bytes > IDLE_BYTES_MAX
     }
 }

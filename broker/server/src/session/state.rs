@@ -30,7 +30,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     task::Waker,
 };
@@ -90,7 +90,7 @@ pub(crate) struct SharedSession {
     is_online: AtomicBool,
     /// Number of messages that the session could send immediately at the last update: with QoS 0, and with QoS 1 and 2.
     /// Share groups select members by these numbers, without the lock.
-    room: [AtomicUsize; 2],
+    room: [AtomicU32; 2],
     /// Time of the last input from the client, in the node's milliseconds.
     heard_at_ms: AtomicU64,
     state: Mutex<Form>,
@@ -196,14 +196,14 @@ impl SharedSession {
     pub(crate) fn room(&self, qos: QoS) -> usize {
         let [at_most_once, at_least_once] = &self.room;
         let room = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
-        room.load(Ordering::Relaxed)
+        room.load(Ordering::Relaxed) as usize
     }
 
     /// Updates the numbers for [`Self::room`].
     pub(crate) fn note_room(&self, state: &SessionState) {
         let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
         let credit = if state.has_next() { 0 } else { state.machine.credit() };
-        for (room, now) in self.room.iter().zip([if is_open { usize::MAX } else { 0 }, credit]) {
+        for (room, now) in self.room.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
             room.store(now, Ordering::Relaxed);
         }
     }

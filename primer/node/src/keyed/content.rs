@@ -12,7 +12,7 @@ use primer_storage::PackedMap;
 
 use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
 use crate::{
-    budget::{Budget, Charge},
+    budget::{Budget, KeptCharge},
     journal::{
         Change, Destinations, Draft, Journal, Move, QueueId, StoreState, Stored, StoredMessage, Sync as StoreSync,
         Ticket, Whereabouts,
@@ -44,7 +44,7 @@ pub(super) struct Content {
     pub(super) bytes: usize,
     /// `Some` for a table that all nodes of a cluster share.
     pub(super) observer: Option<Observer>,
-    charge: Charge,
+    charge: KeptCharge,
     /// Queue in the store, from the first save on.
     pub(super) queue: Option<QueueId>,
     next_position: u64,

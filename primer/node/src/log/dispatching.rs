@@ -36,7 +36,7 @@ use super::{
     shared_log::{DispatcherInbox, SharedLog},
 };
 use crate::{
-    budget::Charge,
+    budget::KeptCharge,
     queue::{ConsumeOptions, DeadLetter, record::REASONS},
     system::{HashState, hash_state, random},
 };
@@ -51,7 +51,7 @@ struct GroupTask {
     log: Arc<SharedLog>,
     machine: Dispatching<Asker>,
     keys: HashState,
-    charge: Charge,
+    charge: KeptCharge,
     /// Held while acknowledgements are not committed.
     unfinished: Option<Arc<()>>,
 }
@@ -129,7 +129,7 @@ impl GroupTask {
             log: Arc::clone(log),
             machine,
             keys: hash_state(),
-            charge: Charge::default(),
+            charge: KeptCharge::default(),
             unfinished: None,
         };
         let (inbox, pulls) = mpsc::channel(PULLS_MAX);

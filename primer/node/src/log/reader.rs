@@ -33,7 +33,7 @@ use super::{
     shared_log::SharedLog,
 };
 use crate::{
-    budget::{Budget, Charge},
+    budget::{Budget, KeptCharge},
     clock::unix_ms_of,
     cluster::Confirmation,
 };
@@ -64,7 +64,7 @@ struct Records {
     seen: Option<SeenRecords>,
     /// Last record of a page of the log, also if the filter has left it out.
     anchor: Option<Anchor>,
-    charge: Option<(Arc<Budget>, Charge)>,
+    charge: Option<(Arc<Budget>, KeptCharge)>,
 }
 
 impl Drop for Records {
@@ -415,7 +415,7 @@ impl Reading {
     fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {
         let bytes = records.iter().map(|record| record.message().len()).sum();
         let charge = is_large(bytes).then(|| {
-            let mut charge = Charge::default();
+            let mut charge = KeptCharge::default();
             charge.keep(&self.logs.budget, bytes, 0);
             (Arc::clone(&self.logs.budget), charge)
         });

@@ -36,7 +36,7 @@ use super::{
     record,
 };
 use crate::{
-    budget::{Budget, Charge},
+    budget::{Budget, Charge, KeptCharge},
     clock::millis,
     definition::{Definition, Keeping},
     inner::Inner,
@@ -114,7 +114,7 @@ pub(crate) struct QueueState {
     pub(crate) reject_reason: Option<Box<str>>,
     /// Changes to be written to the store.
     pub(crate) draft: Draft,
-    pub(crate) charge: Charge,
+    pub(crate) charge: KeptCharge,
     /// Time for which the node's timer is set for this queue.
     pub(crate) armed_ms: u64,
     pub(crate) is_loading: bool,
@@ -184,7 +184,7 @@ impl SharedQueue {
             dead_letters: Vec::new(),
             reject_reason: None,
             draft: Draft::default(),
-            charge: Charge::default(),
+            charge: KeptCharge::default(),
             armed_ms: u64::MAX,
             is_loading: false,
             is_ended: false,

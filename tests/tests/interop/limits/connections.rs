@@ -7,7 +7,7 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Packet, Will, prop};
 use primer_harness::{Broker, Client, Raw, Received, Version};
 
-use super::{longest_stall_during, resident_megabytes};
+use super::{longest_stall_during, resident_bytes, resident_megabytes};
 
 #[test]
 fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
@@ -113,6 +113,48 @@ fn two_thousand_idle_connections_are_held_at_once() {
     assert_eq!(clients.last_mut().expect("a client").recv().text(), "to one");
     let took = begun.elapsed();
     assert!(took < Duration::from_secs(5), "a message to {count} clients took {took:?}");
+}
+
+/// Regression: after one message each way, a connection kept its empty queues, and took over 3 kB for good.
+#[test]
+fn a_connection_gives_its_memory_back_between_rare_messages() {
+    const COUNT: usize = 3_000;
+    assert!(raise_open_files(8_192) >= 2 * COUNT, "this machine allows too few open files to say anything");
+    let broker = Broker::with_args(&["--sys-interval", "0"]);
+    let connect_and_use = |n| {
+        let name = format!("sensor-{n}");
+        let mut client = Client::v5_with(broker.addr(), &name, |connect| connect.keep_alive(0));
+        client.subscribe(&name, 1);
+        client.publish(&name, "21.5", 1);
+        assert_eq!(client.recv().text(), "21.5");
+        client.ping();
+        client
+    };
+    // The first clients also pay for what all clients share.
+    let mut clients: Vec<Client> = (0..500).map(connect_and_use).collect();
+    let before = resident_bytes(&broker);
+    clients.extend((500..500 + COUNT).map(connect_and_use));
+    let bytes = resident_bytes(&broker).saturating_sub(before) / COUNT;
+    assert!(bytes < 2_500, "an idle connection with one subscription takes {bytes} bytes");
+}
+
+/// Regression: the keep alive was checked before the sockets were read, so all clients were disconnected.
+#[test]
+fn a_frozen_broker_keeps_the_clients_that_have_pinged_in_time() {
+    let mut broker = Broker::start();
+    let connect = |n| Client::v5_with(broker.addr(), &format!("sensor-{n}"), |connect| connect.keep_alive(3));
+    let mut clients: Vec<Client> = (0..20).map(connect).collect();
+    broker.pause();
+    std::thread::sleep(Duration::from_secs(3));
+    for client in &mut clients {
+        client.send(&wire::pingreq());
+    }
+    std::thread::sleep(Duration::from_secs(2));
+    broker.resume();
+    for client in &mut clients {
+        let answer = client.recv_other(primer_harness::TIMEOUT);
+        assert!(matches!(answer, Some(Packet::Pingresp)), "{answer:?}");
+    }
 }
 
 #[test]

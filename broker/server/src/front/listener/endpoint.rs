@@ -172,12 +172,12 @@ impl Accepted {
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
                 }
-                let origin = Origin::new(front, peer, listener);
+                let origin = Origin::new(&front.order, peer, listener);
                 origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
                 enter(front, Socket::new(stream), origin);
             }
             Self::Unix { stream, is_of_an_operator } => {
-                let origin = Origin::of_unix(front, is_of_an_operator, listener);
+                let origin = Origin::of_unix(&front.order, is_of_an_operator, listener);
                 origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
                 // Boxed like TLS and WebSocket, with which it then shares the code of a connection.
                 enter::<Box<dyn Stream>>(front, Box::new(stream), origin);

@@ -3,7 +3,7 @@
 mod bind;
 mod endpoint;
 mod heard;
-mod origin;
+pub(crate) mod origin;
 mod proxy;
 pub(crate) mod set;
 mod socket;
@@ -16,10 +16,13 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use self::heard::{Heard, Listened};
+use self::{
+    heard::{Heard, Listened},
+    origin::Counted,
+};
 use crate::{
     cluster::sessions::connecting,
-    connection::{Admitted, Connection},
+    connection::{Admitted, Connection, task::ConnectionTask},
     front::{Front, handshake, request::Refusal, transport::Tls},
     hub::Hub,
     limits,
@@ -28,7 +31,7 @@ use crate::{
 
 pub(crate) use self::{
     bind::{Listening, bind, bind_tcp, is_absent},
-    origin::{Counted, Listener, Origin, Stream},
+    origin::{Listener, Origin, Stream},
 };
 
 const DAY_S: u64 = 24 * 3600;
@@ -85,17 +88,17 @@ where
     let front = Arc::clone(front);
     let heard = Heard::default();
     let stream = Listened::new(stream, heard.clone());
-    tokio::spawn(async move {
+    primer::system::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
-        let entering = Box::pin(arrival.note_in(async {
+        let entering = arrival.note_in(async {
             tokio::select! {
                 biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
                 () = front.hub.stop.notified() => Ok(Err("the broker is stopping".to_owned())),
             }
-        }));
+        });
         match entering.await {
-            Ok(Ok((stream, origin))) => serve(front, stream, origin, counted, deadline).await,
+            Ok(Ok((stream, origin))) => serve(front, stream, origin, counted, deadline),
             Ok(Err(why)) => events::turned_away(&front.hub, peer, heard.has(), &why),
             Err(_) => events::turned_away(&front.hub, peer, heard.has(), &"no CONNECT in time"),
         }
@@ -109,7 +112,7 @@ where
 {
     if let Some(counted) = count(&front.hub, &origin.listener) {
         let deadline = Instant::now() + front.hub.options.connect_timeout;
-        tokio::spawn(serve(Arc::clone(front), stream, origin, counted, deadline));
+        serve(Arc::clone(front), stream, origin, counted, deadline);
     }
 }
 
@@ -123,24 +126,10 @@ fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted> {
     counted
 }
 
-/// Serves a connection from its first byte to its end. Opening and ending are boxed, so that an open connection uses no
-/// memory for them.
-fn serve<S>(
-    front: Arc<Front>,
-    stream: S,
-    origin: Origin,
-    counted: Counted,
-    deadline: Instant,
-) -> impl Future<Output = ()> + Send
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+/// Starts the task that serves a byte stream from its CONNECT to its end.
+fn serve<S: Stream + 'static>(front: Arc<Front>, stream: S, origin: Origin, counted: Counted, deadline: Instant) {
     let opening = Box::pin(open(front, stream, origin, counted, deadline));
-    async move {
-        let Some(mut connection) = opening.await else { return };
-        let ending = (&mut connection).await;
-        Box::pin(connection.finish(ending)).await;
-    }
+    tokio::spawn(ConnectionTask::Opening(opening));
 }
 
 /// Opens the session of a byte stream. Returns `None` if the handshake fails, or if another task takes the connection.
@@ -189,13 +178,8 @@ async fn open<S: Stream + 'static>(
     // The connection notices by itself if the stream has failed.
     let _ = timeout_at(deadline, stream.write_all(&[ACCEPTANCE])).await;
     let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
-    primer::system::spawn(serve_inflated(begin(hub, stream, admitted, counted).await));
+    tokio::spawn(ConnectionTask::Open(begin(hub, stream, admitted, counted).await));
     None
-}
-
-async fn serve_inflated(mut connection: Connection<Box<dyn Stream>>) {
-    let ending = (&mut connection).await;
-    connection.finish(ending).await;
 }
 
 /// Creates the connection of an admitted client, and announces it.

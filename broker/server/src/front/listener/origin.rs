@@ -15,8 +15,7 @@ use super::{heard::Heard, proxy};
 use crate::{
     access::{Identity, is_loopback},
     front::{
-        Front,
-        arrival::Arrival,
+        arrival::{Arrival, Order},
         transport::{
             ClientName, Tls, TlsError,
             tls::{ALPN_HTTP, ALPN_MQTT},
@@ -201,15 +200,15 @@ impl Origin {
         }
     }
 
-    pub(crate) fn new(front: &Front, peer: SocketAddr, listener: Arc<Listener>) -> Self {
-        let arrival = Arrival::new(&front.order);
+    pub(crate) fn new(order: &Arc<Order>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
+        let arrival = Arrival::new(order);
         Self { peer, listener, certified: None, is_local: is_loopback(peer), is_operator: false, arrival }
     }
 
     /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if root or the socket's owner connects.
-    pub(super) fn of_unix(front: &Front, is_of_an_operator: bool, listener: Arc<Listener>) -> Self {
+    pub(super) fn of_unix(order: &Arc<Order>, is_of_an_operator: bool, listener: Arc<Listener>) -> Self {
         let is_operator = is_of_an_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
-        Self { is_operator, ..Self::new(front, UNIX_PEER, listener) }
+        Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
     }
 
     /// Processes the layers before MQTT. The caller limits the time.

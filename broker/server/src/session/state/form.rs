@@ -1,16 +1,16 @@
-//! Small forms of a session while it is not locked (docs/decisions/0073).
+//! Small forms of a session while it is not locked (docs/decisions/0073 and 0086).
 //!
-//! Most sessions of a large site have no connection and no message. Their locks expand them and shrink them again, so
-//! no other module has to know the forms.
+//! Most sessions of a large site have no message, and an idle connection or none. Their locks expand them and shrink
+//! them again, so no other module has to know the forms.
 
 use std::{
-    mem::take,
+    mem::{replace, take},
     ops::{Deref, DerefMut},
     sync::Arc,
 };
 
 use parking_lot::MutexGuard;
-use primer::{cluster::Stamp, frontend::Charge};
+use primer::{cluster::Stamp, frontend::Charge, journal::QueueId};
 use primer_core::backlog::{Backlog, Bounds, Position};
 use primer_mqtt::session::HibernatedSession;
 
@@ -19,10 +19,11 @@ use crate::{
     access::Identity,
     inspect::traffic::{Traffic, Visit},
     session::{
-        attachment::Stage,
+        attachment::{Attachment, Stage},
         filters::Filters,
         party::Membership,
         replica::{SessionReplica, SmallReplica},
+        will::Will,
     },
 };
 
@@ -30,6 +31,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Form {
     Whole(Box<SessionState>),
+    Idle(Box<IdleSession>),
     Hibernated(Box<Hibernated>),
     Stub(Box<SessionStub>),
 }
@@ -39,6 +41,7 @@ impl Form {
     fn expand(&mut self, client_id: &Arc<str>) {
         match self {
             Self::Whole(_) => {}
+            Self::Idle(idle) => *self = Self::Whole(idle.expand(client_id)),
             Self::Hibernated(hibernated) => *self = Self::Whole(hibernated.expand(client_id)),
             Self::Stub(stub) => *self = Self::Whole(stub.expand(client_id)),
         }
@@ -63,18 +66,34 @@ struct Essentials {
     traffic: Traffic,
 }
 
-/// Session without a connection, a message or a will.
+/// Fields that a session without messages keeps, with or without a connection.
 #[derive(Debug)]
-pub(super) struct Hibernated {
+struct EmptySession {
     essentials: Essentials,
     machine: HibernatedSession,
-    replica: Option<Box<SmallReplica>>,
     durable: Option<Box<Durable>>,
-    ends_at_ms: u64,
     visit: Option<Visit>,
     /// Places of the last connection among the [`contenders`](SessionState::contenders).
     accepted: u64,
     answered: u64,
+}
+
+/// Session without a message, whose connection is idle.
+#[derive(Debug)]
+pub(super) struct IdleSession {
+    empty: EmptySession,
+    attachment: Attachment,
+    replica: Option<Box<SessionReplica>>,
+    will: Option<Box<Will>>,
+    will_queue: Option<QueueId>,
+}
+
+/// Session without a connection, a message or a will.
+#[derive(Debug)]
+pub(super) struct Hibernated {
+    empty: EmptySession,
+    replica: Option<Box<SmallReplica>>,
+    ends_at_ms: u64,
 }
 
 /// Session that [is a stub](SessionState::is_stub). It lacks what is left of past connections at this node.
@@ -106,13 +125,21 @@ impl<'s> SessionGuard<'s> {
     }
 
     #[cold]
+    #[inline(never)]
     fn shrink(&mut self) {
-        if let Some(stub) = SessionStub::take(self) {
-            *self.form = Form::Stub(stub);
-        } else if self.may_hibernate
-            && let Some(hibernated) = Hibernated::take(self)
+        let small = if self.is_free()
+            && let Some(stub) = SessionStub::take(self)
         {
-            *self.form = Form::Hibernated(hibernated);
+            Some(Form::Stub(stub))
+        } else if !self.may_hibernate {
+            None
+        } else if self.is_free() {
+            Hibernated::take(self).map(Form::Hibernated)
+        } else {
+            IdleSession::take(self).map(Form::Idle)
+        };
+        if let Some(small) = small {
+            *self.form = small;
         }
     }
 }
@@ -124,7 +151,7 @@ impl Deref for SessionGuard<'_> {
     fn deref(&self) -> &SessionState {
         match &*self.form {
             Form::Whole(state) => state,
-            Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
+            Form::Idle(_) | Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
         }
     }
 }
@@ -134,7 +161,7 @@ impl DerefMut for SessionGuard<'_> {
     fn deref_mut(&mut self) -> &mut SessionState {
         match &mut *self.form {
             Form::Whole(state) => state,
-            Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
+            Form::Idle(_) | Form::Hibernated(_) | Form::Stub(_) => unreachable!("a locked session is whole"),
         }
     }
 }
@@ -142,7 +169,7 @@ impl DerefMut for SessionGuard<'_> {
 impl Drop for SessionGuard<'_> {
     #[inline]
     fn drop(&mut self) {
-        if self.is_free() {
+        if self.attachment.is_unused() {
             self.shrink();
         }
     }
@@ -171,15 +198,15 @@ impl Essentials {
             ends_at_ms: _,
             visit: _,
             contenders: _,
+            attachment: _,
+            will: _,
+            will_queue: _,
             // These are known, empty or without a meaning in a small form.
             client_id: _,
             outbox: _,
-            attachment: _,
             stage: _,
             replays: _,
             receiving: _,
-            will: _,
-            will_queue: _,
             will_due_ms: _,
             marks: _,
             ages: _,
@@ -225,43 +252,81 @@ impl Essentials {
     }
 }
 
-impl Hibernated {
-    /// Takes the fields of a free session; `None` if it has more than this form can hold.
-    fn take(state: &mut SessionState) -> Option<Box<Self>> {
-        let has_messages = !state.queue.is_blank() || !state.replays.is_empty();
-        let has_will = state.will.is_some() || state.will_queue.is_some();
+impl EmptySession {
+    /// Returns true if no message, exchange or opening of the session would be lost in this form.
+    fn can_hold(state: &SessionState) -> bool {
+        let has_messages = !state.queue.is_blank() || !state.replays.is_empty() || !state.machine.is_idle();
         let is_opening = !state.is_established() || !state.contenders.waiting.is_empty();
         // The inlet of a bridge has these without a connection.
         let has_answers = state.marks.is_some() || !state.outbox.is_empty();
-        if has_messages || has_will || is_opening || has_answers {
-            return None;
-        }
-        let machine = state.machine.to_hibernated()?;
-        let replica = match &mut state.replica {
-            Some(replica) => Some(Box::new(replica.hibernate()?)),
-            None => None,
-        };
-        Some(Box::new(Self {
+        !(has_messages || is_opening || has_answers)
+    }
+
+    fn take(state: &mut SessionState) -> Self {
+        Self {
             essentials: Essentials::take(state),
-            machine,
-            replica,
+            machine: take(&mut state.machine).hibernate(),
             durable: state.durable.take(),
-            ends_at_ms: state.ends_at_ms,
             visit: state.visit,
             accepted: state.contenders.accepted,
             answered: state.contenders.answered,
+        }
+    }
+
+    fn expand(&mut self, client_id: &Arc<str>, replica: Option<Box<SessionReplica>>) -> Box<SessionState> {
+        let mut state = self.essentials.expand(client_id, replica);
+        state.machine = take(&mut self.machine).into();
+        state.durable = self.durable.take();
+        state.visit = self.visit;
+        state.contenders.accepted = self.accepted;
+        state.contenders.answered = self.answered;
+        state
+    }
+}
+
+impl IdleSession {
+    /// Takes the fields of a connected session; `None` if it has more than this form can hold.
+    fn take(state: &mut SessionState) -> Option<Box<Self>> {
+        if !EmptySession::can_hold(state) {
+            return None;
+        }
+        Some(Box::new(Self {
+            empty: EmptySession::take(state),
+            attachment: replace(&mut state.attachment, Attachment::Free),
+            replica: state.replica.take(),
+            will: state.will.take(),
+            will_queue: state.will_queue,
         }))
     }
 
     #[cold]
     fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
-        let mut state = self.essentials.expand(client_id, self.replica.as_deref_mut().map(SmallReplica::expand));
-        state.machine = self.machine.into();
-        state.durable = self.durable.take();
+        let mut state = self.empty.expand(client_id, self.replica.take());
+        state.attachment = replace(&mut self.attachment, Attachment::Free);
+        state.will = self.will.take();
+        state.will_queue = self.will_queue;
+        state
+    }
+}
+
+impl Hibernated {
+    /// Takes the fields of a free session; `None` if it has more than this form can hold.
+    fn take(state: &mut SessionState) -> Option<Box<Self>> {
+        let has_will = state.will.is_some() || state.will_queue.is_some();
+        if has_will || !EmptySession::can_hold(state) {
+            return None;
+        }
+        let replica = match &mut state.replica {
+            Some(replica) => Some(Box::new(replica.hibernate()?)),
+            None => None,
+        };
+        Some(Box::new(Self { empty: EmptySession::take(state), replica, ends_at_ms: state.ends_at_ms }))
+    }
+
+    #[cold]
+    fn expand(&mut self, client_id: &Arc<str>) -> Box<SessionState> {
+        let mut state = self.empty.expand(client_id, self.replica.as_deref_mut().map(SmallReplica::expand));
         state.ends_at_ms = self.ends_at_ms;
-        state.visit = self.visit;
-        state.contenders.accepted = self.accepted;
-        state.contenders.answered = self.answered;
         state
     }
 }
@@ -288,7 +353,10 @@ mod tests {
     use primer_mqtt::codec::packet::PacketId;
 
     use super::*;
-    use crate::session::SharedSession;
+    use crate::{
+        access::Standing,
+        session::{SharedSession, attachment::Connected},
+    };
 
     fn offline_session() -> SharedSession {
         let session =
@@ -315,6 +383,46 @@ mod tests {
         assert!(is_hibernated(&session));
         assert!(size_of::<Hibernated>() <= 256, "{} bytes", size_of::<Hibernated>());
         assert_eq!(format!("{:?}", *session.lock()), before);
+    }
+
+    fn idle_session() -> SharedSession {
+        let session = offline_session();
+        let identity = Identity {
+            client_id: "pump".into(),
+            username: None,
+            peer: ([10, 0, 0, 7], 40_000).into(),
+            standing: Standing::Claimed,
+            is_local: false,
+            is_certified: false,
+            allow_anonymous: None,
+            is_operator: false,
+            grant: None,
+        };
+        let mut connected = Connected::new(Arc::new(identity), 90_000);
+        connected.is_idle = true;
+        session.lock().attachment = Attachment::Connected(connected);
+        session
+    }
+
+    #[test]
+    fn the_session_of_an_idle_connection_takes_328_bytes_and_wakes_up_as_it_was() {
+        let session = idle_session();
+        let mut state = session.lock();
+        state.queue.skip_to(Position(7));
+        state.will_queue = Some(QueueId(8));
+        state.contenders.accepted = 9;
+        let before = format!("{:?}", *state);
+        drop(state);
+        assert!(matches!(*session.state.lock(), Form::Idle(_)));
+        assert!(size_of::<IdleSession>() <= 328, "{} bytes", size_of::<IdleSession>());
+        assert_eq!(format!("{:?}", *session.lock()), before);
+    }
+
+    #[test]
+    fn output_for_an_idle_connection_stays_until_the_connection_wakes() {
+        let session = idle_session();
+        session.lock().outbox.push(0xD0);
+        assert_eq!(session.lock().outbox, [0xD0]);
     }
 
     #[test]

@@ -233,7 +233,7 @@ impl SessionState {
     }
 
     /// Removes a message from the queue for good.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_out(&mut self, position: Position) -> Option<Queued> {
         let item = self.queue.ack(position)?;
         if let Some(replica) = &mut self.replica {

@@ -1,0 +1,123 @@
+//! Input, output and answers that a connection has in progress. An idle connection has none, and no memory for them
+//! (docs/decisions/0086).
+
+use std::{
+    ops::{Deref, DerefMut},
+    pin::Pin,
+    sync::Arc,
+};
+
+use primer::{cluster::Confirmation, journal::CommitId};
+use primer_core::{commit::PendingAck, pending::Pending};
+use tokio::time::Sleep;
+
+use super::{input::InputCharges, unconfirmed::Unconfirmed};
+use crate::{front::authentication::Exchange, limits::LAST_BYTES_MAX, publish::ack_collector::Acks};
+
+/// Work in progress of a connection.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    /// Received bytes that are not handled yet, usually the start of an incomplete packet.
+    pub(super) pending: Vec<u8>,
+    /// Output taken from the session, partly written.
+    pub(super) writing: Vec<u8>,
+    pub(super) written: usize,
+    /// Answers of other nodes that `writing` waits for.
+    pub(super) gate: Option<Arc<Confirmation>>,
+    /// True if the stream may still buffer written bytes.
+    pub(super) is_unflushed: bool,
+    pub(super) is_blocked: bool,
+    /// Reason why the socket cannot be written to any more.
+    pub(super) lost_because: Option<String>,
+    pub(super) acks: Acks,
+    /// Acknowledgements that wait for the store, by the commit of their publishes.
+    pub(super) awaiting: Pending<CommitId, Vec<PendingAck>>,
+    /// Publishes and subscriptions that wait for other nodes; `None` if there are none.
+    pub(super) unconfirmed: Option<Box<Unconfirmed>>,
+    pub(super) exchange: Option<Box<Exchange>>,
+    /// True if `pending` may have complete packets, received with the CONNECT or deferred in favour of
+    /// other connections.
+    pub(super) has_rest: bool,
+    /// Bytes that may still be read once the connection has to end.
+    pub(super) last_bytes: usize,
+    /// Timer for the last input of a client that has connected again, or seems silent.
+    pub(super) last_wait: Option<Pin<Box<Sleep>>>,
+    /// Charges for `pending`; `None` as long as each read has ended with a whole packet.
+    pub(super) charges: Option<Box<InputCharges>>,
+}
+
+impl Activity {
+    /// Returns true if a new activity could take the place of this one.
+    pub(super) fn is_finished(&self) -> bool {
+        // All fields are named, so that a new one cannot be forgotten.
+        let Self {
+            pending,
+            writing,
+            written: _,
+            gate,
+            is_unflushed,
+            is_blocked,
+            lost_because,
+            acks,
+            awaiting,
+            unconfirmed,
+            exchange,
+            has_rest,
+            last_bytes,
+            last_wait,
+            charges,
+        } = self;
+        let is_charged = charges.as_ref().is_some_and(|charges| charges.node.bytes() > 0);
+        let has_input = !pending.is_empty() || *has_rest || is_charged;
+        let is_gated = gate.as_ref().is_some_and(|gate| !gate.is_complete());
+        let has_output = !writing.is_empty() || is_gated || *is_unflushed || *is_blocked;
+        let owes_answers = !acks.is_empty() || !awaiting.is_empty() || unconfirmed.is_some() || exchange.is_some();
+        let is_ending = lost_because.is_some() || *last_bytes < LAST_BYTES_MAX || last_wait.is_some();
+        !(has_input || has_output || owes_answers || is_ending)
+    }
+}
+
+/// Place for the [`Activity`] of a connection. It is filled throughout each turn, and vacant while the connection is
+/// idle.
+#[derive(Debug)]
+pub(super) struct ActivitySlot(Option<Box<Activity>>);
+
+impl ActivitySlot {
+    /// Creates a filled slot. `pending` is input that is not handled yet.
+    pub(super) fn new(pending: Vec<u8>) -> Self {
+        let has_rest = !pending.is_empty();
+        Self(Some(Box::new(Activity { pending, has_rest, last_bytes: LAST_BYTES_MAX, ..Activity::default() })))
+    }
+
+    /// Drops the activity, which must be finished.
+    #[cold]
+    pub(super) fn vacate(&mut self) {
+        assert!(self.is_finished(), "work in progress would be lost");
+        self.0 = None;
+    }
+
+    /// Removes the charges for unhandled input. May be called between turns.
+    pub(super) fn take_charges(&mut self) -> Option<Box<InputCharges>> {
+        self.0.as_mut()?.charges.take()
+    }
+
+    pub(super) const fn is_vacant(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl Deref for ActivitySlot {
+    type Target = Activity;
+
+    #[inline]
+    fn deref(&self) -> &Activity {
+        self.0.as_ref().expect("the slot is filled during a turn")
+    }
+}
+
+impl DerefMut for ActivitySlot {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Activity {
+        self.0.as_mut().expect("the slot is filled during a turn")
+    }
+}

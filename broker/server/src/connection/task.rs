@@ -1,0 +1,46 @@
+//! Task of a connection, from its first byte to its end.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Connection;
+
+/// Future of a connection's task.
+///
+/// An `async` block would be larger than the [`Connection`], and tokio rounds the size of a task up to a multiple of
+/// 128 bytes. Opening and closing are boxed, so that an open connection uses no memory for them.
+pub(crate) enum ConnectionTask<S> {
+    /// The handshake, which gives `None` if there is nothing to serve.
+    Opening(Pin<Box<dyn Future<Output = Option<Connection<S>>> + Send>>),
+    Open(Connection<S>),
+    Closing(Pin<Box<dyn Future<Output = ()> + Send>>),
+    Closed,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Future for ConnectionTask<S> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let task = self.get_mut();
+        loop {
+            match task {
+                Self::Opening(opening) => {
+                    let opened = ready!(opening.as_mut().poll(cx));
+                    *task = opened.map_or(Self::Closed, Self::Open);
+                }
+                Self::Open(connection) => {
+                    let Err(ending) = connection.drive(cx) else { return Poll::Pending };
+                    if let Self::Open(connection) = std::mem::replace(task, Self::Closed) {
+                        *task = Self::Closing(Box::pin(connection.finish(ending)));
+                    }
+                }
+                Self::Closing(closing) => return closing.as_mut().poll(cx),
+                Self::Closed => return Poll::Ready(()),
+            }
+        }
+    }
+}
