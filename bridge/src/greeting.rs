@@ -3,6 +3,7 @@
 use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use primer_broker::bridging::{BrokerName, VIA};
+use primer_core::sort;
 use primer_dial::{Link, Server, deflate, tls};
 use primer_mqtt::{
     ReasonCode, Version,
@@ -145,7 +146,7 @@ impl Caller<'_> {
     /// Connects in the first dialect that the remote takes, beginning with `known`, which has worked before.
     pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, String> {
         let mut dialects = self.dialects();
-        dialects.sort_by_key(|dialect| Some(*dialect) != known);
+        sort::by_key(&mut dialects, |dialect| Some(*dialect) != known);
         let (opened, was_closed) = self.descend(&dialects, known).await?;
         if !was_closed {
             return Ok(opened);

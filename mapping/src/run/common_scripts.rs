@@ -27,7 +27,7 @@ impl CommonValues for CommonScripts {
         let name = key.to_owned();
         let runtime = shared.runtime.clone();
         let _context = runtime.enter();
-        primer::system::spawn_blocking(move || {
+        let compiling = primer::system::spawn_blocking(move || {
             let mut active = shared.active.lock();
             // Read under the lock, so that the last of several changes counts.
             let text = shared
@@ -45,5 +45,6 @@ impl CommonValues for CommonScripts {
                 None => tracing::info!("Took over the script {name}, which another node has changed or removed"),
             }
         });
+        drop(compiling); // goes on by itself
     }
 }

@@ -115,7 +115,7 @@ impl App {
     ) -> Result<T, ApiError> {
         let permit = Arc::clone(&self.walks).acquire_owned().await;
         let console = self.console.clone();
-        tokio::task::spawn_blocking(move || {
+        primer::system::spawn_blocking(move || {
             let _permit = permit;
             work(&console)
         })

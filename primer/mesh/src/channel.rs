@@ -70,7 +70,15 @@ impl<R: Request> Encoded<R> {
     /// Takes the bytes of a request.
     #[must_use]
     pub fn of_bytes(payload: &[u8]) -> Self {
-        Self(Message::new(&Parts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
+        Self::on_channel(R::CHANNEL, payload)
+    }
+}
+
+impl<R> Encoded<R> {
+    /// Takes the bytes of a request whose type is used on several channels.
+    #[must_use]
+    pub fn on_channel(channel: &str, payload: &[u8]) -> Self {
+        Self(Message::new(&Parts { topic: channel, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
     }
 
     /// Returns the length of the request.

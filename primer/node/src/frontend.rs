@@ -58,11 +58,21 @@ pub use crate::{
 /// # Errors
 /// Returns the error of the command, or [`ErrorCode::NotFound`] if the node has no handler for it.
 pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
-    let missing = || CommandError::not_found(format!("this broker runs without {}", C::HANDLER));
-    let handler = node.backend().commands(C::HANDLER).ok_or_else(missing)?;
-    let fields = if let Value::Object(fields) = write_json(&request)? { fields } else { Map::new() };
-    let answer = handler.carry_out(C::NAME, fields, Call { caller: None, room }).await?;
+    let answer = call_with_json(node, C::HANDLER, C::NAME, write_json(&request)?, room).await?;
     serde_json::from_value(answer).map_err(|error| CommandError::unavailable(format!("cannot read JSON: {error}")))
+}
+
+async fn call_with_json(
+    node: &Node,
+    handler: &str,
+    command: &str,
+    request: Value,
+    room: usize,
+) -> Result<Value, CommandError> {
+    let missing = || CommandError::not_found(format!("this broker runs without {handler}"));
+    let commands = node.backend().commands(handler).ok_or_else(missing)?;
+    let fields = if let Value::Object(fields) = request { fields } else { Map::new() };
+    commands.carry_out(command, fields, Call { caller: None, room }).await
 }
 
 /// Waits until the changes of a command are durable.

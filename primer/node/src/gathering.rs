@@ -1,7 +1,9 @@
 //! One call to all brokers of a cluster, for an answer about the whole cluster (docs/decisions/0079).
 
+use tokio::task::JoinHandle;
+
 use crate::{
-    cluster::{Call, Cluster, Replies},
+    cluster::{Call, Cluster, Replies, calls::EncodedCall},
     commands::CommandError,
     limits::CALL_PATIENCE,
     node::Backend,
@@ -11,9 +13,27 @@ use crate::{
 impl Backend<'_> {
     /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
     pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
+        let tasks = self.begin_calls(&EncodedCall::new(call), &is_wanted);
         let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
-        let Some(cluster) = self.node.cluster().filter(|cluster| !cluster.has_ended()) else { return replies };
+        for (name, task) in tasks {
+            let json = task.await.ok().flatten();
+            match json.and_then(|json| serde_json::from_slice(&json).ok()) {
+                Some(reply) => replies.by_node.push((name, reply)),
+                None => replies.missing.push(name),
+            }
+        }
+        replies.missing.sort_unstable();
+        replies
+    }
+
+    /// Starts a task for each wanted broker. Returns the names, each with the task that gives the JSON of the reply.
+    fn begin_calls(
+        self,
+        call: &EncodedCall,
+        is_wanted: &dyn Fn(&str) -> bool,
+    ) -> Vec<(String, JoinHandle<Option<Vec<u8>>>)> {
         let mut tasks = Vec::new();
+        let Some(cluster) = self.node.cluster().filter(|cluster| !cluster.has_ended()) else { return tasks };
         for peer in cluster.brokers() {
             let name = peer.member.name.clone();
             if peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&name) {
@@ -22,14 +42,7 @@ impl Backend<'_> {
                 tasks.push((name, task));
             }
         }
-        for (name, task) in tasks {
-            match task.await {
-                Ok(Some(reply)) => replies.by_node.push((name, reply)),
-                _ => replies.missing.push(name),
-            }
-        }
-        replies.missing.sort();
-        replies
+        tasks
     }
 
     /// Returns the replies of all brokers, or of the broker `only`. `own` is the reply of this node, and comes first.
@@ -59,21 +72,30 @@ impl Backend<'_> {
         only: Option<&str>,
         own: impl Future<Output = Option<C::Reply>>,
     ) -> Result<Replies<C::Reply>, CommandError> {
-        let replies = if let Some(other) = only.filter(|only| *only != name) {
-            self.call_others(call, |node| node == other).await
+        let other = only.filter(|only| *only != name);
+        let others = self.call_others(call, |node| only.is_none() || other == Some(node));
+        let replies = if other.is_some() {
+            others.await
         } else {
-            let (mut replies, reply) = tokio::join!(biased; self.call_others(call, |_| only.is_none()), own);
+            let (mut replies, reply) = tokio::join!(biased; others, own);
             match reply {
                 Some(reply) => replies.by_node.insert(0, (name.to_owned(), reply)),
                 None => replies.missing.push(name.to_owned()),
             }
             replies
         };
-        let Some(only) = only.filter(|_| replies.by_node.is_empty()) else { return Ok(replies) };
-        let only = format!("{only:.300}");
-        Err(match replies.missing.is_empty() {
-            true => CommandError::not_found(format!("there is no node {only:?}: see `primer cluster status`")),
-            false => CommandError::unavailable(format!("the node {only:?} does not answer: ask it directly")),
-        })
+        match only {
+            Some(only) if replies.by_node.is_empty() => Err(no_reply(only, &replies.missing)),
+            _ => Ok(replies),
+        }
+    }
+}
+
+/// Returns the error for a node that was called alone, and has not replied.
+fn no_reply(node: &str, missing: &[String]) -> CommandError {
+    let node = format!("{node:.300}");
+    match missing.is_empty() {
+        true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
+        false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
     }
 }

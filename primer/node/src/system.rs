@@ -7,6 +7,7 @@
 //! so no function has to pass it on.
 
 use std::{
+    any::Any,
     cell::RefCell,
     hash::{BuildHasher, RandomState},
     io,
@@ -19,7 +20,10 @@ use std::{
 use foldhash::SharedSeed;
 pub use foldhash::quality::SeedableRandomState as HashState;
 use primer_storage::{Disk, Loader, OpenError, Opened, Options, Report, Store, StoreState, Stored, Writer};
-use tokio::{runtime::Handle, task::JoinHandle};
+use tokio::{
+    runtime::Handle,
+    task::{JoinError, JoinHandle},
+};
 
 /// Replacement for the operating system in a simulation.
 pub trait System {
@@ -122,11 +126,19 @@ pub fn spawn_on<R: Send + 'static>(
 
 /// Runs `work` on a thread that may block. In a simulation, the work is an ordinary task that takes no time.
 ///
+/// The work begins at once, and goes on if the future is dropped. The future fails if the work panics.
+///
 /// # Panics
 /// Panics outside of a tokio runtime.
-pub fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
-    // Boxed, so that the program has tokio's tasks once for each result and not for each closure.
-    let work: Box<dyn FnOnce() -> R + Send> = Box::new(work);
+pub fn spawn_blocking<R: Send + 'static>(
+    work: impl FnOnce() -> R + Send + 'static,
+) -> impl Future<Output = Result<R, JoinError>> + Send {
+    // Both types are erased, so that the program has tokio's code for such tasks only once.
+    let task = spawn_erased(Box::new(move || Box::new(work())));
+    async move { Ok(*task.await?.downcast().expect("the work has returned this type")) }
+}
+
+fn spawn_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
     if simulated().is_some() { spawn(async move { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 

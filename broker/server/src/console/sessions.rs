@@ -7,7 +7,7 @@ use primer_core::{
     address::FilterAddress,
     backlog::{Item, Left, Position},
     message::Message,
-    topic,
+    sort, topic,
 };
 use primer_mqtt::{
     ReasonCode,
@@ -171,7 +171,7 @@ impl Console {
                     message: schema::message(&one.content, u64::MAX)?,
                 })
             }));
-            page.sort_by_key(|one| one.position);
+            sort::by_key(&mut page, |one| one.position);
         }
         Some((page, next))
     }
@@ -316,7 +316,7 @@ impl Console {
 
     fn in_order(&self) -> Vec<Arc<SharedSession>> {
         let mut all = self.hub.registry.all();
-        all.sort_by_cached_key(|session| session.key.0);
+        sort::by_key(&mut all, |session| session.key.0);
         all
     }
 

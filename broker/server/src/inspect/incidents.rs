@@ -10,6 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{drops::Reason, frontend::Clock};
+use primer_core::sort;
 
 use super::model::{Incident, Kind, Severity, cut};
 use crate::{
@@ -181,7 +182,7 @@ impl Incidents {
         for ring in &self.rings {
             all.extend(ring.lock().entries.iter().rev().filter(|one| is_wanted(one)).take(each_max).cloned());
         }
-        all.sort_by_key(|one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
+        sort::by_key(&mut all, |one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
         all
     }
 }

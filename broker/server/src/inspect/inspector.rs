@@ -11,6 +11,7 @@ use primer::{
     cluster::{Call, Cluster, Peer, Replies},
     frontend::CommandError,
 };
+use primer_core::sort;
 
 use super::{
     flows::rejoined,
@@ -66,14 +67,14 @@ impl Inspector {
     /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
     pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
         let Replies { mut by_node, missing } = self.ask(question.clone(), None).await?;
-        by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
+        sort::by_key(&mut by_node, |(_, WhyReply { has_session, why })| {
             let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
             Reverse((*has_session, last.map(|last| last.unix_ms)))
         });
         let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
         let mut all = parts.next().ok_or_else(CommandError::stopping)?;
         all.incidents.extend(parts.flat_map(|part| part.incidents));
-        all.incidents.sort_by_key(|one| Reverse(one.unix_ms));
+        sort::by_key(&mut all.incidents, |one| Reverse(one.unix_ms));
         Ok(Why { missing, ..all })
     }
 
@@ -92,7 +93,7 @@ impl Inspector {
             all.extend(part.into_iter().map(|one| Incident { node: node.clone(), ..one }));
         }
         if needs_sorting {
-            all.sort_by_key(|one| Reverse(one.unix_ms));
+            sort::by_key(&mut all, |one| Reverse(one.unix_ms));
         }
         all.truncate(limit);
         Ok((all, missing))
@@ -105,7 +106,7 @@ impl Inspector {
         let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
         let count = by_node.iter().map(|(_, part)| part.count).fold(0, usize::saturating_add);
         let mut all: Vec<_> = by_node.into_iter().flat_map(|(_, part)| part.entries).collect();
-        all.sort_by(|(a, _), (b, _)| b.cmp(a));
+        sort::by(&mut all, |(a, _), (b, _)| b.cmp(a));
         let entries = all.into_iter().skip(selection.skip).take(selection.limit).map(|(_, entry)| entry).collect();
         Ok(AuditPage { entries, count, missing })
     }
@@ -118,7 +119,7 @@ impl Inspector {
             all.lines.extend(part.lines);
             all.left_out = all.left_out.saturating_add(part.left_out);
         }
-        all.lines.sort_by_key(|(unix_ms, _)| *unix_ms);
+        sort::by_key(&mut all.lines, |(unix_ms, _)| *unix_ms);
         Ok(all)
     }
 

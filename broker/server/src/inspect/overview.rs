@@ -11,7 +11,10 @@ use primer::{
     info::{GroupInfo, QueueInfo},
     journal::Figures,
 };
-use primer_core::address::{Dialect, FilterAddress};
+use primer_core::{
+    address::{Dialect, FilterAddress},
+    sort,
+};
 use tokio::{
     sync::Mutex,
     task::yield_now,
@@ -320,6 +323,6 @@ fn first<'r, T: Clone + 'r>(
         rows.select_nth_unstable_by(limit, &order);
         rows.truncate(limit);
     }
-    rows.sort_unstable_by(order);
+    sort::by(&mut rows, order);
     rows.into_iter().cloned().collect()
 }

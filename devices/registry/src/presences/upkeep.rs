@@ -1,7 +1,10 @@
 //! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
 
 use primer::cluster::{Cluster, Peer};
-use primer_core::shares::{PartyId, Shares};
+use primer_core::{
+    shares::{PartyId, Shares},
+    sort,
+};
 use primer_devices::{
     presence::{Link, Presence},
     sparkplug,
@@ -214,7 +217,7 @@ impl Presences {
         let mut of_offline = Shares::new();
         offline.iter().for_each(|one| of_offline.add(one.party, 1));
         let greedy = of_offline.greedy(offline.len()).map(|(party, _)| party);
-        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
+        sort::by_key(&mut offline, |one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
         offline.into_iter().map(|one| one.id).collect()
     }
 

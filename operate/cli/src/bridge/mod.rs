@@ -108,7 +108,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
         }
         BridgeCommand::Show(Show { check, node, bridge: Named { name, target } }) => {
             let bridge = control::call(&target, &GetBridge { name, node })?;
-            let definition = control::read(&bridge.definition.clone().into())?;
+            let definition = control::read(bridge.definition.clone().into())?;
             is_in_trouble = check && has_trouble(&bridge.status);
             control::print(&target, &bridge, |bridge| {
                 format!("{}{}", show::bridge(&bridge.status, &definition), missing_nodes(&bridge.missing))

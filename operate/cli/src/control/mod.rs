@@ -105,15 +105,15 @@ impl Control {
 
     /// Sends one command to the broker, and returns the answer.
     pub(crate) fn call<C: Command>(&mut self, request: &C) -> anyhow::Result<C::Answer> {
-        let mut fields = serde_json::to_value(request)?;
-        // An older broker refuses a field that it does not know, also without a value.
-        fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
-        read(&self.ask(C::HANDLER, C::NAME, fields)?)
+        let fields = serde_json::to_value(request)?;
+        read(self.ask(C::HANDLER, C::NAME, fields)?)
     }
 
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
     fn ask(&mut self, handler: &'static str, command: &str, mut fields: Value) -> anyhow::Result<Value> {
         self.asked += 1;
+        // An older broker refuses a field that it does not know, also without a value.
+        fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
         fields["command"] = command.into();
         let topic = format!("$CONTROL/{handler}/v1");
         let response = format!("{topic}/response");
@@ -185,8 +185,13 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
 
 /// Sends one command to the broker, and returns the answer.
 pub(crate) fn call<C: Command>(target: &Target, request: &C) -> anyhow::Result<C::Answer> {
+    let fields = serde_json::to_value(request)?;
+    read(ask_once(target, C::HANDLER, C::NAME, fields)?)
+}
+
+fn ask_once(target: &Target, handler: &'static str, command: &str, fields: Value) -> anyhow::Result<Value> {
     let mut control = Control::open(target)?;
-    let answer = control.call(request)?;
+    let answer = control.ask(handler, command, fields)?;
     control.end()?;
     Ok(answer)
 }
@@ -201,8 +206,8 @@ pub(crate) fn show<C: Command>(
 }
 
 /// Reads an answer into its type.
-pub(crate) fn read<T: DeserializeOwned>(data: &Value) -> anyhow::Result<T> {
-    T::deserialize(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
+pub(crate) fn read<T: DeserializeOwned>(data: Value) -> anyhow::Result<T> {
+    serde_json::from_value(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
 }
 
 /// Turns the error of a closed standard output into success.

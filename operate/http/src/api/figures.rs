@@ -11,6 +11,7 @@ use primer_broker::{
     console::Replies,
     inspect::model::{Finding, ListenerRow},
 };
+use primer_core::sort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
@@ -349,7 +350,7 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
             }
         }
     }
-    all.sort_by_key(|one| Reverse((one.until_unix_ms, one.finding.severity)));
+    sort::by_key(&mut all, |one| Reverse((one.until_unix_ms, one.finding.severity)));
     all
 }
 

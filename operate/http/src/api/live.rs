@@ -20,7 +20,6 @@ use primer_broker::inspect::{
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, OwnedSemaphorePermit},
-    task::spawn_blocking,
     time::{Instant, sleep},
 };
 use utoipa::IntoParams;
@@ -97,7 +96,7 @@ impl LastFrame {
             });
             // Viewers order the frames by the uptime, which therefore is always that of this node.
             let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
-            *last = spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
+            *last = primer::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
         }
         Arc::clone(&last)
     }

@@ -23,7 +23,7 @@ use serde::{
     Deserialize, Serialize,
     de::{DeserializeOwned, IgnoredAny},
 };
-use tokio::{sync::OwnedSemaphorePermit, task::spawn_blocking, time::timeout};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use utoipa::ToSchema;
 
 use super::{
@@ -217,7 +217,7 @@ async fn send(
     let begin = move || {
         decode(&bytes).map(|all| (all.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>(), permits))
     };
-    let (begun, _permits) = spawn_blocking(begin).await??;
+    let (begun, _permits) = primer::system::spawn_blocking(begin).await??;
     Ok(join_all(begun.into_iter().map(|one| async { one?.await })).await)
 }
 

@@ -18,7 +18,6 @@ use primer_mapping::{RuleStats, commands::GetStats};
 use primer_registry::{commands::StatDevices, status::DeviceCounts};
 use tokio::{
     sync::{Notify, watch},
-    task::spawn_blocking,
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
@@ -107,7 +106,7 @@ impl Monitor {
                     Process::read(),
                 )
             };
-            let Ok((queues, mut now, process)) = spawn_blocking(walk).await else { return };
+            let Ok((queues, mut now, process)) = primer::system::spawn_blocking(walk).await else { return };
             let alarms = console.alarms(&now, &older).await;
             let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);

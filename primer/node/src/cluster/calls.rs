@@ -3,11 +3,16 @@
 //! The receiver confirms a call at once, and sends the reply later as a request of its own. Both are JSON, so that a
 //! new version can add fields.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use primer_mesh::{channel::Request, id::NodeId, queue::query::Begun};
+use primer_mesh::{
+    channel::{Encoded, Request},
+    id::NodeId,
+    queue::query::Begun,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
@@ -34,25 +39,33 @@ pub struct Replies<R> {
     pub missing: Vec<String>,
 }
 
+/// A [`Call`] without its type, so that the program has the code that sends calls only once.
+#[derive(Debug, Clone)]
+pub(crate) struct EncodedCall {
+    channel: &'static str,
+    json: Box<RawValue>,
+}
+
+impl EncodedCall {
+    pub(crate) fn new<C: Call>(call: &C) -> Self {
+        Self { channel: C::CHANNEL, json: to_raw_value(call).unwrap_or_default() }
+    }
+}
+
+/// Call on its way.
 #[derive(Serialize, Deserialize)]
-struct NumberedCall<C> {
+struct NumberedCall<'a> {
     from: u64,
     number: u64,
-    call: C,
+    #[serde(borrow)]
+    call: &'a RawValue,
 }
 
-impl<C: Call> Request for NumberedCall<C> {
-    const CHANNEL: &'static str = C::CHANNEL;
-    type Answer = Begun;
+/// Function that begins to answer the JSON of a call; `None` if the call is damaged.
+type CallHandler = dyn Fn(&[u8]) -> Option<Replying> + Send + Sync;
 
-    fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
-    }
-}
+/// Future with the JSON of a reply; `None` if the node cannot reply.
+type Replying = Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>>;
 
 /// Reply on its way: u64 number of the call (little-endian), then JSON.
 struct NumberedReply {
@@ -99,27 +112,37 @@ impl Calls {
     where
         F: Future<Output = Option<C::Reply>> + Send + 'static,
     {
-        channels.serve(move |NumberedCall { from, number, call }: NumberedCall<C>, responder: Responder<Begun>| {
+        let handler = move |json: &[u8]| -> Option<Replying> {
+            let replying = handle(serde_json::from_slice(json).ok()?);
+            Some(Box::pin(async move { serde_json::to_vec(&replying.await?).ok() }))
+        };
+        Self::serve_json(channels, C::CHANNEL, Box::new(handler));
+    }
+
+    fn serve_json(channels: &Channels, channel: &'static str, handler: Box<CallHandler>) {
+        channels.serve_encoded(channel, move |bytes, responder: Responder<Begun>| {
+            let NumberedCall { from, number, call } = serde_json::from_slice(bytes).ok()?;
             let cluster = responder.cluster.clone();
-            let replying = handle(call);
+            let replying = handler(call.get().as_bytes())?;
             crate::system::spawn(async move {
-                let json = replying.await.and_then(|reply| serde_json::to_vec(&reply).ok()).unwrap_or_default();
+                let json = replying.await.unwrap_or_default();
                 // A caller that does not get the reply runs out of patience.
                 let _ = cluster.send(NodeId(from), &NumberedReply { number, json });
             });
             responder.send(&Begun);
+            Some(())
         });
     }
 
-    /// Calls a node. Returns `None` if the node is silent, does not know the call, or takes too long. The call may have
-    /// been carried out all the same.
-    pub(crate) async fn call<C: Call>(
+    /// Calls a node, and returns the JSON of the reply. Returns `None` if the node is silent, does not know the call,
+    /// or takes too long. The call may have been carried out all the same.
+    pub(crate) async fn call(
         self,
         cluster: Cluster,
         peer: Peer,
-        call: C,
+        call: EncodedCall,
         patience: Duration,
-    ) -> Option<C::Reply> {
+    ) -> Option<Vec<u8>> {
         // On a link that is too thin, the replies would hold up the messages of devices.
         if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
             return None;
@@ -130,9 +153,25 @@ impl Calls {
         self.0.lock().retain(|_, earlier| !earlier.is_closed());
         self.0.lock().insert(number, caller);
         let exchange = async {
-            cluster.ask(node, &NumberedCall { from: cluster.node().0, number, call }).await?;
-            serde_json::from_slice(&reply.await.ok()?).ok()
+            let numbered = NumberedCall { from: cluster.node().0, number, call: &call.json };
+            let bytes = serde_json::to_vec(&numbered).ok()?;
+            let request = Encoded::<EncodedCall>::on_channel(call.channel, &bytes);
+            cluster.ask_encoded::<Begun>(node, request.parcel()).await?;
+            reply.await.ok()
         };
         timeout(patience, exchange).await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NumberedCall;
+
+    #[test]
+    fn a_call_has_the_json_that_earlier_versions_send_and_read() {
+        let json = r#"{"from":7,"number":8,"call":{"client":"pump"}}"#;
+        let numbered: NumberedCall<'_> = serde_json::from_str(json).unwrap();
+        assert_eq!(numbered.call.get(), r#"{"client":"pump"}"#);
+        assert_eq!(serde_json::to_string(&numbered).unwrap(), json);
     }
 }

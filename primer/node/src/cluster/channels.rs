@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use primer_core::{commit::Refused, message::Message};
 use primer_mesh::{
     channel::{Answer, Encoded, Request, own_parcel},
+    endpoint::content::Forwarded,
     forwards::Parcel,
     id::NodeId,
 };
@@ -49,11 +50,22 @@ impl Channels {
     /// Sets the handler of a channel. The handler runs in the task of the connection, and must return soon. It must not
     /// own a handle of the node, which would then never be freed.
     pub fn serve<R: Request>(&self, handle: impl Fn(R, Responder<R::Answer>) + Send + Sync + 'static) {
-        let handler = move |cluster: &Cluster, bytes: &[u8], to| {
-            handle(R::from_bytes(bytes)?, Responder { cluster: cluster.clone(), to, answer: PhantomData });
+        self.serve_encoded(R::CHANNEL, move |bytes, responder| {
+            handle(R::from_bytes(bytes)?, responder);
             Some(())
+        });
+    }
+
+    /// Like [`serve`](Self::serve), for a handler that decodes its requests, and returns `None` for a damaged one.
+    pub(super) fn serve_encoded<A>(
+        &self,
+        channel: &'static str,
+        handle: impl Fn(&[u8], Responder<A>) -> Option<()> + Send + Sync + 'static,
+    ) {
+        let handler = move |cluster: &Cluster, bytes: &[u8], to| {
+            handle(bytes, Responder { cluster: cluster.clone(), to, answer: PhantomData })
         };
-        self.0.write().insert(R::CHANNEL, Arc::new(handler));
+        self.0.write().insert(channel, Arc::new(handler));
     }
 
     /// Passes a request of another node to its handler.
@@ -81,13 +93,18 @@ impl Cluster {
 
     /// Sends a request, and returns the answer; `None` if the node is silent, or does not know the channel.
     pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Option<R::Answer> {
-        let answered = self.try_send(node, &Encoded::new(request))?;
+        self.ask_encoded(node, Encoded::new(request).parcel()).await
+    }
+
+    /// Like [`ask`](Self::ask), for a request that is encoded already.
+    pub(super) async fn ask_encoded<A: Answer>(&self, node: NodeId, request: Parcel<Forwarded>) -> Option<A> {
+        let answered = self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request))?;
         let code = match answered.wait().await {
             Err(Refused::ByNode(code)) => Some(code),
             _ if answered.is_unanswered() => return None,
             _ => None,
         };
-        R::Answer::from_code(code)
+        A::from_code(code)
     }
 
     /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.

@@ -4,7 +4,7 @@
 //! and `driver` opens connections and keeps the time. Both, and the publishers, share one [`Endpoint`]. The connections
 //! come from a [`Transport`].
 
-mod calls;
+pub(crate) mod calls;
 mod channels;
 mod confirmation;
 mod driver;
@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use primer_mesh::{
     endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
     id::Origin,
@@ -445,8 +445,20 @@ impl Shared {
     ) -> R {
         let mut endpoint = self.endpoint.lock();
         let now_ms = self.clock.now_ms();
+        let result = input(&mut endpoint, self.base_ms + now_ms);
+        self.follow_input(endpoint, now_ms, share, wakers);
+        result
+    }
+
+    /// Takes the outputs of the state machines after an input, releases their lock, and carries the outputs out.
+    fn follow_input(
+        self: &Arc<Self>,
+        mut endpoint: MutexGuard<'_, NodeEndpoint>,
+        now_ms: u64,
+        share: Option<&LinkShare>,
+        wakers: &mut Vec<Waker>,
+    ) {
         let mesh_ms = self.base_ms + now_ms;
-        let result = input(&mut endpoint, mesh_ms);
         self.clock.advance_cluster_time(endpoint.mesh.time_ms(self.base_ms));
         let todo = endpoint.poll(now_ms, share);
         pass_signals(&mut endpoint, wakers);
@@ -472,7 +484,6 @@ impl Shared {
             self.host.save_rows(&Cluster(Arc::clone(self)));
         }
         self.carry_out(todo, has_new_view);
-        result
     }
 
     /// Passes the present members to the view. Returns true if the view has changed.

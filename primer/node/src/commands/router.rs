@@ -113,9 +113,13 @@ impl<S> fmt::Debug for Router<S> {
 ///
 /// # Errors
 /// Names the field that is wrong.
-pub fn read_request<T: DeserializeOwned>(mut fields: Map<String, Value>) -> Result<T, CommandError> {
+pub fn read_request<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, CommandError> {
+    serde_path_to_error::deserialize(without_nulls(fields)).map_err(|error| explain(&error))
+}
+
+fn without_nulls(mut fields: Map<String, Value>) -> Value {
     fields.retain(|_, value| !value.is_null());
-    serde_path_to_error::deserialize(Value::Object(fields)).map_err(|error| explain(&error))
+    Value::Object(fields)
 }
 
 fn explain(error: &serde_path_to_error::Error<serde_json::Error>) -> CommandError {

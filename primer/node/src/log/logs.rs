@@ -3,6 +3,7 @@
 use std::{
     any::Any,
     collections::BTreeMap,
+    pin::Pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -159,10 +160,13 @@ impl Logs {
 
     /// Runs a task until the node stops.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.spawn_boxed(Box::pin(task))
+    }
+
+    fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
         let runtime =
             self.node().and_then(|node| node.inner.runtime().cloned()).unwrap_or_else(tokio::runtime::Handle::current);
         let is_stopped = Arc::clone(&self.is_stopped);
-        let task = Box::pin(task);
         crate::system::spawn_on(&runtime, async move {
             tokio::select! {
                 biased;
