@@ -1,8 +1,10 @@
-# Packages and programs of a release, from a tag v*. What of this has been tried, and what not: docs/guides/packages.md.
+# Builds the packages and holds the budgets for each push to main, and publishes a release for a tag v*.
+# What of this has been tried, and what not: docs/guides/packages.md.
 name: release
 
 on:
   push:
+    branches: [main]
     tags: ["v*"]
   workflow_dispatch:
 
@@ -16,14 +18,12 @@ jobs:
       matrix:
         include:
           - { arch: amd64, target: x86_64-unknown-linux-gnu, cross: "" }
-          - { arch: arm64, target: aarch64-unknown-linux-gnu, cross: gcc-aarch64-linux-gnu }
-          - { arch: armhf, target: armv7-unknown-linux-gnueabihf, cross: gcc-arm-linux-gnueabihf }
+          - { arch: arm64, target: aarch64-unknown-linux-gnu, cross: crossbuild-essential-arm64 }
+          - { arch: armhf, target: armv7-unknown-linux-gnueabihf, cross: crossbuild-essential-armhf }
     runs-on: ubuntu-24.04
     # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
     container: debian:12
     env:
-      CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER: aarch64-linux-gnu-gcc
-      CARGO_TARGET_ARMV7_UNKNOWN_LINUX_GNUEABIHF_LINKER: arm-linux-gnueabihf-gcc
       TARGET: ${{ matrix.target }}
       CROSS: ${{ matrix.cross }}
     steps:
@@ -31,32 +31,33 @@ jobs:
       - name: Install what builds
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends build-essential ca-certificates curl git lintian $CROSS
+          apt-get install -y --no-install-recommends build-essential ca-certificates curl git lintian qemu-user $CROSS
           curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal --target "$TARGET"
           echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Build
         run: |
-          cargo build --locked --profile dist --package primer-daemon --target "$TARGET"
+          program="$(cargo xtask dist ${{ matrix.arch }})"
+          install -D "$program" target/shipped/primer
           # Manual and completions are written by a program that runs here.
           cargo build --locked --package primer-daemon
       - name: Hold the budgets for size and memory
         if: matrix.arch == 'amd64'
-        run: .ci/budget "target/$TARGET/dist/primer"
+        run: .ci/budget "target/shipped/primer"
       - name: Package
         env:
           DEBFULLNAME: ${{ github.repository_owner }}
           DEBEMAIL: ${{ github.repository_owner }}@users.noreply.github.com
         run: |
-          cargo xtask package --bin "target/$TARGET/dist/primer" --native target/debug/primer --out packages
+          cargo xtask package --bin "target/shipped/primer" --native target/debug/primer --out packages
           lintian --allow-root --fail-on error packages/*.deb
-          tar -C "target/$TARGET/dist" -czf "packages/primer-$TARGET.tar.gz" primer
+          tar -C "target/shipped" -czf "packages/primer-$TARGET.tar.gz" primer
       - name: Wheel
         run: |
           apt-get install -y --no-install-recommends python3-venv
           python3 -m venv target/venv
           target/venv/bin/pip install -r packaging/python/requirements-build.txt
-          PRIMER_WHEEL_PROGRAM="$PWD/target/$TARGET/dist/primer" \
+          PRIMER_WHEEL_PROGRAM="$PWD/target/shipped/primer" \
             target/venv/bin/pip wheel --no-deps --no-build-isolation -w packages ./packaging/python
       - uses: actions/upload-artifact@v4
         with:

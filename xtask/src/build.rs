@@ -43,6 +43,11 @@ impl Processor {
         found.with_context(|| format!("there is no processor {name:?}: it is amd64, arm64 or armhf"))
     }
 
+    pub(crate) fn of_this_machine() -> Result<&'static Self> {
+        let found = PROCESSORS.iter().find(|processor| processor.is_native());
+        found.context("Primer is not shipped for this processor: use `cargo build --profile dist`")
+    }
+
     /// Returns a command of cargo that builds for this processor.
     fn cargo(&self, workspace: &Workspace, command: &str) -> Command {
         let Self { target, gnu, .. } = self;
@@ -54,7 +59,7 @@ impl Processor {
     }
 
     /// Builds the program, and returns its path. `flags` are for the last call of rustc, which links.
-    pub(crate) fn build(&self, workspace: &Workspace, profile: &str, flags: &[&str]) -> Result<PathBuf> {
+    pub(crate) fn build(&self, workspace: &Workspace, profile: &str, flags: &[String]) -> Result<PathBuf> {
         let Self { target, gnu, .. } = self;
         let mut cargo = self.cargo(workspace, "rustc");
         run(cargo.args(["--package", "primer-daemon", "--profile", profile, "--"]).args(flags))
@@ -68,9 +73,18 @@ impl Processor {
         if self.is_native() {
             return run(Command::new(program).arg("--version"));
         }
-        let architecture = self.gnu.split('-').next().unwrap_or_default();
-        run(Command::new(format!("qemu-{architecture}")).arg(program).arg("--version"))
+        run(self.emulator().arg(program).arg("--version"))
             .with_context(|| format!("cannot run {} with qemu-user", program.display()))
+    }
+
+    /// Returns the command of qemu-user for this processor. It finds the C library of Debian's cross compiler.
+    pub(crate) fn emulator(&self) -> Command {
+        let architecture = self.gnu.split('-').next().unwrap_or_default();
+        let mut qemu = Command::new(format!("qemu-{architecture}"));
+        if !self.is_native() {
+            qemu.arg("-L").arg(Path::new("/usr").join(self.gnu));
+        }
+        qemu
     }
 
     /// Returns true for the processor of this machine, whose usual builds can be used.
@@ -79,10 +93,10 @@ impl Processor {
     }
 }
 
-/// Builds the program for this machine, and returns its path. `options` are for cargo.
-pub(crate) fn native(workspace: &Workspace, profile: &str, options: &[&str]) -> Result<PathBuf> {
-    run(workspace.cargo(&["build", "--locked", "--package", "primer-daemon", "--profile", profile]).args(options))?;
-    Ok(program_in(&workspace.target_directory()?, profile))
+/// Builds the program for this machine with the profile `dev`, and returns its path.
+pub(crate) fn native(workspace: &Workspace) -> Result<PathBuf> {
+    run(&mut workspace.cargo(&["build", "--locked", "--package", "primer-daemon"]))?;
+    Ok(program_in(&workspace.target_directory()?, "dev"))
 }
 
 fn program_in(directory: &Path, profile: &str) -> PathBuf {

@@ -10,6 +10,7 @@ mod build;
 mod check;
 mod conformance;
 mod embeddable;
+mod function_order;
 mod interop;
 mod package;
 mod perf;
@@ -36,6 +37,7 @@ cargo xtask sim [--seeds N] [--from N] [--record]
                                  whole brokers with faults, in the simulator; --record updates the known failures
 cargo xtask sim --seed N         the story of one seed, and the smallest schedule for each of its failures
 cargo xtask perf [--record]      instructions a message on the main paths, beside the recorded ones (needs valgrind)
+cargo xtask dist [PROCESSOR]     the program as it is shipped, with its functions in order (needs qemu-user)
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
@@ -64,6 +66,8 @@ fn run(args: &[String]) -> Result<()> {
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),
+        ["dist"] => function_order::build_dist(&Workspace::find()?, None).map(drop),
+        ["dist", processor] => function_order::build_dist(&Workspace::find()?, Some(processor)).map(drop),
         ["package", ref options @ ..] => package::run(&Workspace::find()?, options),
         ["release", ref options @ ..] => release::run(&Workspace::find()?, options),
         ["book-links"] => book::preprocess(),

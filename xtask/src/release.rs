@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::{
     build::{self, PROCESSORS, Processor},
-    package,
+    function_order, package,
     workspace::Workspace,
 };
 
@@ -35,14 +35,15 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     }
     let is_installed = |name: &&str| Command::new(name).arg("--version").output().is_ok();
     let builder = IMAGE_BUILDERS.into_iter().find(is_installed).context("install buildah, podman or docker")?;
-    let native = native.map_or_else(|| build::native(workspace, "dev", &[]), Ok)?;
+    let native = native.map_or_else(|| build::native(workspace), Ok)?;
     let out = workspace.target_directory()?.join("package");
     for processor in processors {
+        let flags = function_order::ordering_flags(workspace, processor, profile)?;
         // A package uses the system's C library, for its updates and for its ways to resolve names, such as mDNS.
-        let dynamic = processor.build(workspace, profile, &[])?;
+        let dynamic = processor.build(workspace, profile, &flags)?;
         package::pack(workspace, &dynamic, &native, &out)?;
         let folder = out.join(format!("static-{}", processor.debian));
-        build_static(workspace, processor, profile, &folder)?;
+        build_static(workspace, processor, profile, flags, &folder)?;
         let tag = format!("primer:{}", processor.debian);
         let mut image = Command::new(builder);
         image.args(["build", "--file", "packaging/Dockerfile", "--platform", processor.platform, "--tag", &tag]);
@@ -51,10 +52,14 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn build_static(workspace: &Workspace, processor: &Processor, profile: &str, folder: &Path) -> Result<()> {
-    // With GNU ld 2.40, a large static program for armv7 crashes before `main`, even one written in C.
-    let lld = format!("-Clink-arg=-B{}", lld_directory()?.display());
-    let flags = ["-Ctarget-feature=+crt-static", "-Clink-arg=-fuse-ld=lld", &lld];
+fn build_static(
+    workspace: &Workspace,
+    processor: &Processor,
+    profile: &str,
+    mut flags: Vec<String>,
+    folder: &Path,
+) -> Result<()> {
+    flags.push("-Ctarget-feature=+crt-static".to_owned());
     let built = processor.build(workspace, profile, &flags)?;
     processor.try_out(&built)?;
     let program = folder.join("primer");
@@ -62,11 +67,4 @@ fn build_static(workspace: &Workspace, processor: &Processor, profile: &str, fol
     copied.with_context(|| format!("cannot write {}", program.display()))?;
     println!("{}", program.display());
     Ok(())
-}
-
-/// Returns the directory of the linker LLD that rustup installs with the compiler.
-fn lld_directory() -> Result<PathBuf> {
-    let output = Command::new("rustc").args(["--print", "target-libdir"]).output().context("rustc does not start")?;
-    let libraries = String::from_utf8(output.stdout).context("the path of the compiler is not UTF-8")?;
-    Ok(Path::new(libraries.trim_end()).join("../bin/gcc-ld"))
 }
