@@ -163,11 +163,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let wants_more = self.read_some(cx)?;
         self.check_silence(cx)?;
-        if !self.activity.is_blocked && self.pulls_messages() {
+        let (may_pull, has_output) = {
+            let state = self.session.lock();
+            (!state.replays.is_empty() || state.consuming.is_some(), !state.outbox.is_empty() || state.may_pump())
+        };
+        if may_pull && !self.activity.is_blocked {
             self.replay_retained();
             self.consume(cx);
         }
-        self.flush(cx);
+        // A subscriber that was woken for a delivery usually has nothing more to write.
+        if may_pull || has_output || self.activity.is_unflushed || self.activity.is_blocked {
+            self.flush(cx);
+        }
         let is_lost = self.activity.lost_because.is_some();
         let is_done = self.go_to_sleep(cx);
         self.was_asleep = !wants_more && is_done && !is_lost;
@@ -184,12 +191,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(connected) = self.session.lock().attachment.connected_mut() {
             connected.is_idle = false;
         }
-    }
-
-    /// Returns true if the connection has retained messages to look up, or queues to consume.
-    fn pulls_messages(&self) -> bool {
-        let state = self.session.lock();
-        !state.replays.is_empty() || state.consuming.is_some()
     }
 
     /// Looks up retained messages for new subscriptions, as far as the connection has room.
