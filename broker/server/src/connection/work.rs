@@ -263,9 +263,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if tally.answerable() > 0 {
             self.time_an_answer(state, steps);
         }
-        if parsed.violation.is_none() {
-            parsed.violation = self.check_reading(state);
-        }
+        parsed.violation = parsed.violation.or_else(|| self.check_reading(state));
         parsed
     }
 

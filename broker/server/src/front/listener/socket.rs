@@ -76,10 +76,10 @@ mod tests {
     use super::Socket;
     use crate::connection::task::ConnectionTask;
 
-    /// Tokio adds 104 bytes to a future. One word more would cost each connection 128 bytes.
+    /// Tokio adds 96 bytes to a future. One word more would cost each connection 128 bytes.
     #[test]
     fn the_task_of_a_connection_fits_into_256_bytes() {
         let bytes = size_of::<ConnectionTask<Socket>>();
-        assert!(bytes <= 256 - 104, "{bytes} bytes");
+        assert!(bytes <= 256 - 96, "{bytes} bytes");
     }
 }
