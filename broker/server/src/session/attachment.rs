@@ -55,8 +55,8 @@ pub(crate) struct Connected {
     pub(crate) intruders: u16,
     /// True once another node has been told that a client may take this identifier over.
     pub(crate) expects_successor: bool,
-    /// Time of the event `connected`, in milliseconds since 1970; `None` until it is published.
-    pub(crate) announced_unix_ms: Option<u64>,
+    /// True once the event `connected` is published.
+    pub(crate) is_announced: bool,
 }
 
 /// Stage in the life of a session.
@@ -160,7 +160,7 @@ impl Connected {
             ack_timer: None,
             intruders: 0,
             expects_successor: false,
-            announced_unix_ms: None,
+            is_announced: false,
         }
     }
 

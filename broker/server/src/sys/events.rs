@@ -88,7 +88,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
 pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
     let _order_guard = hub.replication.event_order.lock();
     let Some(session) = hub.registry.get(client_id) else { return };
-    let is_announced_and_open = |one: &Connected| one.announced_unix_ms.is_some() && one.close.is_none();
+    let is_announced_and_open = |one: &Connected| one.is_announced && one.close.is_none();
     let must_repeat = session.lock().attachment.connected().is_some_and(is_announced_and_open);
     if must_repeat {
         publish_connected(hub, &session);
@@ -98,15 +98,20 @@ pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
 fn publish_connected(hub: &Hub, session: &SharedSession) {
     let mut state = session.lock();
     let session_expiry_s = state.session_expiry_s;
-    let Some(visit) = state.visit else { return };
+    let Some(mut visit) = state.visit else { return };
     let Some(connection) = state.attachment.connected_mut() else { return };
-    let connected_unix_ms = *connection.announced_unix_ms.get_or_insert(hub.plane.clock.unix_ms());
     let identity = Arc::clone(&connection.identity);
+    if !connection.is_announced {
+        connection.is_announced = true;
+        // The session may have been opened before another node ended the client's previous connection.
+        visit.connected_at_ms = hub.plane.clock.unix_ms();
+        state.visit = Some(visit);
+    }
     drop(state);
     let payload = ConnectedEvent {
         clean_start: visit.clean_start,
         clientid: &identity.client_id,
-        connected_at: connected_unix_ms,
+        connected_at: visit.connected_at_ms,
         expiry_interval: session_expiry_s,
         ipaddress: identity.peer.ip(),
         keepalive: visit.keep_alive_s,

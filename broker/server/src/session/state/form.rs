@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_of_an_idle_connection_takes_328_bytes_and_wakes_up_as_it_was() {
+    fn the_session_of_an_idle_connection_takes_312_bytes_and_wakes_up_as_it_was() {
         let session = idle_session();
         let mut state = session.lock();
         state.queue.skip_to(Position(7));
@@ -414,7 +414,7 @@ mod tests {
         let before = format!("{:?}", *state);
         drop(state);
         assert!(matches!(*session.state.lock(), Form::Idle(_)));
-        assert!(size_of::<IdleSession>() <= 328, "{} bytes", size_of::<IdleSession>());
+        assert!(size_of::<IdleSession>() <= 312, "{} bytes", size_of::<IdleSession>());
         assert_eq!(format!("{:?}", *session.lock()), before);
     }
 
