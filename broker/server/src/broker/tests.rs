@@ -28,7 +28,10 @@ use tokio::{
 };
 
 use super::*;
-use crate::access::{Anonymous, Open};
+use crate::{
+    access::{Anonymous, Open},
+    limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
+};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -116,6 +119,30 @@ fn describe(packet: &Packet<'_>) -> String {
         }
         other => format!("{other:?}"),
     }
+}
+
+#[tokio::test]
+async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
+    let broker = broker(|_| ());
+    let mut client = Client::connected(&broker, "camera").await;
+    let session = broker.hub.registry.get("camera").unwrap();
+    let is_idle = || session.lock().attachment.connected().unwrap().is_idle;
+    let is_busy = || session.lock().attachment.connected().unwrap().is_busy();
+    for _ in 0..IDLE_BYTES_MAX {
+        client.send(&Packet::PingReq).await;
+        assert_eq!(client.read().await, "PingResp");
+        if is_busy() {
+            break;
+        }
+    }
+    assert!(!is_idle());
+
+    let becomes_idle = async {
+        while !is_idle() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(SWEEP_INTERVAL + PATIENCE, becomes_idle).await.expect("the connection keeps its memory");
 }
 
 #[tokio::test]

@@ -163,10 +163,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let wants_more = self.read_some(cx)?;
         self.check_silence(cx)?;
-        let (may_pull, has_output) = {
-            let state = self.session.lock();
-            (!state.replays.is_empty() || state.consuming.is_some(), !state.outbox.is_empty() || state.may_pump())
-        };
+        let state = self.session.lock();
+        let may_pull = !state.replays.is_empty() || state.consuming.is_some();
+        let has_output = !state.outbox.is_empty() || state.may_pump();
+        drop(state);
         if may_pull && !self.activity.is_blocked {
             self.replay_retained();
             self.consume(cx);
