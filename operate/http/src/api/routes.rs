@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::DefaultBodyLimit,
+    extract::{DefaultBodyLimit, Request, State},
     handler::Handler,
     middleware,
-    routing::{MethodRouter, on},
+    response::Response,
+    routing::{MethodFilter, MethodRouter, on},
 };
+use futures_util::future::BoxFuture;
 use utoipa_axum::PathItemExt;
 
 use crate::{
@@ -68,5 +70,13 @@ impl Routes {
 /// Returns a router that calls a handler for the method of the operation `P`.
 pub(super) fn on_method<P: utoipa::Path, T: 'static>(handler: impl Handler<T, Arc<App>>) -> MethodRouter<Arc<App>> {
     let [method] = &P::methods()[..] else { unreachable!("each operation has one method") };
-    on(method.to_method_filter(), handler)
+    let erased: ErasedHandler = Arc::new(move |request, app| Box::pin(handler.clone().call(request, app)));
+    on_erased(method.to_method_filter(), erased)
+}
+
+/// Handler without its own type. With that type, axum's services would be compiled again for each operation.
+type ErasedHandler = Arc<dyn Fn(Request, Arc<App>) -> BoxFuture<'static, Response> + Send + Sync>;
+
+fn on_erased(method: MethodFilter, handler: ErasedHandler) -> MethodRouter<Arc<App>> {
+    on(method, move |State(app): State<Arc<App>>, request: Request| handler(request, app))
 }
