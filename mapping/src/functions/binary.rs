@@ -1,5 +1,7 @@
 //! Script functions for numbers in binary data, such as Modbus registers and frames of LoRaWAN devices.
 
+use std::any::TypeId;
+
 use rhai::{Array, Blob, Dynamic, FLOAT, INT, Map, Module, NativeCallContext, plugin::*};
 
 use super::{Outcome, array_fits, failed, map_fits, number, shown};
@@ -21,7 +23,15 @@ enum Kind {
 }
 
 pub(super) fn module() -> Module {
-    exported_module!(binary_functions)
+    let mut module = exported_module!(binary_functions);
+    module.set_iter(TypeId::of::<Blob>(), bytes_as_integers);
+    module
+}
+
+/// Iterates over a blob in a `for` loop. Rhai's own iterator yields `u8`, which no operator combines with an integer.
+fn bytes_as_integers(blob: Dynamic) -> Box<dyn Iterator<Item = Dynamic>> {
+    let bytes = blob.into_blob().unwrap_or_default();
+    Box::new(bytes.into_iter().map(|byte| Dynamic::from_int(byte.into())))
 }
 
 /// Parses the name of a binary format: `u8`, `i16be`, `f32le`.

@@ -31,6 +31,18 @@ fn json_and_cbor_are_read_and_written() {
     ]);
 }
 
+/// Regression: a checksum over a payload failed with "Function not found: + (i64, u8)".
+#[test]
+fn a_loop_over_a_blob_gets_ordinary_integers() {
+    check(&[
+        (r#"let sum = 0; for byte in from_hex("41 ff") { sum += byte; } sum"#, "320"),
+        (
+            r#"for byte in from_hex("41") { return [byte == 65, byte.to_int(), byte.to_hex(), `${byte}`]; }"#,
+            r#"[true,65,"41","65"]"#,
+        ),
+    ]);
+}
+
 #[test]
 fn a_number_is_what_can_be_calculated_with() {
     check(&[
