@@ -66,7 +66,7 @@ fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
         (true, ..) => "clients with a certificate",
         (_, true, true) => "anonymous clients, and users with passwords",
         (_, true, false) => "users with passwords",
-        (_, false, true) => "all clients",
+        (_, false, true) => "anonymous clients",
         (_, false, false) => "no clients",
     }
 }
