@@ -10,6 +10,9 @@ use primer_broker::journal;
 /// First argument of the probing process.
 pub(crate) const WORD: &str = "store-probe";
 
+/// Exit code of a process whose program could not be loaded (POSIX, `posix_spawn`). It says nothing about the file.
+const NOT_LOADED: i32 = 127;
+
 /// Probes a file in another process. Returns `Ok` if no process can be started.
 pub(crate) fn ask(file: &Path) -> Result<(), String> {
     ask_with(&[], file)
@@ -22,11 +25,18 @@ pub(crate) fn ask_unchanged(file: &Path) -> Result<(), String> {
 
 fn ask_with(options: &[&str], file: &Path) -> Result<(), String> {
     let Ok(program) = std::env::current_exe() else { return Ok(()) };
-    let asked =
-        Command::new(program).arg(WORD).args(options).arg(file).stdin(Stdio::null()).stdout(Stdio::null()).output();
-    match asked {
+    run(Command::new(program).arg(WORD).args(options).arg(file))
+}
+
+/// Runs a probing process. Returns an error if the process has failed on its file.
+fn run(probe: &mut Command) -> Result<(), String> {
+    match probe.stdin(Stdio::null()).stdout(Stdio::null()).output() {
         Err(error) => {
             tracing::warn!(%error, "cannot start a probe: a store file is opened unprobed");
+            Ok(())
+        }
+        Ok(output) if output.status.code() == Some(NOT_LOADED) => {
+            tracing::warn!("cannot load the program for a probe: a store file is opened unprobed");
             Ok(())
         }
         Ok(output) if output.status.success() => Ok(()),
@@ -47,4 +57,18 @@ pub(crate) fn answer(file: &Path, unchanged: bool) -> anyhow::Result<()> {
     }
     let tried = if unchanged { journal::try_view(file) } else { journal::try_file(file) };
     Ok(tried?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: where the program could not start itself again, sound files were taken for damaged.
+    #[test]
+    fn only_a_probe_that_has_run_can_find_a_file_damaged() {
+        let probe = |script| run(Command::new("sh").args(["-c", script]));
+        assert_eq!(probe("exit 127"), Ok(()));
+        assert!(probe("exit 1").is_err());
+        assert!(probe("kill -KILL $$").is_err());
+    }
 }
