@@ -139,7 +139,7 @@ async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
 
     let becomes_idle = async {
         while !is_idle() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(SWEEP_INTERVAL + PATIENCE, becomes_idle).await.expect("the connection keeps its memory");
