@@ -90,8 +90,8 @@ pub struct Incarnations {
     pub is_durable: bool,
     /// Time until which missing nodes may be about to connect.
     settles_at_ms: u64,
-    /// Nodes that this process has known as members.
-    members: BTreeSet<NodeId>,
+    /// Nodes that this process has known as members, each with the time at which it was first seen.
+    members: BTreeMap<NodeId, u64>,
 }
 
 impl Incarnations {
@@ -111,7 +111,7 @@ impl Incarnations {
             has_changed: true,
             is_durable: false,
             settles_at_ms: now_ms + LOST_MS,
-            members: BTreeSet::new(),
+            members: BTreeMap::new(),
         }
     }
 
@@ -156,6 +156,9 @@ impl Incarnations {
             }
         }
         if cluster.is_some() {
+            for member in members {
+                self.members.entry(member.candidate.node).or_insert(now_ms);
+            }
             self.note_departures(members, &reach, is_removed);
         }
 
@@ -174,9 +177,18 @@ impl Incarnations {
             peers: answering.iter().filter(|(_, part)| !part.is_stuck).map(|(one, part)| peer(one, part)).collect(),
             ended: known.iter().filter(|known| known.has_ended).map(|known| known.incarnation).collect(),
             is_settled: now_ms >= self.settles_at_ms,
+            expects_peer: others.iter().any(|member| self.is_expected(now_ms, member)),
             voters_max: cluster.map_or(1, |cluster| cluster.voters_max),
         };
         reach
+    }
+
+    /// Returns true for a new member that has not connected yet, or has not told its incarnation. The wait is bounded,
+    /// because the member may be down, or unable to write its disk.
+    fn is_expected(&self, now_ms: u64, member: &ObservedMember) -> bool {
+        let has_answered = member.is_steady && member.logs.is_some();
+        let is_new = self.members.get(&member.candidate.node).is_some_and(|seen_ms| now_ms < seen_ms + LOST_MS);
+        is_new && !has_answered
     }
 
     /// Returns true if any node wants a directory, and the local node is the one to begin it.
@@ -223,12 +235,11 @@ impl Incarnations {
     /// Ends the incarnations whose nodes have left, were removed, or have a new one now. Silence ends no incarnation.
     fn note_departures(&mut self, members: &[ObservedMember], reach: &Reach, is_removed: impl Fn(NodeId) -> bool) {
         let present: BTreeSet<NodeId> = members.iter().map(|member| member.candidate.node).collect();
-        self.members.extend(&present);
         let is_missing =
             |known: &&mut KnownIncarnation| !known.has_ended && !reach.nodes.contains_key(&known.incarnation);
         for known in self.identity.known.iter_mut().filter(is_missing) {
             let node = NodeId(known.node);
-            let has_left = self.members.contains(&node) && !present.contains(&node);
+            let has_left = self.members.contains_key(&node) && !present.contains(&node);
             let has_new_incarnation = reach.nodes.values().any(|answering| *answering == node);
             known.has_ended = has_left || has_new_incarnation || is_removed(node);
             self.has_changed |= known.has_ended;

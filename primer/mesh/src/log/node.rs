@@ -254,12 +254,13 @@ impl LogNode {
         due
     }
 
-    /// Returns false while the directory of a lone node may lose to that of another node in the view. If a third node
-    /// took it over meanwhile, it would count as shared, and win by the luck of who has answered first.
+    /// Returns false while the directory of a lone node may lose to that of another member. If a third node took it
+    /// over meanwhile, it would count as shared, and win by the luck of who has answered first.
     fn may_spread(&self) -> bool {
         let own_rank = self.register.rank();
         let yields = |peer: &LogPeer| self.ranks.get(&peer.incarnation).is_some_and(|rank| *rank <= own_rank);
-        own_rank.is_shared || self.view.peers.iter().filter(|peer| peer.incarnation != self.own).all(yields)
+        let all_yield = self.view.peers.iter().filter(|peer| peer.incarnation != self.own).all(yields);
+        own_rank.is_shared || (all_yield && !self.view.expects_peer)
     }
 
     /// Returns the changes of the durable state.

@@ -30,6 +30,8 @@ pub struct LogView {
     pub ended: Vec<Incarnation>,
     /// False shortly after a start, while missing nodes may be about to connect.
     pub is_settled: bool,
+    /// True while a new member is about to appear in `peers`.
+    pub expects_peer: bool,
     /// Number of voters in a cluster with enough nodes: 3 or 5.
     pub voters_max: usize,
 }

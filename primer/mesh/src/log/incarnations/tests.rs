@@ -51,3 +51,17 @@ fn a_joining_node_founds_only_in_company_and_if_it_has_started_first() {
     assert!(!look(&mut incarnations, &[other(OTHER, 0, 4)]).must_found);
     assert!(look(&mut incarnations, &[other(OTHER, 4, 6)]).must_found);
 }
+
+#[test]
+fn a_new_member_is_expected_until_it_tells_its_incarnation_or_counts_as_lost() {
+    let mut incarnations = incarnations();
+    let mut expects = |now_ms, newcomer| {
+        let members = [member(1, true, None), newcomer];
+        let cluster = Surroundings { members: &members, is_ready: true, voters_max: 3 };
+        incarnations.look(now_ms, Some(cluster), |_| false).view.expects_peer
+    };
+    assert!(expects(60_000, member(2, true, None)));
+    assert!(!expects(60_100, other(OTHER, 1, 2)));
+    assert!(expects(70_000, member(3, false, None)));
+    assert!(!expects(70_000 + LOST_MS, member(3, false, None)));
+}

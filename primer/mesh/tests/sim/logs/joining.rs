@@ -11,14 +11,17 @@ const FIRST: Incarnation = 1;
 const SECOND: Incarnation = 2;
 const WITNESS: Incarnation = 3;
 
-/// Runs all nodes for a second from `from_ms` on. Packets from and to the node `slow` are lost.
-fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, from_ms: u64, slow: Option<Incarnation>) {
-    let peers = nodes.keys().map(|incarnation| LogPeer {
+fn view_of(incarnations: &[Incarnation]) -> LogView {
+    let peers = incarnations.iter().map(|incarnation| LogPeer {
         incarnation: *incarnation,
         is_witness: *incarnation == WITNESS,
         ..LogPeer::default()
     });
-    let view = LogView { peers: peers.collect(), is_settled: true, voters_max: 3, ..LogView::default() };
+    LogView { peers: peers.collect(), is_settled: true, voters_max: 3, ..LogView::default() }
+}
+
+/// Runs all nodes for a second from `from_ms` on. Packets from and to the node `slow` are lost.
+fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, view: &LogView, from_ms: u64, slow: Option<Incarnation>) {
     for now_ms in (from_ms..from_ms + 1_000).step_by(10) {
         let mut under_way = Vec::new();
         for (from, node) in nodes.iter_mut() {
@@ -39,14 +42,25 @@ fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, from_ms: u64, slow: Option<In
 /// directory shared, so that it won. The log of the first node was renamed, and its offsets jumped.
 #[test]
 fn the_older_directory_wins_whoever_answers_first() {
+    assert_the_slow_first_node_wins(&view_of(&[FIRST, SECOND, WITNESS]));
+}
+
+/// Regression: the same happened if the first node had not told its incarnation yet, and was therefore in no view.
+#[test]
+fn the_older_directory_wins_if_its_node_is_still_expected() {
+    assert_the_slow_first_node_wins(&LogView { expects_peer: true, ..view_of(&[SECOND, WITNESS]) });
+}
+
+/// Lets three nodes meet. For the first second they have `early_view`, and the first node is silent.
+fn assert_the_slow_first_node_wins(early_view: &LogView) {
     let start = |incarnation| (incarnation, LogNode::new(0, incarnation, 1, Standing::default(), BTreeMap::new()));
     let mut nodes = BTreeMap::from([FIRST, SECOND, WITNESS].map(start));
     for (incarnation, founded_unix_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {
         nodes.get_mut(&incarnation).expect("a node").found(0, founded_unix_ms);
     }
-    run(&mut nodes, 0, Some(FIRST));
+    run(&mut nodes, early_view, 0, Some(FIRST));
     for from_ms in [1_000, 2_000, 3_000] {
-        run(&mut nodes, from_ms, None);
+        run(&mut nodes, &view_of(&[FIRST, SECOND, WITNESS]), from_ms, None);
     }
     for node in nodes.values() {
         assert_eq!(node.directory().founder, FIRST);

@@ -211,7 +211,13 @@ impl World {
             .filter(|host| host.peer.incarnation == own || answers(host))
             .map(|host| host.peer.clone())
             .collect();
-        LogView { peers, ended: self.ended.clone(), is_settled: true, voters_max: 3 + 2 * (self.seed % 2) as usize }
+        LogView {
+            peers,
+            ended: self.ended.clone(),
+            is_settled: true,
+            expects_peer: false,
+            voters_max: 3 + 2 * (self.seed % 2) as usize,
+        }
     }
 
     /// Runs one turn of a node. Returns `None` after a crash.
