@@ -57,13 +57,6 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Returns an error if the folder cannot be synced.
     fn sync(&self) -> io::Result<()>;
 
-    /// Checks that a segment can be opened without an abort of the process: redb may abort on a damaged file. Called
-    /// before the segment is opened. Also returns `Ok` if the last start has finished, or if no check is possible.
-    ///
-    /// # Errors
-    /// Returns the reason if the segment cannot be opened.
-    fn probe(&self, name: &str) -> Result<(), String>;
-
     /// Marks the end of a start, after all files were opened and read.
     fn started(&self) {}
 
@@ -110,23 +103,14 @@ pub(crate) fn remove(disk: &dyn Disk, name: &str) {
     }
 }
 
-/// Function that checks a segment file in another process.
-pub type Probe = Box<dyn Fn(&Path) -> Result<(), String> + Send + Sync>;
-
 /// A folder of the file system, used by one process at a time.
 pub struct Folder {
     path: PathBuf,
     /// Lock file, locked while the folder is in use. `None` if the file is missing and cannot be created.
     _lock: Option<File>,
-    probe: Option<Probe>,
     /// True if the file system is read-only, or if the process has no write permission.
     is_read_only: bool,
-    /// True if an earlier start has not finished.
-    is_suspect: bool,
 }
-
-/// Name of the file that exists from the beginning of a start to its end.
-const STARTING: &str = "STARTING";
 
 /// Reason why a folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -153,19 +137,14 @@ impl Folder {
     ///
     /// # Errors
     /// Returns an error if the folder cannot be used.
-    pub fn take(path: &Path, probe: Option<Probe>) -> Result<Self, FolderError> {
+    pub fn take(path: &Path) -> Result<Self, FolderError> {
         let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
         make(path).map_err(unusable)?;
         let lock_path = path.join("LOCK");
         let lock = open(writable().create(true).truncate(false), &lock_path).map_err(unusable)?;
         hold(&lock, path)?;
         crate::offline::finish(path).map_err(unusable)?;
-        let marker = path.join(STARTING);
-        let is_suspect = marker.exists();
-        if let Err(error) = open(writable().create(true).truncate(true), &marker) {
-            tracing::debug!(%error, "should this start come to no end, the next will not know");
-        }
-        Ok(Self { path: path.to_owned(), _lock: Some(lock), probe, is_read_only: false, is_suspect })
+        Ok(Self { path: path.to_owned(), _lock: Some(lock), is_read_only: false })
     }
 
     /// Takes a folder into use, even on a read-only file system, such as a worn memory card. An existing store can then
@@ -173,12 +152,12 @@ impl Folder {
     ///
     /// # Errors
     /// Returns an error if the folder cannot be used.
-    pub fn take_as_it_is(path: &Path, probe: Option<Probe>) -> Result<Arc<dyn Disk>, FolderError> {
-        match Self::take(path, probe) {
+    pub fn take_as_it_is(path: &Path) -> Result<Arc<dyn Disk>, FolderError> {
+        match Self::take(path) {
             Err(FolderError::Unusable { source, .. })
                 if source.kind() == io::ErrorKind::ReadOnlyFilesystem && has_store(path) =>
             {
-                let folder = Self::take_to_read(path, None)?;
+                let folder = Self::take_to_read(path)?;
                 let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
                 let view = View::to_serve(Arc::new(folder)).map_err(unusable)?;
                 let directory = path.display();
@@ -197,8 +176,8 @@ impl Folder {
     ///
     /// # Errors
     /// Returns an error if another process uses the folder, or if the folder cannot be read.
-    pub fn take_to_read(path: &Path, probe: Option<Probe>) -> Result<Self, FolderError> {
-        match Self::take(path, probe) {
+    pub fn take_to_read(path: &Path) -> Result<Self, FolderError> {
+        match Self::take(path) {
             Err(FolderError::Unusable { source, .. }) if may_be_read(&source) && path.is_dir() => {}
             taken => return taken,
         }
@@ -210,7 +189,7 @@ impl Folder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(source) => return Err(FolderError::Unusable { path: path.to_owned(), source }),
         };
-        Ok(Self { path: path.to_owned(), _lock: lock, probe: None, is_read_only: true, is_suspect: false })
+        Ok(Self { path: path.to_owned(), _lock: lock, is_read_only: true })
     }
 }
 
@@ -316,16 +295,5 @@ impl Disk for Folder {
 
     fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
-    }
-
-    fn probe(&self, name: &str) -> Result<(), String> {
-        let probe = self.probe.as_ref().filter(|_| self.is_suspect);
-        probe.map_or(Ok(()), |probe| probe(&self.path.join(name)))
-    }
-
-    fn started(&self) {
-        if let Err(error) = fs::remove_file(self.path.join(STARTING)) {
-            tracing::debug!(%error, "the next start will be a careful one");
-        }
     }
 }

@@ -364,10 +364,6 @@ impl Disk for LogFiles {
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
-
-    fn probe(&self, _name: &str) -> Result<(), String> {
-        Ok(())
-    }
 }
 
 impl StorageBackend for LogFile {

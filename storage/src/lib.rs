@@ -76,7 +76,7 @@ pub use self::{
     state::{QueueState, StoreState},
     stats::{Cause, Figures, Trimmed},
     steps::Step,
-    store::{CommitId, Opened, Refusal, Store, try_file},
+    store::{CommitId, Opened, Refusal, Store},
     ticket::Ticket,
     wear::Wear,
     writer::Writer,

@@ -159,6 +159,11 @@ pub(crate) fn read_about(bytes: &[u8], salt_of: impl Fn(&[u8]) -> Option<u64>) -
     is_sound.then_some(body)
 }
 
+/// Returns the sequence number that the row at the beginning of `bytes` claims to have. Does not check the CRC.
+pub(crate) fn claimed_sequence(bytes: &[u8]) -> Option<u64> {
+    parse(bytes).map(|(_, row)| sequence_of(row))
+}
+
 /// Returns the kind and the bytes of a row by its magic and length. Does not check the CRC.
 fn parse(bytes: &[u8]) -> Option<(Kind, &[u8])> {
     let header = bytes.first_chunk::<HEADER_BYTES>()?;

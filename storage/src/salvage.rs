@@ -4,7 +4,10 @@
 //! row is not scanned, because clients control its content. The scan also finds rows in pages that redb has freed. No
 //! sequence number is used twice, so two rows with the same number are the same row.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use redb::StorageBackend;
 
@@ -22,6 +25,8 @@ const PAGE: usize = 4096;
 pub(crate) struct Salvaged {
     /// Rows of messages, deltas and chunks, by sequence number.
     pub(crate) rows: BTreeMap<u64, Vec<u8>>,
+    /// Sequence numbers in the headers of rows whose CRC is wrong.
+    unsound: BTreeSet<u64>,
     /// Description of the segment, if found.
     pub(crate) about: Option<About>,
     /// Parts of snapshots, by base and part number.
@@ -39,6 +44,13 @@ impl Salvaged {
     pub(crate) fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         let about = self.about.as_ref()?;
         (1..=about.parts).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
+    }
+
+    /// Returns the sequence numbers of the damaged rows that have no sound copy, as far as their headers are intact.
+    pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
+        // Higher numbers come from bytes that look like a header by chance.
+        let after_last = self.rows.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.unsound.range(..=after_last).copied().filter(|sequence| !self.rows.contains_key(sequence))
     }
 
     fn take(&mut self, row: &Row<'_>, bytes: &[u8]) {
@@ -71,6 +83,7 @@ pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvag
             found.bytes += taken as u64;
             return Some(taken);
         }
+        found.unsound.extend(record::claimed_sequence(bytes));
         let body = record::read_about(bytes, |body| About::salt_of(body).filter(|known| *known == salt))?;
         found.newer = found.newer.or(About::decode(body).err());
         Some(HEADER_BYTES + body.len())

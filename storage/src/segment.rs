@@ -163,6 +163,8 @@ enum Access {
     Create,
     /// For writing, unless the file system is read-only.
     Write,
+    /// Like `Write`, after a check of all pages.
+    VerifiedWrite,
     Read,
 }
 
@@ -205,7 +207,7 @@ impl Opener {
             };
             let inner = match access {
                 Access::Create => self.disk.open(name, true),
-                Access::Write => match self.disk.open(name, false) {
+                Access::Write | Access::VerifiedWrite => match self.disk.open(name, false) {
                     Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => to_read(),
                     opened => opened,
                 },
@@ -214,6 +216,7 @@ impl Opener {
             let backend = Counting::new(inner, Arc::clone(&self.stats), Arc::clone(&size));
             let mut builder = Database::builder();
             builder.set_cache_size(cache_bytes);
+            builder.set_check_integrity_on_open(matches!(access, Access::VerifiedWrite));
             Ok(builder.create_with_backend(backend)?)
         })
         .map(|database| (database, Arc::clone(&size)))
@@ -258,12 +261,10 @@ impl Opener {
         self.named(database, size)
     }
 
-    /// Opens a segment and verifies all of its pages. redb itself verifies checksums only after an unclean shutdown.
+    /// Verifies all pages of a segment, and opens it. A check after the opening would be too late: redb would have
+    /// followed unverified page numbers, and a damaged one can make it allocate 4 GiB.
     pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        let (mut database, size) = self.database(&name_of(number), Access::Write, cache_bytes, 0)?;
-        if !guarded(|| Ok(database.check_integrity()?))? {
-            return Err(SegmentError::Failed("its pages are not as they were written".to_owned()));
-        }
+        let (database, size) = self.database(&name_of(number), Access::VerifiedWrite, cache_bytes, 0)?;
         self.named(database, size)
     }
 
@@ -288,34 +289,6 @@ impl Opener {
             Err(found) => Err(SegmentError::Newer { found }),
         }
     }
-}
-
-/// Opens a single file and reads every row. Only redb's own repair may change the file.
-pub(crate) fn try_file(path: &std::path::Path) -> Result<(), SegmentError> {
-    try_with(|builder| Ok(builder.open(path)?))
-}
-
-/// Like [`try_file`], for a storage backend instead of a path.
-pub(crate) fn try_backend(backend: impl redb::StorageBackend) -> Result<(), SegmentError> {
-    try_with(|builder| Ok(builder.create_with_backend(backend)?))
-}
-
-fn try_with(open: impl FnOnce(&redb::Builder) -> Result<Database, Failure>) -> Result<(), SegmentError> {
-    guarded(|| {
-        let mut builder = Database::builder();
-        builder.set_cache_size(crate::limits::READ_CACHE_BYTES);
-        let database = open(&builder)?;
-        let transaction = database.begin_read()?;
-        for entry in transaction.open_table(STATE)?.iter()? {
-            entry?;
-        }
-        for part in [Part::Stream, Part::Kept] {
-            for entry in transaction.open_table(part.table())?.iter()? {
-                entry?;
-            }
-        }
-        Ok(())
-    })
 }
 
 impl Segment {
@@ -453,15 +426,6 @@ impl Segment {
                 }
             }
             Ok(None)
-        })
-    }
-
-    /// Returns true if all pages match redb's checksums. redb may repair damaged pages, so callers read the rows first.
-    pub(crate) fn verify(&mut self) -> Result<bool, SegmentError> {
-        let database = &mut self.database;
-        guarded(|| {
-            let database = database.as_mut().ok_or_else(|| Failure(SegmentError::Failed("it is closed".to_owned())))?;
-            Ok(database.check_integrity()?)
         })
     }
 

@@ -44,10 +44,7 @@ pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64])
         let file = opener.disk.open(&name, false).and_then(|file| file.close());
         file.map_err(|source| OpenError::Unreadable { file: name.clone(), source })?;
         let cache_bytes = if numbers.last() == Some(number) { ACTIVE_CACHE_BYTES } else { READ_CACHE_BYTES };
-        let open = || match opener.disk.probe(&name) {
-            Ok(()) => opener.open_verified(*number, cache_bytes),
-            Err(why) => Err(SegmentError::Failed(why)),
-        };
+        let open = || opener.open_verified(*number, cache_bytes);
         let mut result = open();
         for _ in 0..OPEN_RETRIES {
             match &result {
@@ -109,7 +106,7 @@ fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenE
     Ok(Refused { name, why, found })
 }
 
-fn with_file<T>(
+pub(crate) fn with_file<T>(
     opener: &Opener,
     name: &str,
     work: impl FnOnce(&dyn redb::StorageBackend) -> io::Result<T>,

@@ -27,7 +27,7 @@ use crate::{
     pending::{Pending, Urgency},
     recover::{self, OpenError, Report, Stored},
     room::Room,
-    segment::{Segment, try_file as try_segment},
+    segment::Segment,
     state::StoreState,
     stats::{Cause, Figures, Stats},
     steps,
@@ -331,9 +331,8 @@ impl Store {
     ) -> Result<Opened, OpenError> {
         let stats = Arc::new(Stats::default());
         stats.set_cause(Cause::Checkpoints);
-        let recovered = recover::recover(&disk, &options, &stats, visit);
-        disk.started(); // the process has survived the start, whatever the result
-        let recovered = recovered?;
+        let recovered = recover::recover(&disk, &options, &stats, visit)?;
+        disk.started();
         let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
@@ -605,14 +604,6 @@ impl Drop for Store {
     fn drop(&mut self) {
         self.close();
     }
-}
-
-/// Opens one segment file and reads every row. Meant for a separate process, because redb may abort on a damaged file.
-///
-/// # Errors
-/// Returns an error if the file does not open or cannot be read.
-pub fn try_file(path: &std::path::Path) -> Result<(), std::io::Error> {
-    try_segment(path).map_err(|error| std::io::Error::other(error.to_string()))
 }
 
 #[cfg(test)]

@@ -80,6 +80,22 @@ fn a_flipped_bit_costs_one_message_at_most() {
     println!("{lost_of_all} messages lost by flips in {pages} pages, {queueless} flips cost the queue");
 }
 
+/// redb's header says how large the file and its regions are, and no checksum covers these numbers.
+#[test]
+fn a_flipped_bit_in_the_header_costs_no_message() {
+    const UNCHECKED_BITS: u64 = 32 * 8;
+    const HEADER_BITS: u64 = 320 * 8;
+    let (_driver, folder) = small_store(6);
+    let name = folder.segments()[0].clone();
+    let top_bits_of_the_rest = (UNCHECKED_BITS + 7..HEADER_BITS).step_by(8);
+    for bit in (0..UNCHECKED_BITS).chain(top_bits_of_the_rest) {
+        let mut damaged = folder.clone();
+        damaged.file(&name).flip(bit);
+        let (_store, found, _disk) = reopen(&damaged, &format!("bit {bit}"));
+        assert_eq!(found.messages.len() as u64, MESSAGES + 1, "bit {bit}: {:?}", found.report);
+    }
+}
+
 #[test]
 fn a_file_that_was_cut_off_gives_what_is_left_of_it() {
     let (driver, folder) = small_store(6);

@@ -22,7 +22,7 @@ use primer_storage::{
 type Found = BTreeMap<(u32, u64), Vec<u8>>;
 
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Found) {
-    let folder = Folder::take(path, None).unwrap();
+    let folder = Folder::take(path).unwrap();
     let mut found = Found::new();
     let (store, state, report) = Store::open(Arc::new(folder), options.clone(), &mut |_, stored| {
         found.insert((stored.queue.0, stored.position), stored.content.to_vec());
@@ -115,10 +115,10 @@ fn compaction_keeps_what_is_wanted() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 6_000);
     let (_, before, ..) = open(&place, &small());
-    let done = compact(&place, None, &Options { budget_bytes: 64 << 20, ..Options::default() }).unwrap();
+    let done = compact(&place, &Options { budget_bytes: 64 << 20, ..Options::default() }).unwrap();
     assert!(done.after.files > 1 && done.after.bytes < 20 << 20, "{done:?}");
     assert_eq!(done.records, 600);
-    let checked = check(Arc::new(Folder::take(&place, None).unwrap())).unwrap();
+    let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
     assert!(checked.is_sound(), "{checked:?}");
     let (store, after, report, found) = open(&place, &small());
     assert!(!report.was_unclean && report.set_aside.is_empty() && report.damaged == 0, "{report:?}");
@@ -134,7 +134,7 @@ fn compaction_keeps_what_is_wanted() {
     wait(&store, store.submit(draft));
     store.close();
     drop(store);
-    let again = compact(&place, None, &small()).unwrap();
+    let again = compact(&place, &small()).unwrap();
     assert_eq!(again.records, 601, "one is gone from one of its queues, and one is new: {again:?}");
     assert!(again.after.bytes <= again.before.bytes, "{again:?}");
     let (.., found) = open(&place, &small());
@@ -150,7 +150,7 @@ fn a_reading_and_a_check_change_no_file() {
     fs::write(place.file("0000000099.redb.new"), b"unfinished").unwrap();
     fs::write(place.file("0000000098.redb"), vec![7; 100_000]).unwrap();
     let before = bytes(&place);
-    let mut reading = Reading::open(Arc::new(Folder::take(&place, None).unwrap())).unwrap();
+    let mut reading = Reading::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
     let mut found = Found::new();
     reading
         .visit(&mut |_, stored| {
@@ -161,7 +161,7 @@ fn a_reading_and_a_check_change_no_file() {
     assert_eq!(reading.report().set_aside.len(), 1, "{:?}", reading.report());
     assert!(reading.files().iter().all(|file| before.keys().any(|path| path.ends_with(&file.name))));
     drop(reading);
-    let checked = check(Arc::new(Folder::take(&place, None).unwrap())).unwrap();
+    let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
     let damaged: Vec<&str> =
         checked.files.iter().filter(|file| file.problems > 0).map(|file| file.name.as_str()).collect();
     assert_eq!((damaged, checked.unfinished.len()), (vec!["0000000098.redb"], 1));
@@ -178,9 +178,9 @@ fn a_flipped_bit_never_passes_for_another_message() {
         let mut damaged = sound.clone();
         damaged[at] ^= 1 << (at % 8);
         fs::write(&path, &damaged).unwrap();
-        let checked = check(Arc::new(Folder::take(&place, None).unwrap())).unwrap();
+        let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
         if checked.is_sound() {
-            let mut reading = Reading::open(Arc::new(Folder::take(&place, None).unwrap())).unwrap();
+            let mut reading = Reading::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
             let mut found = Found::new();
             reading
                 .visit(&mut |_, stored| {
@@ -196,7 +196,7 @@ fn a_flipped_bit_never_passes_for_another_message() {
 fn a_store_in_the_making_takes_the_place_of_another_when_it_is_whole() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 40);
-    let held = Folder::take(&place, None).unwrap();
+    let held = Folder::take(&place).unwrap();
     let build = || {
         let building = Building::begin(&place).unwrap();
         let store = building.store(small(), 41).unwrap();
@@ -215,7 +215,7 @@ fn a_store_in_the_making_takes_the_place_of_another_when_it_is_whole() {
     let (store, .., found) = open(&place, &small());
     assert!(found == kept && !place.file("next.building").exists());
     drop(store);
-    let held = Folder::take(&place, None).unwrap();
+    let held = Folder::take(&place).unwrap();
     build().take_place().unwrap();
     drop(held);
     let (_store, state, report, found) = open(&place, &small());

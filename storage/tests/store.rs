@@ -5,10 +5,7 @@
 
 use std::{
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
@@ -25,7 +22,7 @@ use primer_storage::{
 type Found = (u32, u64, u64, u32, Vec<u8>);
 
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found>) {
-    let folder = Folder::take(path, None).unwrap();
+    let folder = Folder::take(path).unwrap();
     let mut found = Vec::new();
     let mut visit = |_: &StoreState, stored: primer_storage::Stored<'_>| {
         found.push((stored.queue.0, stored.position, stored.sequence, stored.len, stored.content.to_vec()));
@@ -233,30 +230,6 @@ fn without_room_messages_are_refused_and_changes_are_not() {
         assert!(Instant::now() < end, "room was made, and messages are still refused: {:?}", store.figures());
         std::thread::yield_now();
     }
-}
-
-/// redb may abort the process on a damaged file. The next start therefore checks each file in another process first.
-#[test]
-fn after_a_start_that_came_to_no_end_files_are_tried_elsewhere_first() {
-    let place = ScratchDir::new("store");
-    let (store, ..) = open(&place, &Options::default());
-    drop(store);
-    let asked = Arc::new(AtomicU32::new(0));
-    let start = |refuses: bool| {
-        let asked = Arc::clone(&asked);
-        let probe = move |_: &Path| {
-            asked.fetch_add(1, Ordering::Relaxed);
-            if refuses { Err("it died of a signal".to_owned()) } else { Ok(()) }
-        };
-        let folder = Folder::take(&place, Some(Box::new(probe))).unwrap();
-        Store::open(Arc::new(folder), Options::default(), &mut |_, _| {}).unwrap().2
-    };
-    assert!(start(true).set_aside.is_empty());
-    assert_eq!(asked.load(Ordering::Relaxed), 0, "the last start came to its end");
-    std::fs::write(place.file("STARTING"), b"").unwrap();
-    assert_eq!(start(true).set_aside.len(), 1);
-    assert!(start(true).set_aside.is_empty(), "the start after it is an ordinary one");
-    assert_eq!(asked.load(Ordering::Relaxed), 1);
 }
 
 /// A draft with moves has a commit of its own. `last` once named the commit after it, which nobody had to write.

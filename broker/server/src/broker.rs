@@ -13,7 +13,7 @@ use primer::{
     cluster::Arrived,
     error::QueueError,
     frontend::{Along, FoundQueues, Frontend, Journal, Sent, read_keyed_name},
-    journal::{Folder, FolderError, OpenError, Probe, Report},
+    journal::{Folder, FolderError, OpenError, Report},
 };
 use primer_core::{commit::Refused, message::Message};
 use primer_mqtt::ReasonCode;
@@ -418,10 +418,10 @@ impl Broker {
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
 fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
-    let Some(DataOptions { directory, store, probe }) = &hub.options.data else {
+    let Some(DataOptions { directory, store }) = &hub.options.data else {
         return join(hub).map(|()| Vec::new());
     };
-    let folder = || Folder::take_as_it_is(directory, probe.map(|probe| -> Probe { Box::new(probe) }));
+    let folder = || Folder::take_as_it_is(directory);
     let disk = hub.options.ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
     let mut found = Found::default();

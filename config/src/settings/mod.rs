@@ -83,7 +83,7 @@ pub struct Log {
 /// A valid configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Options of the broker. The program sets `data.probe`.
+    /// Options of the broker.
     pub broker: Options,
     /// Options for access control.
     pub access: Access,
@@ -420,7 +420,7 @@ fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<Da
         daily_write_budget_bytes: effective.number("storage.daily_write_budget").unwrap_or_default(),
         evicts,
     };
-    Some(DataOptions { directory, store, probe: None })
+    Some(DataOptions { directory, store })
 }
 
 /// Returns the default limit of the disk: 4 GiB, or half of the free space if that is less. Existing files in the

@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
     let options = Options {
         listeners: vec![ListenerOptions::tcp((Ipv4Addr::LOCALHOST, port).into())],
         queues: vec![("readings".to_owned(), readings)],
-        data: data.map(|directory| DataOptions { directory, store: StoreOptions::default(), probe: None }),
+        data: data.map(|directory| DataOptions { directory, store: StoreOptions::default() }),
         ..Options::default()
     };
     let broker = Broker::start(options, Anonymous, Open)?;

@@ -14,10 +14,7 @@ use clap::Args;
 use primer_broker::journal;
 use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 
-use crate::{
-    data::{budget, budget_bytes, leave_to_owner},
-    probe,
-};
+use crate::data::{budget, budget_bytes, leave_to_owner};
 
 /// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
 pub(crate) const INCOMPLETE: u8 = 2;
@@ -69,7 +66,7 @@ pub(crate) struct Restore {
 pub(crate) fn dump(arguments: Dump) -> anyhow::Result<ExitCode> {
     let Dump { directory, compress, with_secrets, file } = arguments;
     let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(primer_bridge::entry_without_secrets) };
-    let mut reading = primer_dump::open(&directory, Some(Box::new(probe::ask_unchanged)))?;
+    let mut reading = primer_dump::open(&directory)?;
     let mut shown = Shown::new("dumped");
     let gzip = compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let mut write = |out: &mut dyn Write| -> anyhow::Result<Dumped> {
@@ -134,7 +131,6 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     let what = primer_dump::Restore {
         directory: directory.clone(),
         store,
-        probe: Some(Box::new(probe::ask_unchanged)),
         merge,
         holds: !connect,
         redact: primer_bridge::entry_without_secrets,

@@ -28,7 +28,6 @@ mod log;
 mod log_level;
 mod machine;
 mod passwd;
-mod probe;
 mod queue;
 mod reload;
 #[cfg(feature = "rules")]
@@ -66,15 +65,6 @@ enum Command {
     /// Convert a mosquitto.conf, or copy the retained messages of a running broker.
     #[cfg(feature = "tools")]
     Import(import::Import),
-    /// Open one store file and report errors. Started by other commands, not by users.
-    #[command(name = probe::WORD, hide = true)]
-    Probe {
-        /// Open the file read-only; redb repairs it in memory.
-        #[arg(long)]
-        unchanged: bool,
-        /// Store file.
-        file: std::path::PathBuf,
-    },
     /// Save the data of a running broker, or of its whole cluster, in one file.
     Backup(Box<backup::Backup>),
     /// Export a data directory as JSON lines. The broker must be stopped.
@@ -169,7 +159,6 @@ pub fn run() -> ExitCode {
         Command::Reload(target) => control::unless_unread(reload::run(&target)),
         #[cfg(feature = "tools")]
         Command::Import(arguments) => import::run(&arguments),
-        Command::Probe { file, unchanged } => probe::answer(&file, unchanged).map(|()| ExitCode::SUCCESS),
         Command::Backup(arguments) => backup::run(&arguments),
         Command::Dump(arguments) => dump::dump(arguments),
         Command::Restore(arguments) => dump::restore(arguments),

@@ -12,10 +12,7 @@ use primer_broker::journal::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
 
-use crate::{
-    data::{budget, budget_bytes, leave_to_owner},
-    probe,
-};
+use crate::data::{budget, budget_bytes, leave_to_owner};
 
 /// Exit code of a check that could not be completed.
 const NOT_CHECKED: u8 = 2;
@@ -85,10 +82,10 @@ pub(crate) fn run(what: Store) -> anyhow::Result<ExitCode> {
 fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
     primer_dump::look_for(directory)?;
-    let folder = Folder::take_to_read(directory, Some(Box::new(probe::ask_unchanged)))?;
+    let folder = Folder::take_to_read(directory)?;
     let checked = journal::check(Arc::new(folder))?;
     // A record that is sound for the store may still be invalid for the broker.
-    let mut reading = primer_dump::open(directory, Some(Box::new(probe::ask_unchanged)))?;
+    let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();
     let is_sound = checked.is_sound() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
     if *json {
@@ -145,7 +142,7 @@ fn print_check(checked: &Checked, survey: Option<&Survey>, is_sound: bool) {
 
 fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
-    let mut reading = primer_dump::open(directory, Some(Box::new(probe::ask_unchanged)))?;
+    let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, top, by == By::Messages)?;
     if *json {
         println!("{}", serde_json::to_string(&survey)?);
@@ -208,7 +205,7 @@ fn compact(place: &StoreArgs, disk_limit: Option<u64>) -> anyhow::Result<ExitCod
     primer_dump::look_for(directory)?;
     let budget_bytes = disk_limit.unwrap_or_else(|| budget_bytes(directory));
     let options = journal::Options { budget_bytes, ..journal::Options::default() };
-    let done = journal::compact(directory, Some(Box::new(probe::ask)), &options);
+    let done = journal::compact(directory, &options);
     // The new files are in place, so a failure to count is no failure of the command.
     let row_records = done.as_ref().ok().and_then(|_| primer_dump::count_row_records(directory).ok());
     leave_to_owner(directory);

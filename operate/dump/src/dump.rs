@@ -9,7 +9,7 @@ use std::{
 };
 
 use primer::{
-    journal::{Disk, Folder, Image, OpenError, Probe, QueueId, Reading, Report, StoreState, Stored},
+    journal::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
     log::offline::StoredLog,
 };
 use primer_core::sort;
@@ -64,9 +64,9 @@ pub fn look_for(directory: &Path) -> Result<(), DumpError> {
 ///
 /// # Errors
 /// Returns an error if there is no store, if another process has locked it, or if it does not open.
-pub fn open(directory: &Path, probe: Option<Probe>) -> Result<Reading, DumpError> {
+pub fn open(directory: &Path) -> Result<Reading, DumpError> {
     look_for(directory)?;
-    let folder = Arc::new(Folder::take_to_read(directory, probe)?);
+    let folder = Arc::new(Folder::take_to_read(directory)?);
     Reading::open(folder).map_err(|source| DumpError::Open { directory: directory.to_owned(), source })
 }
 

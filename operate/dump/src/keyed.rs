@@ -84,7 +84,7 @@ pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(
 /// # Errors
 /// Returns an error if the store cannot be read.
 pub fn count_row_records(directory: &Path) -> Result<u64, DumpError> {
-    let mut reading = super::open(directory, None)?;
+    let mut reading = super::open(directory)?;
     let mut records = 0;
     let is_keyed = |state: &StoreState, id| state.queue(id).is_some_and(|one| read_keyed_name(&one.name).is_some());
     let visited = reading.visit(&mut |state, stored| records += u64::from(is_keyed(state, stored.queue)));

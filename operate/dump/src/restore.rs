@@ -9,7 +9,7 @@ use std::{
 
 use primer::{
     frontend::FoundRows,
-    journal::{Building, Disk, Folder, OpenError, Options, Probe, Reading},
+    journal::{Building, Disk, Folder, OpenError, Options, Reading},
     log::{FoundBatches, offline::LogImport},
 };
 
@@ -50,8 +50,6 @@ pub struct Restore {
     pub directory: PathBuf,
     /// Options of the new store.
     pub store: Options,
-    /// Probe for the files of the existing store.
-    pub probe: Option<Probe>,
     /// True to keep existing data with names that the dump does not have. Queues of the same name are united.
     pub merge: bool,
     /// True if the broker is to connect to no cluster and to no remote until an operator says so.
@@ -153,8 +151,8 @@ fn build(
     incarnation: u64,
     feed: impl FnOnce(Take<'_>) -> Result<(), DumpError>,
 ) -> Result<Restored, DumpError> {
-    let Restore { directory, store, probe, merge, holds, redact } = what;
-    let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory, probe)?);
+    let Restore { directory, store, merge, holds, redact } = what;
+    let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
     let look = || Reading::open(Arc::clone(&folder)).map_err(opened);
     let mut restored = Restored::default();

@@ -18,12 +18,9 @@ pub use primer_storage::{
     Options, PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync,
     Ticket, TooManyChanges, Want, Wear, Whereabouts,
     draft::Destinations,
-    folder::{FolderError, Probe},
+    folder::FolderError,
     limits::BUDGET_BYTES_MIN,
-    offline::{
-        Building, Checked, CompactError, Compacted, FileCheck, FileFigures, Reading, Sizes, check, compact, try_view,
-    },
-    try_file,
+    offline::{Building, Checked, CompactError, Compacted, FileCheck, FileFigures, Reading, Sizes, check, compact},
 };
 
 pub use crate::clock::Stamp;

@@ -43,8 +43,4 @@ impl Disk for BorrowedDisk {
     fn sync(&self) -> io::Result<()> {
         self.disk()?.sync()
     }
-
-    fn probe(&self, name: &str) -> Result<(), String> {
-        self.0.upgrade().map_or(Ok(()), |disk| disk.probe(name))
-    }
 }

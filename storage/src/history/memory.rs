@@ -41,10 +41,6 @@ impl Disk for MemoryDisk {
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
-
-    fn probe(&self, _name: &str) -> Result<(), String> {
-        Ok(())
-    }
 }
 
 impl StorageBackend for MemoryFile {

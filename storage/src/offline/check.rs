@@ -14,9 +14,10 @@ use crate::{
     options::Options,
     record::{Kind, Row},
     recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
+    salvage::salvage,
     segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     show::scan_all,
-    sources::newer,
+    sources::{newer, with_file},
     state::StoreState,
     stats::Stats,
 };
@@ -111,6 +112,7 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
             Err(SegmentError::Newer { found }) => return Err(newer(&file.name, found)),
             Err(error) => {
                 file.problem(format!("it does not open: {error}"));
+                check_salvaged(&opener, &mut file);
                 last = None; // the journal may continue this segment
             }
         }
@@ -124,7 +126,6 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
             check_journal(&Opener { salt: *salt, ..opener }, last, &mut checked)?;
         }
     }
-    view.started(); // the process has survived the check
     Ok(checked)
 }
 
@@ -154,8 +155,7 @@ fn check_file(
     file: &mut FileCheck,
 ) -> Result<Segment, SegmentError> {
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
-    opener.disk.probe(&file.name).map_err(SegmentError::Failed)?;
-    let mut segment = opener.open(number, READ_CACHE_BYTES)?;
+    let segment = opener.open_verified(number, READ_CACHE_BYTES)?;
     let says = segment.about.number;
     let base = segment.about.base;
     if says != number {
@@ -170,12 +170,21 @@ fn check_file(
             file.problem(format!("its {} cannot be read to the end: {error}", name(part)));
         }
     }
-    match segment.verify() {
-        Ok(true) => {}
-        Ok(false) => file.problem("pages of redb do not have their checksums"),
-        Err(error) => file.problem(format!("redb finds it damaged: {error}")),
-    }
     Ok(segment)
+}
+
+/// Counts the rows that a start would salvage from a file that does not open, and names the damaged ones.
+fn check_salvaged(opener: &Opener, file: &mut FileCheck) {
+    // An unreadable file has been reported already.
+    let Ok(found) = with_file(opener, &file.name, |raw| salvage(raw, opener.salt)) else { return };
+    for row in found.rows.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
+        file.rows += 1;
+        file.messages += u64::from(matches!(row.kind, Kind::Message | Kind::Head));
+    }
+    for sequence in found.damaged_rows() {
+        file.rows += 1;
+        file.problem(format!("row {sequence} is damaged"));
+    }
 }
 
 const fn name(part: Part) -> &'static str {

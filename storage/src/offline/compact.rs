@@ -8,7 +8,7 @@ use crate::{
     checkpoint::needed,
     clean::is_wanted,
     cost::row_cost,
-    folder::{Folder, FolderError, Probe},
+    folder::{Folder, FolderError},
     identity,
     limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, READ_ROWS_MAX},
     offline::Building,
@@ -84,13 +84,11 @@ struct RecordPlace {
 ///
 /// # Errors
 /// Returns an error if the store cannot be opened, copied or replaced; see [`CompactError`].
-pub fn compact(directory: &Path, probe: Option<Probe>, options: &Options) -> Result<Compacted, CompactError> {
-    let folder = Arc::new(Folder::take(directory, probe)?);
+pub fn compact(directory: &Path, options: &Options) -> Result<Compacted, CompactError> {
+    let folder = Arc::new(Folder::take(directory)?);
     let disk: Arc<dyn crate::folder::Disk> = Arc::<Folder>::clone(&folder);
-    let recovered = recover::recover(&disk, options, &Arc::new(Stats::default()), &mut |_, _| {});
-    disk.started(); // the process has survived the start, whatever the result
+    let recovered = recover::recover(&disk, options, &Arc::new(Stats::default()), &mut |_, _| {})?;
     drop(disk);
-    let recovered = recovered?;
     let before = sizes(recovered.segments.values().map(|segment| segment.len()));
     let places = places(&recovered)?;
     let copy_error = |error: io::Error| CompactError::Copy(error.to_string());

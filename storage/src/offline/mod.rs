@@ -14,6 +14,6 @@ pub use self::{
     compact::{CompactError, Compacted, Sizes, compact},
     reading::{FileFigures, Reading},
     replace::Building,
-    view::{View, try_view},
+    view::View,
 };
 pub(crate) use replace::finish;

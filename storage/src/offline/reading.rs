@@ -53,9 +53,8 @@ impl Reading {
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let gathered = recover::gather(&view, &Options::default(), &Arc::new(Stats::default()));
-        view.started(); // the process has survived the start, whatever the result
-        Ok(Self { recovered: gathered?.recovered, names })
+        let gathered = recover::gather(&view, &Options::default(), &Arc::new(Stats::default()))?;
+        Ok(Self { recovered: gathered.recovered, names })
     }
 
     /// Returns the files of the folder. Changes stay in memory.

@@ -57,7 +57,7 @@ impl Building {
     /// # Errors
     /// Returns an error if the folder cannot be locked.
     pub(crate) fn disk(&self) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(Folder::take(&self.place, None).map_err(io::Error::other)?))
+        Ok(Arc::new(Folder::take(&self.place).map_err(io::Error::other)?))
     }
 
     /// Creates and opens the new store with the given incarnation.

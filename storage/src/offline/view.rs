@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, HashMap},
     io,
     ops::Bound,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -13,9 +12,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use redb::{BackendError, StorageBackend, backends::FileBackend};
+use redb::{BackendError, StorageBackend};
 
-use crate::{folder::Disk, segment};
+use crate::folder::Disk;
 
 const PAGE_BYTES: usize = 4096;
 
@@ -122,13 +121,7 @@ impl Disk for View {
         Ok(())
     }
 
-    fn probe(&self, name: &str) -> Result<(), String> {
-        let sheet = self.files.lock().get(name).map(Arc::clone);
-        sheet.and_then(|sheet| sheet.name.clone()).map_or(Ok(()), |name| self.inner.probe(&name))
-    }
-
     fn started(&self) {
-        self.inner.started();
         self.is_sealed.store(self.serves, Ordering::Relaxed);
     }
 }
@@ -279,18 +272,6 @@ impl StorageBackend for Overlay {
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
         self.inner.as_ref().map_or(Ok(()), |inner| inner.unlock_range(start, end))
     }
-}
-
-/// Opens one segment file and reads every row, like [`crate::try_file`]. redb's repair stays in memory, and
-/// the file is not changed.
-///
-/// # Errors
-/// Returns an error if the file does not open or cannot be read.
-pub fn try_view(path: &Path) -> io::Result<()> {
-    let file = std::fs::File::open(path)?;
-    let inner: Box<dyn StorageBackend> = Box::new(FileBackend::new(file).map_err(io::Error::other)?);
-    let overlay = Overlay::alone(inner)?;
-    segment::try_backend(overlay).map_err(|error| io::Error::other(error.to_string()))
 }
 
 #[cfg(test)]

@@ -39,6 +39,9 @@ impl<E: Into<redb::Error>> From<E> for Failure {
         Self(match error.into() {
             redb::Error::Io(error) => of_io(&error),
             earlier @ redb::Error::PreviousIo => SegmentError::Io(earlier.to_string()),
+            redb::Error::Corrupted(detail) => {
+                SegmentError::Failed(format!("its pages are not as they were written (redb: {detail})"))
+            }
             other => SegmentError::Failed(other.to_string()),
         })
     }

@@ -369,10 +369,6 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn probe(&self, _name: &str) -> Result<(), String> {
-        Ok(())
-    }
-
     fn new_salt(&self) -> u64 {
         self.0.lock().salt.unwrap_or_else(|| RandomState::new().hash_one(0))
     }

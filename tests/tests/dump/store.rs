@@ -1,8 +1,8 @@
 //! Tests of `primer store`: `check` locates damage, `stats` has correct figures, and `compact` removes old messages.
 
-use std::fs;
+use std::{fs, process::Command};
 
-use primer_harness::{Client, Launch, ScratchDir};
+use primer_harness::{Client, Launch, ScratchDir, program};
 
 use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
 
@@ -38,6 +38,32 @@ fn a_flipped_bit_is_found_in_its_file() {
     let found = primer(&["store", "check", "--data", &data]);
     assert_eq!(found.code, Some(1), "{}", found.stderr);
     assert!(String::from_utf8_lossy(&found.stdout).contains("0000000001.redb"));
+}
+
+/// Regression: redb followed a damaged page number before it had verified the page, and asked for 4 GiB. On a small
+/// machine, that aborted the check and the start of the broker.
+#[test]
+fn a_damaged_page_number_needs_no_huge_memory() {
+    // A branch page of redb has 8 bytes of header, 16 bytes of checksum for each child, and then their page numbers.
+    // The last of the 8 bytes of a page number gives the size of that page.
+    const BRANCH: u8 = 2;
+    const SIZE_OF_4_GIB: u8 = 0xA0;
+    let place = ScratchDir::new("dump");
+    let data = place.arg("data");
+    small_store(&data, "s", 50);
+    let file = place.file("data").join("0000000001.redb");
+    let mut bytes = fs::read(&file).expect("the segment");
+    for page in bytes.chunks_exact_mut(4096).filter(|page| page[0] == BRANCH) {
+        let children = usize::from(page[2]) + 1;
+        page[8 + 16 * children + 7] = SIZE_OF_4_GIB;
+    }
+    fs::write(&file, &bytes).expect("the segment");
+
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -d 900000 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
+    let output = limited.args(["store", "check", "--data", &data]).output().expect("the program starts");
+    let says = String::from_utf8_lossy(&output.stdout);
+    assert!(says.contains("DAMAGED") && says.contains("52 live messages"), "{output:?}");
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {

@@ -3,11 +3,7 @@
 mod listener;
 pub(crate) mod quota;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use primer::{LogDefinition, cluster::Transport, journal};
 
@@ -42,10 +38,6 @@ pub enum ShareStrategy {
     StickyByPublisher,
 }
 
-/// Function that opens a store file in another process, because a damaged file may abort the process. Returns the
-/// reason if the file cannot be opened.
-pub type Prober = fn(&Path) -> Result<(), String>;
-
 /// Durable storage.
 #[derive(Debug, Clone)]
 pub struct DataOptions {
@@ -53,8 +45,6 @@ pub struct DataOptions {
     pub directory: PathBuf,
     /// Options of the store.
     pub store: StoreOptions,
-    /// Check of each file before the store opens it, used after a start that did not finish.
-    pub probe: Option<Prober>,
 }
 
 /// Disk and network that the host program implements, such as simulated ones for tests.

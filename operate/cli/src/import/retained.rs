@@ -15,10 +15,7 @@ use primer_broker::journal;
 use primer_client::Copied;
 use primer_dump::{Restore, RetainedDump};
 
-use crate::{
-    data::{budget_bytes, leave_to_owner},
-    probe,
-};
+use crate::data::{budget_bytes, leave_to_owner};
 
 /// Exit code if some messages were not copied.
 const INCOMPLETE: u8 = 2;
@@ -100,9 +97,7 @@ pub(super) fn run(source: &Source, output: Option<&Path>) -> anyhow::Result<Exit
     if let Some(directory) = &source.data {
         file.rewind().context("cannot read the copy")?;
         let store = journal::Options { budget_bytes: budget_bytes(directory), ..journal::Options::default() };
-        let probe: Option<journal::Probe> = Some(Box::new(probe::ask_unchanged));
-        let what =
-            Restore { directory: directory.clone(), store, probe, merge: true, holds: false, redact: |_, _, _| None };
+        let what = Restore { directory: directory.clone(), store, merge: true, holds: false, redact: |_, _, _| None };
         let restored = primer_dump::restore(what, primer_dump::Source::Stream(Box::new(file)), &mut |_| {});
         leave_to_owner(directory);
         restored.with_context(|| format!("no messages were copied into {}", directory.display()))?;

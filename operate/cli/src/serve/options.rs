@@ -6,7 +6,7 @@ use primer_broker::{
 };
 use primer_config::Settings;
 
-use crate::{machine, probe, systemd};
+use crate::{machine, systemd};
 
 /// Resources that the process has got at its start.
 pub(super) struct Process {
@@ -35,9 +35,6 @@ impl Process {
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
         let mut options = settings.broker.clone();
         options.connections_max = options.connections_max.min(self.connections_max);
-        if let Some(data) = &mut options.data {
-            data.probe = Some(probe::ask);
-        }
         systemd::give(&mut options.listeners, settings.has_default_listener(), self.given.clone())?;
         Ok(options)
     }

@@ -155,7 +155,7 @@ impl Node {
 
     fn open(&self, data: Data, store: journal::Options) -> Result<(), StartError> {
         let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
-            Data::Folder(directory) => (Folder::take_as_it_is(&directory, None)?, directory),
+            Data::Folder(directory) => (Folder::take_as_it_is(&directory)?, directory),
             Data::Disk(disk) => (disk, PathBuf::new()),
         };
         let clock = &self.inner.clock;

@@ -88,7 +88,7 @@ pub(crate) struct Parts {
 pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
     let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
     let mut options = Options {
-        data: Some(DataOptions { directory: "simulated".into(), store: small(), probe: None }),
+        data: Some(DataOptions { directory: "simulated".into(), store: small() }),
         ports: Ports { disk: Some(disk), transport: Some(transport) },
         cluster: ClusterOptions {
             secret: Some(Secret::new("a secret for the tests").unwrap()),

@@ -69,7 +69,7 @@ impl Fixture {
         let guard = Guard::load(access).unwrap();
         let data = directory.map(|directory| {
             let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
-            DataOptions { directory: directory.to_owned(), store, probe: None }
+            DataOptions { directory: directory.to_owned(), store }
         });
         let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
         let broker = Broker::start(options, Trusting, guard.clone()).unwrap();

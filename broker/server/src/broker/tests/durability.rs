@@ -18,7 +18,7 @@ impl Kept {
         let options = Options {
             listeners: Vec::new(),
             sys_interval: Duration::ZERO,
-            data: Some(DataOptions { directory: directory.path().to_owned(), store, probe: None }),
+            data: Some(DataOptions { directory: directory.path().to_owned(), store }),
             durability: durability.iter().map(|(filter, sync)| ((*filter).to_owned(), *sync)).collect(),
             ..Options::default()
         };

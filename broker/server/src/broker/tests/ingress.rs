@@ -205,7 +205,7 @@ impl Ingress for Remembers {
 async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() {
     let directory = ScratchDir::new("ingress");
     let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
-    let data = Some(DataOptions { directory: directory.path().to_owned(), store, probe: None });
+    let data = Some(DataOptions { directory: directory.path().to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();
     let ingress = Arc::new(Remembers(Arc::clone(&remembered)));

@@ -27,7 +27,7 @@ use crate::{
 
 fn start(directory: &Path) -> Broker {
     let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
-    let data = Some(DataOptions { directory: directory.to_owned(), store, probe: None });
+    let data = Some(DataOptions { directory: directory.to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     Broker::start(options, Anonymous, Open).unwrap()
 }
