@@ -9,7 +9,6 @@ use primer::frontend::{CommandError, ErrorCode};
 use primer_broker::console::{PullError, SessionError};
 use serde::Serialize;
 use tokio::task::JoinError;
-use utoipa::ToSchema;
 
 pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
 
@@ -17,7 +16,8 @@ pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
 pub(crate) type Done = Result<StatusCode, ApiError>;
 
 /// Refusal or failure of a request.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ApiError {
     #[serde(skip)]
     pub(crate) status: StatusCode,

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use primer_broker::options::TlsOptions;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::auth::keys::KeyFile;
 
@@ -33,7 +32,8 @@ pub struct Policy {
 }
 
 /// Key of the configuration.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Setting {
     /// Full name.
     pub key: String,
@@ -44,7 +44,8 @@ pub struct Setting {
 }
 
 /// Rights of a user or a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Publishes, and nothing else.

@@ -5,12 +5,13 @@ use axum::{
     extract::{Path, Query},
     response::IntoResponse,
 };
+#[cfg(test)]
+use primer_broker::accounts::commands::{Access, AclSubject};
 use primer_broker::accounts::commands::{
-    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, GetAccess,
-    RemoveAclRule, SetPassword, SetRequirement,
+    AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, GetAccess, RemoveAclRule, SetPassword,
+    SetRequirement,
 };
 use serde::Deserialize;
-use utoipa::ToSchema;
 
 use super::routes::{Routes, route};
 use crate::{app::AppState, error::Answer, guard::Audit, options::Role};
@@ -31,24 +32,25 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the users and the ACL rules that were made at run time.
-#[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList))))]
 async fn get_access(app: AppState) -> Answer<AccountList> {
     app.call(GetAccess {}).await
 }
 
 /// Creates a user at all nodes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/access/users",
     request_body = CreateUser,
     responses((status = 200, body = AccessChanged))
-)]
+))]
 async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
     (Extension(Audit::Detail(request.name.clone())), app.call(request).await)
 }
 
 /// Either a password or its hash.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewPassword {
     password: Option<String>,
@@ -57,35 +59,37 @@ struct NewPassword {
 }
 
 /// Changes the password of a user.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/api/v5/access/users/{name}",
     request_body = NewPassword,
     responses((status = 200, body = AccessChanged))
-)]
+))]
 async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
     app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash })).await
 }
 
 /// Deletes a user, and disconnects the user's clients at all nodes.
-#[utoipa::path(delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
+))]
 async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessChanged> {
     app.call(DeleteUser { name }).await
 }
 
 /// Adds an ACL rule at all nodes.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/access/rules",
     request_body = AclRule,
     responses((status = 200, body = AccessChanged))
-)]
+))]
 async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResponse {
     (Extension(Audit::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
 }
 
 /// Removes the ACL rule that has exactly these fields.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/api/v5/access/rules",
     params(
@@ -95,18 +99,18 @@ async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResp
         ("topic" = String, Query),
     ),
     responses((status = 200, body = AccessChanged))
-)]
+))]
 async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl IntoResponse {
     (Extension(Audit::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
 }
 
 /// Makes a login or a rule necessary for all clients, or ends that.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/api/v5/access/requirement",
     request_body = SetRequirement,
     responses((status = 200, body = AccessChanged))
-)]
+))]
 async fn set_requirement(app: AppState, Json(request): Json<SetRequirement>) -> impl IntoResponse {
     let detail = format!("{:?} {}", request.name, if request.is_on { "on" } else { "off" });
     (Extension(Audit::Detail(detail.to_lowercase())), app.call(request).await)

@@ -12,7 +12,6 @@ use axum::{
 use primer::frontend::{self, CommandError};
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
 use serde::Deserialize;
-use utoipa::IntoParams;
 
 use super::{
     gather::missing_header,
@@ -30,8 +29,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Administrator, [route!(download_backup)]);
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct BackupOptions {
     /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
@@ -39,10 +38,10 @@ struct BackupOptions {
 }
 
 /// Returns a backup of all nodes for `primer restore`. The header `x-missing-nodes` names nodes that it lacks.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))
-)]
+))]
 async fn download_backup(
     app: AppState,
     caller: Extension<Caller>,

@@ -7,7 +7,6 @@ use axum::{
 };
 use primer_broker::bans::{self, Ban, BanKind};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{
     page::{Page, Paging, read_time, time},
@@ -26,7 +25,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Operator, [route!(create_ban), route!(delete_ban)]);
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Banned {
     r#as: BanKind,
     who: String,
@@ -51,14 +51,16 @@ impl From<Ban> for Banned {
 }
 
 /// Seconds since 1970, RFC 3339, or `infinity`.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Until {
     Seconds(u64),
     Text(String),
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct NewBan {
     r#as: BanKind,
     who: String,
@@ -84,13 +86,17 @@ async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
 }
 
 /// Lists the bans in force.
-#[utoipa::path(get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
+))]
 async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
     app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
 }
 
 /// Bans and disconnects a client, a user or an address, at all nodes. Operators may only ban a `clientid`.
-#[utoipa::path(post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned))
+))]
 async fn create_ban(
     app: AppState,
     caller: Extension<Caller>,
@@ -124,7 +130,7 @@ async fn create_ban(
 }
 
 /// Lifts a ban. Operators may only lift the ban of a `clientid`.
-#[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204))))]
 async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
     check_role(&caller, kind)?;
     let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)

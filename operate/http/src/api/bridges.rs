@@ -17,7 +17,6 @@ use primer_bridge::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
@@ -40,7 +39,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Administrator, [route!(create_bridge), route!(update_bridge), route!(delete_bridge)]);
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct BridgeRow {
     /// `mqtt` or `http`.
     r#type: &'static str,
@@ -64,14 +64,15 @@ impl BridgeRow {
     }
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct BridgeMetrics {
     /// Counters of this node under the names of EMQX.
     metrics: BTreeMap<&'static str, u64>,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Retrying {
     /// True to return the dead letters to the outbox as well.
     dead_letters: Option<bool>,
@@ -83,7 +84,9 @@ fn bare(id: &str) -> String {
 }
 
 /// Lists the bridges by name, with the counters of all nodes.
-#[utoipa::path(get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>))
+))]
 async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
     if app.console.node().backend().commands("bridge").is_none() {
         return Ok(Gathered { body: Vec::new(), missing: Vec::new() });
@@ -93,7 +96,9 @@ async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<B
 }
 
 /// Returns a bridge, with the counters of all nodes.
-#[utoipa::path(get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails))
+))]
 async fn get_bridge(
     app: AppState,
     caller: Extension<Caller>,
@@ -108,7 +113,9 @@ async fn get_bridge(
 }
 
 /// Returns the counters of a bridge in the form for emqx-exporter.
-#[utoipa::path(get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
+))]
 async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeMetrics> {
     let request = GetBridge { name: bare(&name), node: this_node(app.console.node()) };
     let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } = app.call(request).await?.0.status;
@@ -126,61 +133,65 @@ async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeM
 }
 
 /// Creates a bridge.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/bridges", request_body = CreateBridge,
     responses((status = 201, body = BridgeDetails))
-)]
+))]
 async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<impl IntoResponse, ApiError> {
     Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name.clone())), app.call(new).await?))
 }
 
 /// Changes the given keys of a definition. `null` stands for the default.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/api/v5/bridges/{name}",
     request_body = BTreeMap<String, Value>,
     responses((status = 200, body = BridgeDetails))
-)]
+))]
 async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> Answer<BridgeDetails> {
     app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
 }
 
 /// Deletes a bridge. Lanes with messages stay as queues.
-#[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204))))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(DeleteBridge { name: bare(&name) }).await
 }
 
 /// Closes the connection. The outbox keeps filling.
-#[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204))))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(PauseBridge { name: bare(&name) }).await
 }
 
 /// Lets a paused bridge connect again.
-#[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204))))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(ResumeBridge { name: bare(&name) }).await
 }
 
 /// Ends the backoff, so that the next attempt is made at once.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/bridges/{name}/retry", params(Retrying),
     responses((status = 200, body = BridgeRetried))
-)]
+))]
 async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>) -> Answer<BridgeRetried> {
     let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
     Ok(Json(answer.outcome))
 }
 
 /// Puts the retained messages of the outgoing topics into the outbox again.
-#[utoipa::path(post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
+))]
 async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> {
     Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
 }
 
 /// Tries each address, without disturbing the bridge's connection. A failed step is no error of the request.
-#[utoipa::path(post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
+))]
 async fn test_bridge(app: AppState, name: Path<String>) -> Answer<BridgeTrial> {
     app.call(TestBridge { name: bare(&name) }).await
 }

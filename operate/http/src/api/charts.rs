@@ -6,7 +6,6 @@ use axum::extract::{Path, Query};
 use primer::cluster::Call;
 use primer_broker::console::Replies;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
@@ -44,8 +43,8 @@ impl NodeRequest for GetChart {
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Latest {
     /// Seconds: an hour by default, and up to a day. Points are 10 seconds apart, and beyond an hour 2 minutes.
     latest: Option<u64>,
@@ -70,7 +69,8 @@ async fn gather(app: &App, scope: &Scope, request: GetChart) -> ClusterAnswer<Sl
 }
 
 /// Messages during an interval, and the state at the end.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Point {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -86,7 +86,9 @@ struct Point {
 }
 
 /// Returns the history of the messages, oldest first. The newest point is 10 to 20 seconds old.
-#[utoipa::path(get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>))
+))]
 async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
     let request = GetChart { subject: Subject::Node, name: String::new(), window: query.window(&app) };
     let Gathered { body, missing } = gather(&app, &scope, request).await?;
@@ -99,7 +101,8 @@ async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -
 }
 
 /// Point of a chart.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ChartPoint {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -113,12 +116,12 @@ struct ChartPoint {
 /// Returns the chart of a queue, a log, a bridge or a rule, oldest first. The newest point is 10 to 20 seconds old.
 ///
 /// `kind` is `queue`, `log`, `bridge` or `rule`. A chart outlasts its subject, so an unknown name has zeros.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
     params(Latest, Scope),
     responses((status = 200, body = Vec<ChartPoint>))
-)]
+))]
 async fn get_chart(
     app: AppState,
     Path((subject, name)): Path<(Subject, String)>,

@@ -14,7 +14,6 @@ use primer::cluster::Call;
 use primer_broker::console::{Console, SessionError, SessionInfo, SessionMessage};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     elsewhere::{ClientRequest, at_its_node},
@@ -35,7 +34,8 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Session with its client. With `fields`, only the named fields are present.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub(super) struct Client {
     clientid: String,
@@ -94,15 +94,16 @@ impl Client {
     }
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum ConnState {
     Connected,
     Disconnected,
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Filter {
     clientid: Option<String>,
     username: Option<String>,
@@ -110,9 +111,9 @@ struct Filter {
     like_clientid: Option<String>,
     /// Part of the user name.
     like_username: Option<String>,
-    #[param(value_type = Option<String>)]
+    #[cfg_attr(test, param(value_type = Option<String>))]
     ip_address: Option<IpAddr>,
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     conn_state: Option<ConnState>,
     proto_ver: Option<u8>,
     clean_start: Option<bool>,
@@ -181,12 +182,12 @@ impl SessionList for Clients {
 }
 
 /// Lists the clients, node by node, and oldest session first.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/clients",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Client>))
-)]
+))]
 async fn list_clients(
     app: AppState,
     paging: Query<Paging>,
@@ -209,12 +210,12 @@ async fn list_clients(
 }
 
 /// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/clients_v2",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Client>))
-)]
+))]
 async fn scroll_clients(
     app: AppState,
     paging: Query<Paging>,
@@ -237,13 +238,13 @@ impl ClientRequest for GetClient {
 }
 
 /// Returns a client of any node.
-#[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client))))]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
     at_its_node(&app, id.0, GetClient).await.map(Json)
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Discard {
     /// Also ends a persistent session, with all messages.
     discard: Option<bool>,
@@ -264,7 +265,7 @@ impl ClientRequest for Discard {
 }
 
 /// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
-#[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204))))]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     at_its_node(&app, id.0, query.0).await?;
@@ -287,14 +288,17 @@ impl NodeRequest for DisconnectAll {
 }
 
 /// Disconnects the listed clients, at any node.
-#[utoipa::path(post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204))
+))]
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
     check_bulk(&ids)?;
     let replies = Scope { node: None }.ask(&app, DisconnectAll(ids.to_vec())).await?;
     Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&replies.missing), StatusCode::NO_CONTENT))
 }
 
-#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Encoding {
     Base64,
@@ -302,17 +306,18 @@ enum Encoding {
     None,
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Peek {
     /// `meta.position` of the page before.
     position: Option<String>,
     /// Encoding of payloads: Base64 by default.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     payload: Option<Encoding>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Held {
     msgid: String,
     topic: String,
@@ -321,14 +326,16 @@ struct Held {
     payload: Option<String>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct HeldMeta {
     count: usize,
     /// Beginning of the next page, or `end_of_data`.
     position: String,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct HeldPage {
     data: Vec<Held>,
     meta: HeldMeta,
@@ -381,23 +388,23 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
 }
 
 /// Lists the unsent messages of a session.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/mqueue_messages",
     params(Paging, Peek),
     responses((status = 200, body = HeldPage))
-)]
+))]
 async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, query: Query<Peek>) -> Answer<HeldPage> {
     at_its_node(&app, id.0, ListHeld { is_sent: false, limit: paging.limit(), query: query.0 }).await.map(Json)
 }
 
 /// Lists the unacknowledged messages of a session.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/inflight_messages",
     params(Paging, Peek),
     responses((status = 200, body = HeldPage))
-)]
+))]
 async fn list_in_flight(
     app: AppState,
     id: Path<String>,

@@ -7,12 +7,17 @@ use axum::{
     response::IntoResponse,
 };
 use primer::frontend::Command;
+#[cfg(test)]
+use primer_registry::{
+    commands::AddedDevices,
+    status::{ClaimRow, DeviceSecret},
+};
 use primer_registry::{
     commands::{
-        AddDevices, AddedDevices, ApproveDevice, ClaimList, CreateClaim, DeleteClaim, GetDevice, ListClaims,
-        ListDevices, Rebirth, RemoveDevice, StatDevices, UpdateDevice,
+        AddDevices, ApproveDevice, ClaimList, CreateClaim, DeleteClaim, GetDevice, ListClaims, ListDevices, Rebirth,
+        RemoveDevice, StatDevices, UpdateDevice,
     },
-    status::{ClaimRow, DeviceCounts, DeviceDetails, DevicePage, DeviceSecret},
+    status::{DeviceCounts, DeviceDetails, DevicePage},
 };
 use serde_json::{Map, Value};
 
@@ -48,29 +53,33 @@ async fn run(app: &App, request: impl Command) -> Done {
 }
 
 /// Lists the devices in the order of their identifiers.
-#[utoipa::path(get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage))
+))]
 async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answer<DevicePage> {
     call(&app, ListDevices { max: request.max.map(|max| max.clamp(1, ROWS_MAX)), ..request }).await
 }
 
 /// Counts the devices.
-#[utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts))))]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     call(&app, StatDevices {}).await
 }
 
 /// Returns a device with its counters, its products and the names of its twins.
-#[utoipa::path(get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails))
+))]
 async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
     let Json(body) = call(&app, GetDevice { id, node: scope.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Registers all of the devices, or none. No other answer has their secrets.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/devices", request_body = AddDevices,
     responses((status = 201, body = AddedDevices))
-)]
+))]
 async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl IntoResponse, ApiError> {
     let detail = match new.ids.split_at_checked(AUDITED_NAMES_MAX) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
@@ -80,10 +89,10 @@ async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl 
 }
 
 /// Changes the given fields of a registered device. Disconnects the device, except for tags.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v5/devices/{id}", request_body = UpdateDevice,
     responses((status = 200, body = DeviceSecret))
-)]
+))]
 async fn update_device(
     app: AppState,
     Path(id): Path<String>,
@@ -96,38 +105,40 @@ async fn update_device(
 }
 
 /// Removes a device with its secret, session, presence, twins, and its entities in Home Assistant.
-#[utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204))))]
 async fn remove_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, RemoveDevice { id }).await
 }
 
 /// Lets a device that waits for approval have its credentials at its next request.
-#[utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204))))]
 async fn approve_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, ApproveDevice { id }).await
 }
 
 /// Asks the Sparkplug edge node `GROUP/NODE` to repeat its births.
-#[utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204))))]
 async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, Rebirth { id }).await
 }
 
 /// Lists the claims, without their secrets.
-#[utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList))))]
 async fn list_claims(app: AppState) -> Answer<ClaimList> {
     call(&app, ListClaims {}).await
 }
 
 /// Creates a claim, with which new devices register themselves. No other answer has the claim's secret.
-#[utoipa::path(post, path = "/api/v5/claims", request_body = CreateClaim, responses((status = 201, body = ClaimRow)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/claims", request_body = CreateClaim, responses((status = 201, body = ClaimRow))
+))]
 async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<impl IntoResponse, ApiError> {
     let claim = call(&app, new).await?;
     Ok((StatusCode::CREATED, Extension(Audit::Detail(claim.key.clone())), claim))
 }
 
 /// Deletes a claim. The devices that have come by the claim stay.
-#[utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204))))]
 async fn delete_claim(app: AppState, Path(key): Path<String>) -> Done {
     run(&app, DeleteClaim { key }).await
 }

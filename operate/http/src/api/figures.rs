@@ -14,7 +14,6 @@ use primer_broker::{
 use primer_core::sort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
@@ -48,7 +47,8 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[derive(Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct NodeRow {
     node: String,
     version: String,
@@ -119,7 +119,9 @@ impl NodeRequest for GetNode {
 }
 
 /// Lists the nodes. The node that is asked comes first.
-#[utoipa::path(get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>))
+))]
 async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<NodeRow>> {
     let Replies { by_node, missing } = scope.ask(&app, GetNode).await?;
     let mut rows: Vec<NodeRow> = by_node.into_iter().map(|(_, row)| row).collect();
@@ -133,14 +135,15 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 }
 
 /// Returns a node.
-#[utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow))))]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
     let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
     rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
 }
 
 /// Numbers by name.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Numbers {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
@@ -148,15 +151,16 @@ struct Numbers {
     all: BTreeMap<String, u64>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum PerNode {
     Sum(Numbers),
     Each(Vec<Numbers>),
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Aggregate {
     /// Gives an object in place of a list of nodes.
     aggregate: Option<bool>,
@@ -211,36 +215,43 @@ async fn per_node(app: &App, query: &Aggregate, scope: &Scope, request: GetNumbe
 }
 
 /// Returns the gauges. A session and its subscriptions count at the node that serves the session.
-#[utoipa::path(get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
+))]
 async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetNumbers::Gauges).await
 }
 
 /// Returns the counters.
-#[utoipa::path(get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode))
+))]
 async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetNumbers::Counters).await
 }
 
 /// Returns the gauges of a node.
-#[utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers))))]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
 }
 
 /// Returns the counters of a node.
-#[utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers))))]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
 
 /// Returns some gauges, and the messages per second over the last 10 to 20 seconds.
-#[utoipa::path(get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
+))]
 async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
     sum(&app, &scope, GetNumbers::Current).await
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Listener {
     node: String,
     id: String,
@@ -252,7 +263,8 @@ pub(super) struct Listener {
     certificate_expires_at: Option<String>,
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ListenerStatus {
     running: bool,
     current_connections: u64,
@@ -274,7 +286,9 @@ impl NodeRequest for ListListeners {
 }
 
 /// Lists the listeners, with a row for each address of each node.
-#[utoipa::path(get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>))
+))]
 async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
     let Replies { by_node, missing } = scope.ask(&app, ListListeners).await?;
     Ok(Gathered { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
@@ -298,7 +312,8 @@ fn own_listeners(app: &App) -> Vec<Listener> {
     app.console.listeners().into_iter().map(row).collect()
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Alarm {
     /// First of the nodes that raise the alarm. `details.nodes` has all of them.
     node: String,
@@ -312,8 +327,8 @@ struct Alarm {
     duration: u64,
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct ListAlarms {
     /// `false` gives the last 100 ended alarms of each node.
     activated: Option<bool>,
@@ -355,12 +370,12 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
 }
 
 /// Lists the alarms.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/alarms",
     params(Paging, ListAlarms, Scope),
     responses((status = 200, body = Page<Alarm>))
-)]
+))]
 async fn list_alarms(
     app: AppState,
     paging: Query<Paging>,
@@ -382,13 +397,13 @@ async fn list_alarms(
 }
 
 /// Lists the authenticators of EMQX: none.
-#[utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>))))]
 async fn list_authenticators() -> Json<Value> {
     Json(json!([]))
 }
 
 /// Lists the authorization sources of EMQX: none.
-#[utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object))))]
 async fn list_authorizers() -> Json<Value> {
     Json(json!({"sources": []}))
 }

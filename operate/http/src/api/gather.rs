@@ -12,7 +12,6 @@ use primer::cluster::{Call, Calls};
 use primer_broker::console::{Console, Replies};
 use primer_core::sort;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use utoipa::IntoParams;
 
 use super::page::{Page, Paging};
 use crate::{app::App, error::ApiError};
@@ -21,8 +20,8 @@ use crate::{app::App, error::ApiError};
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 
 /// Nodes that an answer is about.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Scope {
     /// Name of one node, in place of the whole cluster. The header `x-missing-nodes` of an answer about the cluster
     /// names the nodes that have not answered.

@@ -8,7 +8,6 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::json;
-use utoipa::{IntoParams, ToSchema};
 
 use super::routes::{Routes, route};
 use crate::{
@@ -23,8 +22,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Access::Metrics, [route!(prometheus), route!(prometheus_as_emqx)]);
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Verbose {
     /// Adds a line for each check, with any value.
     verbose: Option<String>,
@@ -45,29 +44,29 @@ impl Verbose {
 }
 
 /// Checks that the timers of the broker run.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/livez",
     params(Verbose),
     responses((status = 200, body = String), (status = 503, body = String))
-)]
+))]
 async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
     query.answer(&[("timers", (!app.console.is_live()).then(|| "no turn for 30 s".to_owned()))], "stuck")
 }
 
 /// Checks that the node takes clients and messages. Other nodes do not count.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/readyz",
     params(Verbose),
     responses((status = 200, body = String), (status = 503, body = String))
-)]
+))]
 async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
     query.answer(&app.console.readiness(), "unready")
 }
 
 /// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
-#[utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))]
+#[cfg_attr(test, utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String))))]
 async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     match emqx::nodes(&app.console) {
         [1, 0] => "alone\n".to_owned(),
@@ -82,20 +81,20 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Format {
     /// `json`, or text by default.
     format: Option<String>,
 }
 
 /// Says that the broker runs, in the words of EMQX.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/status",
     params(Format),
     responses((status = 200, content((String = "text/plain"), (Object = "application/json"))))
-)]
+))]
 pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
     if !app.console.is_live() {
         return Err(ApiError::unavailable("the broker is stuck"));
@@ -109,22 +108,23 @@ pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Respon
     })
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Names {
     Primer,
     Mosquitto,
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Naming {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     names: Option<Names>,
 }
 
 /// Returns the metrics for Prometheus.
-#[utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))]
+#[cfg_attr(test, utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String))))]
 async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
@@ -136,7 +136,7 @@ async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> 
 }
 
 /// Returns the metrics for Prometheus under the names of EMQX.
-#[utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String))))]
 async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
     emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)
 }

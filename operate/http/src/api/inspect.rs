@@ -16,7 +16,6 @@ use primer_broker::{
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
@@ -40,17 +39,19 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Administrator, [route!(list_audit)]);
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct View {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     sort: Option<Sort>,
     /// Part of a name.
     filter: Option<String>,
 }
 
 /// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
-#[utoipa::path(get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview))
+))]
 async fn get_overview(
     app: AppState,
     caller: Extension<Caller>,
@@ -69,8 +70,8 @@ async fn get_overview(
     Ok(Gathered { missing: page.missing.clone(), body: page })
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct TopicSearch {
     /// Part of a topic.
     filter: Option<String>,
@@ -79,12 +80,12 @@ struct TopicSearch {
 /// Lists the topics to which clients of any node have published in the last 5 seconds, each with its last message.
 ///
 /// The nodes take samples for 10 seconds after each request, so the first answer is empty.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/live/topics",
     params(Paging, TopicSearch, Scope),
     responses((status = 200, body = LiveTopics))
-)]
+))]
 async fn list_live_topics(
     app: AppState,
     caller: Extension<Caller>,
@@ -104,15 +105,15 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
     flows.iter_mut().flat_map(|flow| &mut flow.samples).for_each(|sample| sample.text = None);
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Question {
     client: String,
     topic: Option<String>,
 }
 
 /// Follows a message to a client, up to the first step at which the message would stop.
-#[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why))))]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
     let Question { client, topic } = question.0;
     let mut why = app.call(AskWhy { client, topic }).await?.0;
@@ -126,10 +127,10 @@ async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>
     Ok(Gathered { missing: why.missing.clone(), body: why })
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Whose {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: Option<Kind>,
     client: Option<String>,
 }
@@ -137,12 +138,12 @@ struct Whose {
 /// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
 ///
 /// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/incidents",
     params(Paging, Whose, Scope),
     responses((status = 200, body = Page<Incident>))
-)]
+))]
 async fn list_incidents(
     app: AppState,
     paging: Query<Paging>,
@@ -155,21 +156,21 @@ async fn list_incidents(
     Ok(Gathered { body: paging.of(all.incidents, |one| one), missing: all.missing })
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct AuditQuery {
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     kind: Option<AuditKind>,
     user: Option<String>,
 }
 
 /// Lists the audit trail, newest first.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/audit",
     params(Paging, AuditQuery, Scope),
     responses((status = 200, body = Page<AuditEntry>))
-)]
+))]
 async fn list_audit(
     app: AppState,
     paging: Query<Paging>,
@@ -187,7 +188,8 @@ async fn list_audit(
 }
 
 /// Bytes written for a cause.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
     cause: String,
@@ -195,7 +197,8 @@ struct WriteCause {
 }
 
 /// Figures since the start. Those of several nodes are sums, and for times and wear the highest.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Store {
     /// Data directory of the first node.
     directory: String,
@@ -262,7 +265,7 @@ impl NodeRequest for GetStore {
 }
 
 /// Returns the figures of the stores.
-#[utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store))))]
 async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);

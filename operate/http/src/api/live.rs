@@ -22,7 +22,6 @@ use tokio::{
     sync::{Mutex, OwnedSemaphorePermit},
     time::{Instant, sleep},
 };
-use utoipa::IntoParams;
 
 use super::{
     gather::Scope,
@@ -135,8 +134,8 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Watch {
     /// `figures` (the default), `flows`, and last `trace:CLIENT`, with commas between.
     watch: Option<String>,
@@ -190,12 +189,12 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
 ///
 /// `figures` has an `Overview` without flows, `flows` a list of `Flow`, and `trace` the packets of a client, for
 /// operators. `ping` comes while nothing else does.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/live",
     params(Watch, Scope),
     responses((status = 200, content_type = "text/event-stream"))
-)]
+))]
 async fn live(
     app: AppState,
     frames: Extension<Arc<Frames>>,

@@ -1,7 +1,5 @@
 //! Handlers by resource. Each file begins with its routes and their roles.
 
-#![expect(unused_qualifications, reason = "in the code that utoipa generates")]
-
 mod access;
 mod backup;
 mod bans;

@@ -4,31 +4,32 @@ use std::num::NonZeroU64;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     error::ApiError,
     limits::{NAME_BYTES_MAX, ROWS_MAX},
 };
 
-#[derive(Clone, Copy, Default, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Copy, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Paging {
     /// Number of the page, from 1.
-    #[param(value_type = Option<u32>, minimum = 1)]
+    #[cfg_attr(test, param(value_type = Option<u32>, minimum = 1))]
     page: Option<NonZeroU64>,
     /// Rows of a page: 100 by default. More than 1,000 counts as 1,000.
-    #[param(value_type = Option<u32>, minimum = 1)]
+    #[cfg_attr(test, param(value_type = Option<u32>, minimum = 1))]
     limit: Option<NonZeroU64>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Page<T> {
     pub(super) data: Vec<T>,
     pub(super) meta: Meta,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Meta {
     page: u64,
     limit: usize,

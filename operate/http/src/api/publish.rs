@@ -24,7 +24,6 @@ use serde::{
     de::{DeserializeOwned, IgnoredAny},
 };
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
-use utoipa::ToSchema;
 
 use super::{
     page::{check_bulk, cut},
@@ -42,7 +41,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Publisher, [route!(publish), route!(publish_all)]);
 }
 
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum PayloadEncoding {
     #[default]
@@ -50,14 +50,15 @@ enum PayloadEncoding {
     Base64,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Publish {
     topic: String,
     payload: String,
     #[serde(default)]
     payload_encoding: PayloadEncoding,
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     qos: u8,
     #[serde(default)]
     retain: bool,
@@ -65,9 +66,10 @@ struct Publish {
     properties: Properties,
 }
 
-#[derive(Default, Deserialize, ToSchema)]
+#[derive(Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Properties {
-    #[schema(maximum = 1)]
+    #[cfg_attr(test, schema(maximum = 1))]
     payload_format_indicator: Option<u8>,
     /// Seconds.
     message_expiry_interval: Option<u32>,
@@ -78,7 +80,8 @@ struct Properties {
     user_properties: BTreeMap<String, String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Published {
     Accepted {
@@ -224,12 +227,12 @@ async fn send(
 /// Publishes a message.
 ///
 /// 200 and 202 mean accepted; with 202 nobody subscribes. After 503, try again later.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/publish",
     request_body = Publish,
     responses((status = 200, body = Published), (status = 202, body = Published))
-)]
+))]
 async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result<impl IntoResponse, ApiError> {
     let has_reached =
         send(&app, &caller, body, |bytes| Ok(vec![parse::<Publish>(bytes)?.decode()?])).await?.remove(0)?;
@@ -239,12 +242,12 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
 /// Publishes up to 1,000 messages in order.
 ///
 /// After 202, read each outcome: a `reason_code` of 128 or more is a refusal.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/publish/bulk",
     request_body = Vec<Publish>,
     responses((status = 200, body = Vec<Published>), (status = 202, body = Vec<Published>))
-)]
+))]
 async fn publish_all(app: AppState, caller: Extension<Caller>, body: Body) -> Result<Response, ApiError> {
     let outcomes = send(&app, &caller, body, decode_all).await?;
     let status = if outcomes.iter().all(|one| matches!(one, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };

@@ -15,7 +15,6 @@ use primer::{
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
@@ -43,10 +42,10 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the queues by name.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/api/v5/queues", params(Paging, Scope),
     responses((status = 200, body = Page<QueueDetails>))
-)]
+))]
 async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) -> ClusterAnswer<Page<QueueDetails>> {
     let Page { data: names, meta } = app
         .walk(move |console| paging.of(console.node().queues(None, usize::MAX), |queue| queue.name().to_owned()))
@@ -66,55 +65,62 @@ async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails>
 }
 
 /// Returns a queue.
-#[utoipa::path(get, path = "/api/v5/queues/{name}", params(Scope), responses((status = 200, body = QueueDetails)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/queues/{name}", params(Scope), responses((status = 200, body = QueueDetails))
+))]
 async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>) -> ClusterAnswer<QueueDetails> {
     let Json(body) = app.call(GetQueue { name, node: scope.0.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Creates a queue.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/queues", request_body = CreateQueue,
     responses((status = 201, body = QueueDetails))
-)]
+))]
 async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result<impl IntoResponse, ApiError> {
     Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Changes the given fields of a definition.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/api/v5/queues/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = QueueDetails))
-)]
+))]
 async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<QueueDetails> {
     app.call(UpdateQueue { name, definition: body.0 }).await
 }
 
 /// Deletes a queue with all messages.
-#[utoipa::path(delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages)))]
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages))
+))]
 async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
     app.call(DeleteQueue { name }).await
 }
 
 /// Removes all messages.
-#[utoipa::path(post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages))
+))]
 async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
     app.call(PurgeQueue { name }).await
 }
 
 /// Pauses the deliveries.
-#[utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204))))]
 async fn pause_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(PauseQueue { name }).await
 }
 
 /// Resumes the deliveries.
-#[utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204))))]
 async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(ResumeQueue { name }).await
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Move {
     /// Target. Without a target, dead letters return to their queues.
@@ -123,16 +129,18 @@ struct Move {
 }
 
 /// Moves messages to another queue.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/queues/{name}/move", request_body = Move,
     responses((status = 200, body = MovedMessages))
-)]
+))]
 async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json<Move>) -> Answer<MovedMessages> {
     app.call(MoveMessages { from, to: body.to, max: body.max }).await
 }
 
 /// Returns a group.
-#[utoipa::path(get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup))
+))]
 async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
     let Json(queue) = with_local_counts(&app, name).await?;
     let found = queue.summary.groups.into_iter().find(|one| one.name == group);
@@ -140,13 +148,13 @@ async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -
 }
 
 /// Removes a group with its progress.
-#[utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204))))]
 async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
     app.run(RemoveGroup { name, group }).await
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Browse {
     /// `oldest` (the default), `newest`, a position, or `meta.cursor` of the page before.
     from: Option<String>,
@@ -160,13 +168,15 @@ struct Browse {
     payload_max: Option<usize>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct MessagePage {
     data: Vec<QueuedMessage>,
     meta: BrowseMeta,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct BrowseMeta {
     hasnext: bool,
     cursor: Option<String>,
@@ -175,12 +185,12 @@ struct BrowseMeta {
 }
 
 /// Lists messages without consuming them.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/queues/{name}/messages",
     params(Browse),
     responses((status = 200, body = MessagePage))
-)]
+))]
 async fn browse(app: AppState, Path(name): Path<String>, query: Query<Browse>) -> Answer<MessagePage> {
     let Browse { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
     // A cursor is JSON, and so is a position. The two words come without quotes.

@@ -10,7 +10,6 @@ use primer::{cluster::Call, frontend::RetainedMessage};
 use primer_broker::console::{Branch, Console};
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::NodeRequest,
@@ -35,7 +34,8 @@ const PREVIEW_BYTES_MAX: usize = 256;
 /// Number of messages of an answer whose publishers are asked for at other nodes.
 const PUBLISHERS_MAX: usize = 100;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Retained {
     topic: String,
     qos: u8,
@@ -95,8 +95,8 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Filter {
     /// Topic filter: `#` by default.
     topic: Option<String>,
@@ -105,12 +105,12 @@ struct Filter {
 }
 
 /// Lists the retained messages, without payloads.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/mqtt/retainer/messages",
     params(Paging, Filter),
     responses((status = 200, body = Page<Retained>))
-)]
+))]
 async fn list_retained(
     app: AppState,
     caller: Extension<Caller>,
@@ -140,7 +140,9 @@ fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
 }
 
 /// Returns a retained message.
-#[utoipa::path(get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained))
+))]
 async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
     let mut message = Retained::of(&find(&app, &topic)?, Some(usize::MAX));
     add_publishers(&app, std::slice::from_mut(&mut message)).await;
@@ -148,15 +150,15 @@ async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
 }
 
 /// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
-#[utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204))))]
 async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
     find(&app, &topic)?;
     app.console.delete_retained(&topic).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Below {
     /// Beginning of the topics, with the final `/`.
     prefix: Option<String>,
@@ -164,7 +166,8 @@ struct Below {
     from: Option<String>,
 }
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Level {
     prefixes: Vec<String>,
     messages: Vec<Retained>,
@@ -172,7 +175,9 @@ struct Level {
 }
 
 /// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
-#[utoipa::path(get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level))
+))]
 async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {
     let mut level = level_of(&app, &caller, &query);
     add_publishers(&app, &mut level.messages).await;

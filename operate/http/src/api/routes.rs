@@ -1,6 +1,10 @@
 //! Table of routes. The same entry guards a route and describes the route in the OpenAPI document.
+//!
+//! A handler states its method and its path in the attribute `utoipa::path`. A test writes them into `openapi.json`,
+//! and the program reads them from there, so that a user's build does not compile utoipa and its generated code.
+//! After a change of an attribute, run `cargo test --workspace openapi`.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Router,
@@ -8,10 +12,10 @@ use axum::{
     handler::Handler,
     middleware,
     response::Response,
-    routing::{MethodFilter, MethodRouter, on},
+    routing::{MethodFilter, on},
 };
 use futures_util::future::BoxFuture;
-use utoipa_axum::PathItemExt;
+use serde::Deserialize;
 
 use crate::{
     app::App,
@@ -22,13 +26,11 @@ use crate::{
 /// Returns the [`Route`] of a handler that has the attribute `utoipa::path`.
 macro_rules! route {
     ($handler:ident) => {
-        utoipa_axum::paste! {
-            $crate::api::routes::Route {
-                path: <[<__path_ $handler>] as utoipa::Path>::path,
-                handler: || $crate::api::routes::on_method::<[<__path_ $handler>], _>($handler),
-                #[cfg(test)]
-                description: || utoipa_axum::routes!($handler),
-            }
+        $crate::api::routes::Route {
+            operation_id: stringify!($handler),
+            handler: || $crate::api::routes::erase($handler),
+            #[cfg(test)]
+            description: || utoipa_axum::routes!($handler),
         }
     };
 }
@@ -36,8 +38,9 @@ pub(super) use route;
 
 /// One operation of the API.
 pub(super) struct Route {
-    pub(super) path: fn() -> String,
-    pub(super) handler: fn() -> MethodRouter<Arc<App>>,
+    /// Name of the handler, and of its operation in the OpenAPI document.
+    pub(super) operation_id: &'static str,
+    pub(super) handler: fn() -> ErasedHandler,
     /// Part of the OpenAPI document, which a test generates.
     #[cfg(test)]
     pub(super) description: fn() -> utoipa_axum::router::UtoipaMethodRouter<Arc<App>>,
@@ -55,28 +58,61 @@ impl Routes {
 
     pub(super) fn into_router(self, app: &Arc<App>) -> Router<Arc<App>> {
         let mut router = Router::new();
-        for (access, Route { path, handler, .. }) in self.0 {
+        let mut endpoints = endpoints();
+        for (access, route) in self.0 {
+            // A second handler with the same name must not take the endpoint of the first, with another access.
+            let Some((method, path)) = endpoints.remove(route.operation_id) else {
+                panic!("openapi.json lacks {}: run `cargo test --workspace openapi`", route.operation_id)
+            };
+            let handler = (route.handler)();
+            let service = on(method, move |State(app): State<Arc<App>>, request: Request| handler(request, app));
             let bytes_max = match access {
                 Access::Role(_) => BODY_BYTES_MAX,
                 _ => OPEN_BODY_BYTES_MAX,
             };
             let guard = middleware::from_fn_with_state((Arc::clone(app), access), guard::route);
-            router = router.route(&path(), handler().route_layer((guard, DefaultBodyLimit::max(bytes_max))));
+            router = router.route(path, service.route_layer((guard, DefaultBodyLimit::max(bytes_max))));
         }
         router
     }
 }
 
-/// Returns a router that calls a handler for the method of the operation `P`.
-pub(super) fn on_method<P: utoipa::Path, T: 'static>(handler: impl Handler<T, Arc<App>>) -> MethodRouter<Arc<App>> {
-    let [method] = &P::methods()[..] else { unreachable!("each operation has one method") };
-    let erased: ErasedHandler = Arc::new(move |request, app| Box::pin(handler.clone().call(request, app)));
-    on_erased(method.to_method_filter(), erased)
+/// The part of the OpenAPI document that says where the operations are.
+#[derive(Deserialize)]
+struct Document<'d> {
+    /// Operations by path and method.
+    #[serde(borrow)]
+    paths: BTreeMap<&'d str, BTreeMap<&'d str, Operation<'d>>>,
+}
+
+#[derive(Deserialize)]
+struct Operation<'d> {
+    #[serde(rename = "operationId")]
+    id: &'d str,
+}
+
+/// Returns the method and the path of each operation, by its name.
+fn endpoints() -> BTreeMap<&'static str, (MethodFilter, &'static str)> {
+    let document: Document<'_> = serde_json::from_str(super::OPENAPI).expect("a test has written the document");
+    let mut endpoints = BTreeMap::new();
+    for (path, operations) in document.paths {
+        for (method, operation) in operations {
+            let method = match method {
+                "get" => MethodFilter::GET,
+                "post" => MethodFilter::POST,
+                "put" => MethodFilter::PUT,
+                "delete" => MethodFilter::DELETE,
+                other => unreachable!("no operation has the method {other}"),
+            };
+            endpoints.insert(operation.id, (method, path));
+        }
+    }
+    endpoints
 }
 
 /// Handler without its own type. With that type, axum's services would be compiled again for each operation.
 type ErasedHandler = Arc<dyn Fn(Request, Arc<App>) -> BoxFuture<'static, Response> + Send + Sync>;
 
-fn on_erased(method: MethodFilter, handler: ErasedHandler) -> MethodRouter<Arc<App>> {
-    on(method, move |State(app): State<Arc<App>>, request: Request| handler(request, app))
+pub(super) fn erase<T: 'static>(handler: impl Handler<T, Arc<App>>) -> ErasedHandler {
+    Arc::new(move |request, app| Box::pin(handler.clone().call(request, app)))
 }

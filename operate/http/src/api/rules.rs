@@ -6,13 +6,14 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
+#[cfg(test)]
+use primer_mapping::commands::{Applied, Difference};
 use primer_mapping::commands::{
-    Applied, ApplyScript, Difference, GetHistory, GetScript, GetState, GetStats, ListRules, RemoveScript, ResetState,
-    RollbackScript, RuleCalls, RuleHistory, RuleRow, Script, ScriptText, StateEntries, TraceRules, TryScript,
+    ApplyScript, GetHistory, GetScript, GetState, GetStats, ListRules, RemoveScript, ResetState, RollbackScript,
+    RuleCalls, RuleHistory, RuleRow, Script, ScriptText, StateEntries, TraceRules, TryScript,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope, missing_header},
@@ -47,7 +48,8 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Rule, with the fields of EMQX.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Rule {
     name: String,
     enable: bool,
@@ -71,7 +73,9 @@ fn unknown() -> ApiError {
 }
 
 /// Lists the active rules, with the counters of all nodes.
-#[utoipa::path(get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>))
+))]
 async fn list_rules(
     app: AppState,
     caller: Extension<Caller>,
@@ -83,7 +87,7 @@ async fn list_rules(
 }
 
 /// Returns a rule, with the counters of all nodes.
-#[utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule))))]
 async fn get_rule(
     app: AppState,
     caller: Extension<Caller>,
@@ -95,17 +99,18 @@ async fn get_rule(
     Ok(Gathered { body: Rule::of(row, &caller), missing: list.missing })
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct RuleMetrics {
     id: String,
-    #[schema(value_type = BTreeMap<String, f64>)]
+    #[cfg_attr(test, schema(value_type = BTreeMap<String, f64>))]
     metrics: Value,
-    #[schema(value_type = Vec<Object>)]
+    #[cfg_attr(test, schema(value_type = Vec<Object>))]
     node_metrics: Value,
 }
 
 /// Returns the counters of a rule at this node, under the names of EMQX.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics))))]
 async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
     let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
@@ -128,33 +133,37 @@ async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleM
 }
 
 /// Returns the state of a rule.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 200, body = StateEntries)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 200, body = StateEntries))
+))]
 async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> ClusterAnswer<StateEntries> {
     let Json(body) = app.call(GetState { rule: id.0, node: scope.0.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Clears the state of a rule.
-#[utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204))))]
 async fn delete_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Result<impl IntoResponse, ApiError> {
     let cleared = app.call(ResetState { rule: id.0, node: scope.0.node }).await?;
     Ok((StatusCode::NO_CONTENT, missing_header(&cleared.missing), ()))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Last {
     last: Option<usize>,
 }
 
 /// Returns the last messages of a rule.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory))
+))]
 async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<RuleHistory> {
     app.call(GetHistory { rule: id.0, last: query.last }).await
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Wanted {
     topic: Option<String>,
     calls: Option<usize>,
@@ -163,64 +172,69 @@ struct Wanted {
 }
 
 /// Waits for the next calls of a rule, and returns their steps.
-#[utoipa::path(get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls))
+))]
 async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<RuleCalls> {
     let Wanted { topic, calls, seconds } = query.0;
     app.call(TraceRules { rule: Some(id.0), topic, calls, seconds: Some(seconds.unwrap_or(5).min(25)) }).await
 }
 
 /// Lists the scripts.
-#[utoipa::path(get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>))
+))]
 async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Script>> {
     Ok(Json(paging.of(scripts(&app).await?, |script| script)))
 }
 
-#[derive(Deserialize, IntoParams, ToSchema)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 struct WhichVersion {
     version: Option<u32>,
 }
 
 /// Returns the text of a script.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/scripts/{name}",
     params(WhichVersion),
     responses((status = 200, body = ScriptText))
-)]
+))]
 async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion>) -> Answer<ScriptText> {
     app.call(GetScript { name: name.0, version: query.version }).await
 }
 
 /// Lists the versions of a script.
-#[utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script))))]
 async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
     script.map(Json).ok_or_else(|| ApiError::missing("there is no such script"))
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Check {
     /// Only checks the text, with any value but `false`.
     check: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewText {
     text: String,
 }
 
 /// Activates a text as the next version of a script.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/api/v5/scripts/{name}",
     params(Check),
     request_body = NewText,
     responses((status = 200, body = Applied))
-)]
+))]
 async fn apply_script(
     app: AppState,
     name: Path<String>,
@@ -233,24 +247,26 @@ async fn apply_script(
 }
 
 /// Activates another version: the version before by default.
-#[utoipa::path(post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204))
+))]
 async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> Done {
     app.run(RollbackScript { name: name.0, version: body.version }).await
 }
 
 /// Removes a script and its rules.
-#[utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204))))]
 async fn delete_script(app: AppState, name: Path<String>) -> Done {
     app.run(RemoveScript { name: name.0 }).await
 }
 
 /// Compares a text with the active version on the last real messages. Changes nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/scripts/{name}/dry-run",
     request_body = TryScript,
     responses((status = 200, body = Difference))
-)]
+))]
 async fn dry_run(
     app: AppState,
     name: Path<String>,

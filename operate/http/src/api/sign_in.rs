@@ -11,7 +11,6 @@ use axum::{
 use primer_broker::console::Actor;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use utoipa::ToSchema;
 
 use super::routes::{Routes, route};
 use crate::{
@@ -32,13 +31,15 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Viewer, [route!(me), route!(logout)]);
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Login {
     username: String,
     password: String,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct SignedIn {
     /// Token for `Authorization: Bearer`. Ends after 12 hours without use, and at a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +54,9 @@ fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn>
 }
 
 /// Signs in a user of the broker who has a role in `[http]`.
-#[utoipa::path(post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn))
+))]
 async fn login(
     app: AppState,
     peer: Extension<Arc<Peer>>,
@@ -81,13 +84,13 @@ async fn login(
 }
 
 /// Returns the caller.
-#[utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn)))]
+#[cfg_attr(test, utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn))))]
 async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
     signed_in(&caller.actor, caller.role, None)
 }
 
 /// Ends the session.
-#[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/logout", responses((status = 204))))]
 async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
     if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
         app.sessions.take(token);

@@ -15,7 +15,6 @@ use primer_broker::console::{Console, SubscriptionInfo};
 use primer_core::topic;
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 use super::{
     elsewhere::{ClientRequest, at_its_node},
@@ -40,7 +39,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Operator, [route!(subscribe), route!(unsubscribe)]);
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Subscription {
     node: String,
     clientid: String,
@@ -72,8 +72,8 @@ fn leader(console: &Console, client: &str) -> String {
     console.session(client).and_then(|session| session.leader).unwrap_or_else(|| console.node_name())
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
@@ -108,12 +108,12 @@ impl SessionList for Filter {
 }
 
 /// Lists the subscriptions, node by node.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/subscriptions",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Subscription>))
-)]
+))]
 async fn list_subscriptions(
     app: AppState,
     paging: Query<Paging>,
@@ -144,29 +144,30 @@ impl ClientRequest for ListSubscriptions {
 }
 
 /// Lists the first 1,000 subscriptions of a client of any node.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/subscriptions",
     responses((status = 200, body = Vec<Subscription>))
-)]
+))]
 async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
     at_its_node(&app, id.0, ListSubscriptions).await.map(Json)
 }
 
-#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Subscribe {
     topic: String,
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     qos: u8,
     #[serde(default)]
-    #[schema(maximum = 1)]
+    #[cfg_attr(test, schema(maximum = 1))]
     nl: u8,
     #[serde(default)]
-    #[schema(maximum = 1)]
+    #[cfg_attr(test, schema(maximum = 1))]
     rap: u8,
     #[serde(default)]
-    #[schema(maximum = 2)]
+    #[cfg_attr(test, schema(maximum = 2))]
     rh: u8,
 }
 
@@ -205,12 +206,12 @@ impl ClientRequest for SetSubscription {
 }
 
 /// Subscribes on behalf of a client, within the rights of the client.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/subscribe",
     request_body = Subscribe,
     responses((status = 200, body = Subscription))
-)]
+))]
 async fn subscribe(
     app: AppState,
     id: Path<String>,
@@ -220,18 +221,19 @@ async fn subscribe(
     Ok((Extension(Audit::Detail(body.topic)), Json(row)))
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Unsubscribe {
     topic: String,
 }
 
 /// Unsubscribes on behalf of a client.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/unsubscribe",
     request_body = Unsubscribe,
     responses((status = 204))
-)]
+))]
 async fn unsubscribe(
     app: AppState,
     id: Path<String>,
@@ -242,14 +244,15 @@ async fn unsubscribe(
     Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct Route {
     topic: String,
     node: String,
 }
 
-#[derive(Clone, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Exact {
     topic: Option<String>,
 }
@@ -271,12 +274,12 @@ impl SessionList for Exact {
 }
 
 /// Lists the filters with subscribers, with a row for each node of these.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/api/v5/topics",
     params(Paging, Exact, Scope),
     responses((status = 200, body = Page<Route>))
-)]
+))]
 async fn list_topics(
     app: AppState,
     paging: Query<Paging>,
@@ -287,7 +290,9 @@ async fn list_topics(
 }
 
 /// Looks up a filter.
-#[utoipa::path(get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>)))]
+#[cfg_attr(test, utoipa::path(
+    get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
+))]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
     let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.0) }).await?;
     if body.data.is_empty() {

@@ -16,7 +16,6 @@ use primer_core::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::SemaphorePermit, time::timeout};
-use utoipa::ToSchema;
 
 use super::routes::{Routes, route};
 use crate::{
@@ -32,7 +31,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Access::Worker, [route!(pull_messages), route!(pull_records)].into_iter().chain(answers));
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct PullRequest {
     /// Consumer group, which is created if needed: `default` by default.
@@ -45,14 +45,16 @@ struct PullRequest {
     topic: Option<String>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Pulled {
     data: Vec<PulledMessage>,
     /// Time for each message, which begins when all earlier messages of the pull are answered.
     lease_ms: u64,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct PulledMessage {
     /// Token for `/api/v5/leases/{token}/...`.
     token: String,
@@ -72,21 +74,24 @@ struct PulledMessage {
     headers: Vec<Vec<String>>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Nack {
     /// Time before the next delivery: the retry delay by default.
     delay_ms: Option<u64>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Rejection {
     /// Reason for the people who inspect the dead letter.
     reason: Option<String>,
 }
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct LeaseExtension {
     /// Time from now until the end of the lease: the usual lease by default.
@@ -159,10 +164,10 @@ impl PulledMessage {
 }
 
 /// Takes messages from a queue. Each comes again unless it is answered within its lease.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
-)]
+))]
 async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
     let request: PullRequest = parsed(&body)?;
     if request.topic.is_some() {
@@ -177,10 +182,10 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
 }
 
 /// Takes records of a log for a group. Each comes again unless it is answered within its lease.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
-)]
+))]
 async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
     let request: PullRequest = parsed(&body)?;
     let (wait, _place) = request.wait(&app)?;
@@ -231,33 +236,35 @@ fn lend(
 }
 
 /// Acknowledges a pulled message: it is handled.
-#[utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204))))]
 async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
     answer(&app, &caller, &token, WorkerAnswer::Ack).await
 }
 
 /// Returns a pulled message for another attempt.
-#[utoipa::path(post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204)))]
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204))
+))]
 async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let delay = parsed::<Nack>(&body)?.delay_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Nack(delay)).await
 }
 
 /// Moves a pulled message to the dead letters.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
     responses((status = 204))
-)]
+))]
 async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let reason = parsed::<Rejection>(&body)?.reason.unwrap_or_default();
     answer(&app, &caller, &token, WorkerAnswer::Reject(reason)).await
 }
 
 /// Extends the lease of a pulled message.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/api/v5/leases/{token}/extend", request_body = Option<LeaseExtension>,
     responses((status = 204))
-)]
+))]
 async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let lease = parsed::<LeaseExtension>(&body)?.lease_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Extend(lease)).await

@@ -4,7 +4,6 @@ use std::sync::{Arc, Weak};
 
 use primer::frontend::{self, CommandError, Router};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::keys::{self, KeyRow};
 use crate::{app::App, options::Role};
@@ -35,7 +34,8 @@ pub struct Link {
 }
 
 /// Creates an API key for all nodes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
     /// Name of 1 to 64 letters, digits, `-` and `_`.
@@ -45,7 +45,8 @@ pub struct CreateKey {
 }
 
 /// New API key.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CreatedKey {
     /// Name and role.
     #[serde(flatten)]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use primer::{Node, frontend::CommandError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::tokens::{digest, secret};
 use crate::options::Role;
@@ -21,7 +20,8 @@ pub(crate) struct Key {
 }
 
 /// API key.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct KeyRow {
     /// User name for Basic authentication.
     pub name: String,
