@@ -106,7 +106,7 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
     let messages = plan.of_lane(lane).find_map(|one| one.messages_max).or(bridge.messages_max);
     let overflow = plan.of_lane(lane).find_map(|one| one.overflow).unwrap_or(bridge.overflow);
     let queued = Definition {
-        bytes_max: bytes.bytes().min(disk.map_or(memory / 4, |disk| Size(disk / 4).bytes())),
+        bytes_max: bytes.0.min(disk.unwrap_or(memory as u64) / 4),
         messages_max: messages.unwrap_or(memory / 4 / STUB_BYTES),
         overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
         ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),
@@ -326,7 +326,7 @@ impl Lane {
     /// Returns the credit for the present sizes of messages; `None` if the lane is empty.
     fn fitting(&self, prefetch: usize) -> Option<usize> {
         let info = self.spec.queue.info();
-        let fitting = (LEASED_BYTES as u64).saturating_mul(info.messages as u64).checked_div(info.bytes as u64)?;
+        let fitting = (LEASED_BYTES as u64).saturating_mul(info.messages as u64).checked_div(info.bytes)?;
         Some(fitting.max(4).min(prefetch as u64) as usize)
     }
 

@@ -18,7 +18,7 @@ pub(crate) const STUB_BYTES: usize = 64;
 /// Time before an unused lane is deleted. Publishers and other nodes may still be filling the lane.
 pub(crate) const LANE_GRACE: Duration = Duration::from_secs(2);
 /// Size of the lane for QoS 0, which only evens out bursts.
-pub(crate) const LIVE_BYTES: usize = 32 << 20;
+pub(crate) const LIVE_BYTES: u64 = 32 << 20;
 
 /// Default window in MQTT 5.0, where the remote can ask for less, and before 5.0.
 pub(crate) const WINDOW_V5: u16 = 1_000;

@@ -132,19 +132,16 @@ impl Report {
         let rates = self.rates.get(lane.queue.name()).copied().unwrap_or_default();
         let dead = lane.queue.node().find_queue(&format!("{DEAD}{}", info.name));
         status.backlog += info.messages;
-        status.backlog_bytes += info.bytes as u64;
+        status.backlog_bytes += info.bytes;
         status.in_rate += rates.pushed;
         status.out_rate += rates.acknowledged;
         let growth = rates.pushed - rates.acknowledged;
-        let each = info.bytes / info.messages.max(1);
+        let messages = info.messages as u64;
+        let each = info.bytes / messages.max(1);
         if growth > 0.001 && info.messages > status.in_flight {
-            let capacity = (info.definition.bytes_max / each.max(1)).min(info.definition.messages_max);
+            let capacity = (info.definition.bytes_max / each.max(1)).min(info.definition.messages_max as u64);
             let has_dropped = info.definition.overflow == Full::DropOldest && info.counts.trimmed > 0;
-            let room = if has_dropped && info.messages >= capacity / 10 * 9 {
-                0
-            } else {
-                capacity.saturating_sub(info.messages)
-            };
+            let room = if has_dropped && messages >= capacity / 10 * 9 { 0 } else { capacity.saturating_sub(messages) };
             status.full_ms = status.full_ms.into_iter().chain([(room as f64 / growth * 1e3) as u64]).min();
         }
         let paused = info.is_paused.then(|| format!("the outbox is paused: `primer queue resume {}`", info.name));
@@ -153,8 +150,8 @@ impl Report {
             queue: info.name.to_string(),
             priority: lane.priority,
             messages: info.messages,
-            bytes: info.bytes as u64,
-            bytes_max: info.definition.bytes_max as u64,
+            bytes: info.bytes,
+            bytes_max: info.definition.bytes_max,
             dropped: info.counts.trimmed + info.counts.evicted + info.counts.refused,
             expired: info.counts.expired,
             dead_letters: dead.map_or(0, |dead| dead.info().messages),

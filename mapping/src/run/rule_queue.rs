@@ -143,10 +143,10 @@ impl RuleQueue {
 fn definition(rule: &Rule, filter: &str) -> Definition {
     let options = rule.options();
     let default = Definition::default();
-    let most = |given: Option<u64>, default: usize| given.map_or(default, |most| most.try_into().unwrap_or(usize::MAX));
+    let messages_max = options.messages_max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
     Definition {
-        messages_max: most(options.messages_max, default.messages_max),
-        bytes_max: most(options.bytes_max, default.bytes_max),
+        messages_max: messages_max.unwrap_or(default.messages_max),
+        bytes_max: options.bytes_max.unwrap_or(default.bytes_max),
         overflow: match options.overflow {
             None | Some(Overflow::DeadLetter) => Full::DeadLetter,
             Some(Overflow::DropOldest) => Full::DropOldest,

@@ -104,7 +104,7 @@ pub struct Terms {
     /// High watermark in messages.
     pub messages_max: usize,
     /// High watermark in bytes.
-    pub bytes_max: usize,
+    pub bytes_max: u64,
     /// Policy above either watermark.
     pub overflow: Overflow,
     /// Number of failed deliveries to one group after which a message moves to the dead letters; 0 for no limit.
@@ -481,10 +481,10 @@ impl<T: Content> Queue<T> {
         self.len == 0
     }
 
-    /// Returns the bytes of all messages, in memory or not; `usize::MAX` if there are more.
+    /// Returns the bytes of all messages, in memory or not.
     #[must_use]
-    pub fn bytes(&self) -> usize {
-        usize::try_from(self.bytes).unwrap_or(usize::MAX)
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Returns the bytes of memory that the messages take.

@@ -93,10 +93,10 @@ impl Shares {
     /// Returns the party that holds more than its share of `total`, with the amount beyond that share. A party that
     /// has got there only because others have left is found after its next addition.
     #[must_use]
-    pub fn greedy(&self, total: usize) -> Option<(PartyId, usize)> {
+    pub fn greedy(&self, total: u64) -> Option<(PartyId, u64)> {
         let held = self.0.as_ref()?;
-        let share = total - total / (SHARE_FACTOR + 1);
-        let excess = usize::try_from(held.of(held.largest)).unwrap_or(usize::MAX).saturating_sub(share);
+        let share = total - total / (SHARE_FACTOR as u64 + 1);
+        let excess = held.of(held.largest).saturating_sub(share);
         (excess > 0).then_some((held.largest, excess))
     }
 }

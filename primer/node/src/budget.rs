@@ -188,18 +188,18 @@ impl Charge {
 #[derive(Debug, Default)]
 pub(crate) struct KeptCharge {
     memory: Charge,
-    stored: usize,
+    stored: u64,
 }
 
 impl KeptCharge {
     /// Sets the charge to `bytes` in memory. `stored` is the number of bytes on the disk that cannot be evicted.
-    pub(crate) fn keep(&mut self, budget: &Budget, bytes: usize, stored: usize) {
+    pub(crate) fn keep(&mut self, budget: &Budget, bytes: usize, stored: u64) {
         // Adding a difference that has wrapped subtracts.
         if bytes != self.memory.bytes {
             budget.kept.fetch_add(bytes.wrapping_sub(self.memory.bytes), Ordering::Relaxed);
         }
         if stored != self.stored {
-            budget.stored.fetch_add((stored as u64).wrapping_sub(self.stored as u64), Ordering::Relaxed);
+            budget.stored.fetch_add(stored.wrapping_sub(self.stored), Ordering::Relaxed);
         }
         self.memory.set(budget, bytes);
         self.stored = stored;
@@ -242,7 +242,7 @@ mod tests {
         let budget = Budget::new(1000);
         let mut queue = KeptCharge::default();
         let mut lacks = |bytes, taken| {
-            queue.keep(&budget, bytes, bytes);
+            queue.keep(&budget, bytes, bytes as u64);
             budget.lacks_disk_to_keep(taken, 100)
         };
         assert!(!lacks(80, 80));

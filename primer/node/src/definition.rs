@@ -163,8 +163,7 @@ pub struct Definition {
     #[serde(deserialize_with = "watermark")]
     pub messages_max: usize,
     /// High watermark in bytes, including messages that are only on the disk. Default: 256 MiB.
-    #[serde(deserialize_with = "watermark")]
-    pub bytes_max: usize,
+    pub bytes_max: u64,
     /// Policy above either watermark. Default: [`Full::Reject`].
     pub overflow: Full,
     /// Longest time to live of a message; `None` for no limit. A shorter time to live of the message itself applies.
@@ -435,7 +434,7 @@ impl Patterns {
                 Definition {
                     deliveries_max: 0,
                     group_expiry: None,
-                    bytes_max: usize::MAX / 2,
+                    bytes_max: u64::MAX / 2,
                     local: name != name::DELAYED,
                     messages_max: if name == name::DELAYED {
                         Definition::default().messages_max
@@ -480,7 +479,7 @@ mod tests {
     fn watermarks_of_a_wider_processor_are_read() {
         let text = format!(r#"{{"messages_max":{0},"bytes_max":{0}}}"#, u64::MAX);
         let read: Definition = serde_json::from_str(&text).unwrap();
-        assert_eq!((read.messages_max, read.bytes_max), (usize::MAX, usize::MAX));
+        assert_eq!((read.messages_max, read.bytes_max), (usize::MAX, u64::MAX));
     }
 
     /// Stores and files have used these keys since the first version.

@@ -64,7 +64,7 @@ impl<D> DelayedStore<D> {
         let cost = bytes + ENTRY_OVERHEAD_BYTES;
         let accepted = state.waiting.hold(due_ms, (cost, value))?;
         state.bytes += cost;
-        state.charge.keep(budget, state.bytes, state.bytes);
+        state.charge.keep(budget, state.bytes, state.bytes as u64);
         Ok((accepted, state.waiting.next_due_ms() != was_first))
     }
 
@@ -74,7 +74,7 @@ impl<D> DelayedStore<D> {
         let state = &mut *state;
         let (cost, value) = state.waiting.pop_due(now_ms)?;
         state.bytes -= cost;
-        state.charge.keep(budget, state.bytes, state.bytes);
+        state.charge.keep(budget, state.bytes, state.bytes as u64);
         Some(value)
     }
 

@@ -14,7 +14,7 @@ pub trait Holder: Send + Sync {
     fn party(&self) -> usize;
 
     /// Returns the number of bytes of the messages.
-    fn bytes(&self) -> usize;
+    fn bytes(&self) -> u64;
 
     /// Calls `show` with the sequence number and the length of each stored message that may be evicted.
     fn each_stored(&self, show: &mut dyn FnMut(u64, u32));
@@ -53,10 +53,10 @@ pub(crate) fn make_room(room: &Room, mut left: Holders) -> u64 {
 fn split_off_large(all: Vec<Box<dyn Holder>>) -> (Holders, Holders) {
     #[derive(Default)]
     struct Party {
-        bytes: usize,
-        largest: usize,
+        bytes: u64,
+        largest: u64,
     }
-    let sizes: Vec<(usize, usize)> = all.iter().map(|holder| (holder.party(), holder.bytes())).collect();
+    let sizes: Vec<(usize, u64)> = all.iter().map(|holder| (holder.party(), holder.bytes())).collect();
     let mut parties: HashMap<usize, Party> = HashMap::new();
     for (party, bytes) in &sizes {
         let party = parties.entry(*party).or_default();
@@ -64,7 +64,7 @@ fn split_off_large(all: Vec<Box<dyn Holder>>) -> (Holders, Holders) {
         party.largest = party.largest.max(*bytes);
     }
     let most = parties.values().map(|party| party.bytes).max().unwrap_or(0);
-    let is_large = |(party, bytes): &(usize, usize)| {
+    let is_large = |(party, bytes): &(usize, u64)| {
         parties.get(party).is_some_and(|party| party.bytes >= most / 2 && *bytes >= party.largest / 2)
     };
     let mut large = Vec::new();
@@ -83,7 +83,7 @@ impl Holder for OfQueue {
         Arc::as_ptr(&self.1) as usize
     }
 
-    fn bytes(&self) -> usize {
+    fn bytes(&self) -> u64 {
         self.1.state.lock().machine.bytes()
     }
 
@@ -115,14 +115,14 @@ mod tests {
 
     use super::*;
 
-    struct Fake(usize, Mutex<usize>);
+    struct Fake(usize, Mutex<u64>);
 
     impl Holder for Fake {
         fn party(&self) -> usize {
             self.0
         }
 
-        fn bytes(&self) -> usize {
+        fn bytes(&self) -> u64 {
             *self.1.lock()
         }
 
@@ -131,7 +131,7 @@ mod tests {
         fn evict_below(&self, _: u64) {}
     }
 
-    fn large(all: &[(usize, usize)]) -> Vec<(usize, usize)> {
+    fn large(all: &[(usize, u64)]) -> Vec<(usize, u64)> {
         let all = all.iter().map(|(party, bytes)| Box::new(Fake(*party, Mutex::new(*bytes))) as Box<dyn Holder>);
         let (large, _) = split_off_large(all.collect());
         large.iter().map(|holder| (holder.party(), holder.bytes())).collect()
@@ -148,7 +148,7 @@ mod tests {
     /// Many small sessions of one party count as one large owner.
     #[test]
     fn what_one_has_in_many_places_counts_together() {
-        let mut all: Vec<(usize, usize)> = vec![(1, 10); 20];
+        let mut all: Vec<(usize, u64)> = vec![(1, 10); 20];
         all.push((2, 30));
         assert_eq!(large(&all), vec![(1, 10); 20]);
     }

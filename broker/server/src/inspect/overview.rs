@@ -228,10 +228,10 @@ fn client_row(
 
 pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
     let limits = [
-        (now.messages, before.messages, now.definition.messages_max),
+        (now.messages as u64, before.messages as u64, now.definition.messages_max as u64),
         (now.bytes, before.bytes, now.definition.bytes_max),
     ];
-    let time_left = |(now, before, max): (usize, usize, usize)| {
+    let time_left = |(now, before, max): (u64, u64, u64)| {
         (now > before || now >= max).then(|| {
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
         })

@@ -71,8 +71,8 @@ impl Holder for OfSession {
         self.party
     }
 
-    fn bytes(&self) -> usize {
-        self.session.lock().queue.bytes()
+    fn bytes(&self) -> u64 {
+        self.session.lock().queue.bytes() as u64
     }
 
     fn each_stored(&self, show: &mut dyn FnMut(u64, u32)) {

@@ -8,10 +8,10 @@ use crate::limits::QUEUES_SHOWN_MAX;
 
 pub(super) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
     let infos = &snapshot.queues;
-    let total = |of: fn(&QueueInfo) -> usize| infos.iter().map(|info| of(info) as u64).sum::<u64>().to_string();
+    let total = |of: fn(&QueueInfo) -> u64| infos.iter().map(of).sum::<u64>().to_string();
     let mut values = vec![
         ("broker/queues/count".to_owned(), infos.len().to_string()),
-        ("broker/queues/messages".to_owned(), total(|info| info.messages)),
+        ("broker/queues/messages".to_owned(), total(|info| info.messages as u64)),
         ("broker/queues/bytes".to_owned(), total(|info| info.bytes)),
     ];
     for info in infos.iter().take(QUEUES_SHOWN_MAX) {
@@ -19,7 +19,7 @@ pub(super) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
         let consumers: usize = info.groups.iter().map(|group| group.figures.consumers).sum();
         let figures = [
             ("messages", info.messages as u64),
-            ("bytes", info.bytes as u64),
+            ("bytes", info.bytes),
             ("consumers", consumers as u64),
             ("pushed", counts.pushed),
             ("delivered", counts.delivered),

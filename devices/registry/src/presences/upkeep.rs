@@ -211,12 +211,12 @@ impl Presences {
             of_table.add(party, 1);
             offline.extend((!is_online).then(|| Offline { id: id.to_owned(), party, last_seen_ms }));
         });
-        let greedy_in_table = of_table.greedy(self.table.len()).map(|(party, _)| party);
+        let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(party, _)| party);
         self.state.lock().greedy = greedy_in_table;
         offline.retain(|one| registry.get(&one.id).is_none());
         let mut of_offline = Shares::new();
         offline.iter().for_each(|one| of_offline.add(one.party, 1));
-        let greedy = of_offline.greedy(offline.len()).map(|(party, _)| party);
+        let greedy = of_offline.greedy(offline.len() as u64).map(|(party, _)| party);
         sort::by_key(&mut offline, |one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
         offline.into_iter().map(|one| one.id).collect()
     }

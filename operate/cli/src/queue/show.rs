@@ -123,7 +123,7 @@ fn settings(definition: &Definition) -> Vec<(&'static str, String)> {
     };
     let mut rows = vec![
         ("max messages", units::count(definition.messages_max as u64)),
-        ("max size", units::bytes(definition.bytes_max as u64)),
+        ("max size", units::bytes(definition.bytes_max)),
         ("overflow", word(definition.overflow).replace('_', "-")),
         ("ttl", definition.ttl.map_or("never".to_owned(), time)),
         ("lease", definition.lease.map_or("as long as the connection".to_owned(), time)),

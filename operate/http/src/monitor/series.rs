@@ -62,7 +62,7 @@ pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Figure; 15] {
     let mut row = [
         0,
         queue.messages as u64,
-        queue.bytes as u64,
+        queue.bytes,
         consumers,
         leased,
         pushed,

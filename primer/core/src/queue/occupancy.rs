@@ -15,33 +15,34 @@ pub struct Occupancy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
     /// Amount of all users.
-    pub total: usize,
+    pub total: u64,
     /// User with more than four fifths of the watermark.
     pub greedy: PartyId,
     /// Amount of that user beyond these four fifths; 0 if there is no such user.
-    pub excess: usize,
+    pub excess: u64,
 }
 
 impl Usage {
-    pub(super) fn of(total: usize, shares: &Shares, watermark: usize) -> Self {
+    pub(super) fn of(total: u64, shares: &Shares, watermark: u64) -> Self {
         let (greedy, excess) = shares.greedy(watermark).unwrap_or_default();
         Self { total, greedy, excess }
     }
 
     /// Returns the amount that counts against a party: all but the excess of another one.
-    fn against(self, party: PartyId) -> usize {
+    fn against(self, party: PartyId) -> u64 {
         if party == self.greedy { self.total } else { self.total.saturating_sub(self.excess) }
     }
 }
 
 impl Occupancy {
     /// Returns true if a queue that rejects has room below these watermarks for a message of `cost` bytes.
-    pub(super) fn admits(&self, messages_max: usize, bytes_max: usize, party: PartyId, cost: usize) -> bool {
-        self.messages.against(party) < messages_max && self.bytes.against(party).saturating_add(cost) <= bytes_max
+    pub(super) fn admits(&self, messages_max: usize, bytes_max: u64, party: PartyId, cost: usize) -> bool {
+        self.messages.against(party) < messages_max as u64
+            && self.bytes.against(party).saturating_add(cost as u64) <= bytes_max
     }
 
     pub(super) const fn add(&mut self, cost: usize) {
         self.messages.total = self.messages.total.saturating_add(1);
-        self.bytes.total = self.bytes.total.saturating_add(cost);
+        self.bytes.total = self.bytes.total.saturating_add(cost as u64);
     }
 }

@@ -31,7 +31,7 @@ impl<T: Content> Queue<T> {
     }
 
     pub(super) fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
-        self.role == Role::Follower && self.terms.overflow != Overflow::Reject && cost <= self.terms.bytes_max
+        self.role == Role::Follower && self.terms.overflow != Overflow::Reject && cost as u64 <= self.terms.bytes_max
     }
 
     /// Sets the occupancy of the replica that dispatches; `None` if this replica has all messages. A queue that rejects

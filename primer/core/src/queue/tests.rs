@@ -84,7 +84,7 @@ fn written(id: u64) -> Letter {
 
 const TERMS: Terms = Terms {
     messages_max: usize::MAX,
-    bytes_max: usize::MAX,
+    bytes_max: u64::MAX,
     overflow: Overflow::Reject,
     deliveries_max: 0,
     retry_delay_ms: 0,

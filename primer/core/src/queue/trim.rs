@@ -6,7 +6,7 @@ use crate::{backlog::Left, limits::EXPIRY_SEEN_PER_MS, shares::PartyId};
 
 impl<T: Content> Queue<T> {
     pub(super) fn has_room(&self, cost: usize) -> bool {
-        self.len < self.terms.messages_max && self.bytes().saturating_add(cost) <= self.terms.bytes_max
+        self.len < self.terms.messages_max && self.bytes + cost as u64 <= self.terms.bytes_max
     }
 
     /// Returns true if a queue that rejects is full only because another user holds more than four fifths of it. The
@@ -20,15 +20,15 @@ impl<T: Content> Queue<T> {
     #[must_use]
     pub fn occupancy(&self) -> Occupancy {
         Occupancy {
-            messages: Usage::of(self.len, &self.len_shares, self.terms.messages_max),
-            bytes: Usage::of(self.bytes(), &self.byte_shares, self.terms.bytes_max),
+            messages: Usage::of(self.len as u64, &self.len_shares, self.terms.messages_max as u64),
+            bytes: Usage::of(self.bytes, &self.byte_shares, self.terms.bytes_max),
         }
     }
 
     /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.
     #[must_use]
     pub fn is_filled_by_another(&self, party: PartyId) -> bool {
-        let greedy = [self.len_shares.greedy(self.len), self.byte_shares.greedy(self.bytes())];
+        let greedy = [self.len_shares.greedy(self.len as u64), self.byte_shares.greedy(self.bytes)];
         greedy.iter().any(Option::is_some) && greedy.iter().flatten().all(|(greedy, _)| *greedy != party)
     }
 
@@ -64,13 +64,13 @@ impl<T: Content> Queue<T> {
 
     /// Returns true if the bytes are above their low watermark after a message of `cost` bytes.
     fn has_many_bytes(&self, cost: usize) -> bool {
-        self.bytes().saturating_add(cost) > self.terms.bytes_max - self.terms.bytes_max / 10
+        self.bytes + cost as u64 > self.terms.bytes_max - self.terms.bytes_max / 10
     }
 
     /// Returns the user with more than four fifths of the messages or bytes, while these are above the low watermark.
     fn greedy_party(&self, cost: usize) -> Option<PartyId> {
-        let by_len = self.len_shares.greedy(self.len).filter(|_| self.has_many_messages());
-        let by_bytes = self.byte_shares.greedy(self.bytes()).filter(|_| self.has_many_bytes(cost));
+        let by_len = self.len_shares.greedy(self.len as u64).filter(|_| self.has_many_messages());
+        let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.has_many_bytes(cost));
         by_len.or(by_bytes).map(|(party, _)| party)
     }
 
@@ -94,9 +94,9 @@ impl<T: Content> Queue<T> {
         leased.sort_unstable();
         leased.dedup();
         leased.retain(|position| self.is_leased(*position));
-        let costs = leased.iter().filter_map(|position| Some(self.find(*position)?.1.cost as usize));
+        let costs = leased.iter().filter_map(|position| Some(u64::from(self.find(*position)?.1.cost)));
         let (messages, bytes) = costs.fold((0, 0), |(messages, bytes), cost| (messages + 1, bytes + cost));
-        messages < self.terms.messages_max && bytes + cost <= self.terms.bytes_max
+        messages < self.terms.messages_max && bytes + cost as u64 <= self.terms.bytes_max
     }
 
     /// Returns the first message of a line, at or after a position, that is not leased, of one party or of any.

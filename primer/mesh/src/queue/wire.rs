@@ -148,13 +148,12 @@ pub struct Usage {
 
 impl From<queue::Usage> for Usage {
     fn from(queue::Usage { total, greedy, excess }: queue::Usage) -> Self {
-        Self { total: total as u64, greedy: greedy.to_bits(), excess: excess as u64 }
+        Self { total, greedy: greedy.to_bits(), excess }
     }
 }
 
 impl From<Usage> for queue::Usage {
     fn from(Usage { total, greedy, excess }: Usage) -> Self {
-        let [total, excess] = [total, excess].map(|amount| usize::try_from(amount).unwrap_or(usize::MAX));
         Self { total, greedy: PartyId::from_bits(greedy), excess }
     }
 }

@@ -104,7 +104,7 @@ impl Content {
             self.bytes -= bytes;
             self.deletions -= deletions;
         }
-        self.charge.keep(budget, self.bytes, self.bytes);
+        self.charge.keep(budget, self.bytes, self.bytes as u64);
     }
 
     /// Adds a row to a draft, in place of its last record. Returns the new record; `None` for a plain deletion.

@@ -133,7 +133,7 @@ impl ReplicaInfo {
 impl LogInfo {
     /// `answers` are the statuses of replicas, in the order of the chain.
     pub(super) fn of(node: &Node, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
-        let outbox_bytes = outbox::bytes(node, &log.name()) as u64;
+        let outbox_bytes = outbox::bytes(node, &log.name());
         let own_incarnation = node.logs().reach.borrow().own;
         let dead_letters =
             node.find_queue(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.info().messages);

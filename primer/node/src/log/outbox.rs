@@ -42,7 +42,7 @@ pub(super) fn key(queue: &Queue) -> OutboxKey {
 }
 
 /// Returns the number of bytes that wait for a log.
-pub(super) fn bytes(node: &Node, log: &str) -> usize {
+pub(super) fn bytes(node: &Node, log: &str) -> u64 {
     find(node, log).map_or(0, |queue| queue.info().bytes)
 }
 

@@ -108,7 +108,7 @@ pub struct QueueInfo {
     /// Number of the messages that take room at this node.
     pub messages_here: usize,
     /// Bytes of the messages, including those that are only on the disk.
-    pub bytes: usize,
+    pub bytes: u64,
     /// True while deliveries are paused.
     pub is_paused: bool,
     /// True if the messages survive the process.

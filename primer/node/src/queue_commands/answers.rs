@@ -255,7 +255,7 @@ impl QueueSummary {
         let mut summary = Self {
             name: info.name.to_string(),
             messages: info.messages as u64,
-            bytes: info.bytes as u64,
+            bytes: info.bytes,
             is_paused: info.is_paused,
             is_kept: info.is_kept,
             oldest_unix_ms,
@@ -349,7 +349,7 @@ impl QueueTotals {
         self.queues += 1;
         self.paused += u64::from(info.is_paused);
         self.messages += info.messages as u64;
-        self.bytes += info.bytes as u64;
+        self.bytes += info.bytes;
         self.groups += info.groups.len() as u64;
         self.consumers += consumers(info);
         if info.name.starts_with(name::DEAD) {

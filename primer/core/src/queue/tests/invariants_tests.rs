@@ -34,7 +34,7 @@ fn check_sums(queue: &Queue<Letter>) {
     let mut hot_bytes = 0;
     for entry in queue.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
         len += 1;
-        bytes += entry.cost as usize;
+        bytes += u64::from(entry.cost);
         if let Slot::Hot(_) = entry.place {
             hot += 1;
             hot_bytes += entry.cost as usize;

@@ -146,3 +146,15 @@ fn a_user_with_most_of_the_messages_loses_first_whatever_their_priority() {
     let left = drain(&mut queue, 0);
     assert!(left.ends_with(&Vec::from_iter([999].into_iter().chain(0..15))), "{left:?}");
 }
+
+/// Regression: on a 32-bit processor, the count of bytes stopped at 4 GiB, so that a larger queue was never full.
+#[test]
+fn a_watermark_above_4_gib_holds() {
+    const GIB: usize = 1 << 30;
+    let mut queue = queue(Terms { bytes_max: 5 * GIB as u64, ..TERMS });
+    for id in 0..5 {
+        push(&mut queue, Letter { cost: GIB, ..written(id) });
+        queue.chill_to(0);
+    }
+    assert!(push_at(&mut queue, 0, 4, None, letter(5)).is_err());
+}

@@ -67,7 +67,7 @@ fn figures_of<C: Replicable>(queue: &Queue<C>) -> Figures {
 /// Returns true if other nodes may soon have to refuse messages, so that old figures would not do.
 fn is_nearly_full<C: Content>(queue: &Queue<C>) -> bool {
     let terms = queue.terms();
-    let is_near = |used: usize, watermark: usize| used >= watermark - watermark / 4;
+    let is_near = |used: u64, watermark: u64| used >= watermark - watermark / 4;
     terms.overflow == Overflow::Reject
-        && (is_near(queue.len(), terms.messages_max) || is_near(queue.bytes(), terms.bytes_max))
+        && (is_near(queue.len() as u64, terms.messages_max as u64) || is_near(queue.bytes(), terms.bytes_max))
 }

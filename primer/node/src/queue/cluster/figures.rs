@@ -29,8 +29,8 @@ impl QueueState {
     }
 
     /// Returns the bytes of these messages.
-    pub(crate) fn bytes(&self) -> usize {
-        self.figures_at_leader().map_or(0, |figures| count(figures.bytes.total)).max(self.machine.bytes())
+    pub(crate) fn bytes(&self) -> u64 {
+        self.figures_at_leader().map_or(0, |figures| figures.bytes.total).max(self.machine.bytes())
     }
 
     /// Returns the publishing time of the oldest of them, unless that message is only on a disk.

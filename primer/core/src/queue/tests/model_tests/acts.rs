@@ -151,7 +151,7 @@ impl Pair {
             }
             Err(_) => {
                 self.model.counts.refused += 1;
-                let was_full = len >= terms.messages_max || bytes + letter.cost > terms.bytes_max;
+                let was_full = len >= terms.messages_max || bytes + letter.cost as u64 > terms.bytes_max;
                 assert!(was_full && terms.messages_max > 0, "it was refused without need");
             }
         }
@@ -226,7 +226,7 @@ impl Pair {
         check(&self.queue);
         let live = || self.model.mails.iter().filter(|mail| !mail.is_gone);
         assert_eq!(self.queue.len(), live().count());
-        assert_eq!(self.queue.bytes(), live().map(|mail| mail.letter.cost).sum::<usize>());
+        assert_eq!(self.queue.bytes(), live().map(|mail| mail.letter.cost as u64).sum::<u64>());
         assert_eq!(*self.queue.counts(), self.model.counts);
         for crew in &self.model.crews {
             let figures = self.queue.group_figures(crew.id);
@@ -452,7 +452,7 @@ impl Pair {
 fn terms() -> impl Strategy<Value = Terms> {
     let overflow = prop_oneof![Just(Overflow::Reject), Just(Overflow::DropOldest), Just(Overflow::DeadLetter)];
     let retry_delay_ms = prop_oneof![Just(0_u64), 1_u64..30];
-    (1_usize..16, 4_usize..40, overflow, 0_u32..4, retry_delay_ms, 0_u64..40).prop_map(
+    (1_usize..16, 4_u64..40, overflow, 0_u32..4, retry_delay_ms, 0_u64..40).prop_map(
         |(messages_max, bytes_max, overflow, deliveries_max, retry_delay_ms, dedupe_window_ms)| Terms {
             messages_max,
             bytes_max,

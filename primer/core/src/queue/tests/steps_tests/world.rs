@@ -105,7 +105,7 @@ impl World {
         let overflow = [Overflow::Reject, Overflow::DropOldest, Overflow::DeadLetter];
         let terms = Terms {
             messages_max: 3 + dice.below(20) as usize,
-            bytes_max: 10 + dice.below(60) as usize,
+            bytes_max: 10 + dice.below(60),
             overflow: dice.pick(&overflow).unwrap(),
             deliveries_max: dice.below(5) as u32,
             retry_delay_ms: dice.below(3) * dice.below(15),
