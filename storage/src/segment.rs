@@ -262,7 +262,7 @@ impl Opener {
     }
 
     /// Verifies all pages of a segment, and opens it. A check after the opening would be too late: redb would have
-    /// followed unverified page numbers, and a damaged one can make it allocate 4 GiB.
+    /// followed unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/decisions/0087).
     pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
         let (database, size) = self.database(&name_of(number), Access::VerifiedWrite, cache_bytes, 0)?;
         self.named(database, size)
