@@ -170,9 +170,9 @@ impl Writer {
         let number = about.number;
         let base = about.base;
         if self.retry_at.is_none()
-            && let Err(error) = self.active().and_then(Segment::make_reopen_quick)
+            && let Err(error) = self.active().and_then(Segment::confirm_last_commit)
         {
-            tracing::debug!(%error, "the full segment will open more slowly");
+            tracing::debug!(%error, "the last commit of the full segment stays unconfirmed");
         }
         self.end_checkpoint(prepared);
         // A start applies the deltas to the snapshot once more. They would undo the changes of a later commit that has
@@ -214,7 +214,7 @@ impl Writer {
         self.journal.checkpointed(prepared.next);
         *self.shared.tail.lock() = Arc::clone(&self.journal.tail);
         self.is_ahead = false;
-        self.is_reopen_slow = true;
+        self.has_unconfirmed_commit = true;
     }
 
     /// Returns the size of a checkpoint in a segment, in bytes.

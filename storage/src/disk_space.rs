@@ -386,7 +386,7 @@ impl Writer {
             other => other?,
         }
         self.active_bytes += cost;
-        self.is_reopen_slow = true;
+        self.has_unconfirmed_commit = true;
         for record in moving {
             self.ledger.move_to(record.sequence, record.len, self.active_number);
             Stats::add(&self.shared.stats.cleaned_bytes, u64::from(record.len));

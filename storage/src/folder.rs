@@ -57,7 +57,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Returns an error if the folder cannot be synced.
     fn sync(&self) -> io::Result<()>;
 
-    /// Marks the end of a start, after all files were opened and read.
+    /// Called when the store has opened. From then on, the view of a read-only folder refuses writes.
     fn started(&self) {}
 
     /// Returns the salt for the checksums of a new store: a number that nobody can guess. A simulated disk returns a

@@ -115,7 +115,7 @@ pub(crate) const RIDERS_BYTES_MAX: usize = 64 << 10;
 /// Duration of a busy writer's poll for the next draft: a little more than a round trip on the same machine.
 pub(crate) const WRITER_POLL: Duration = Duration::from_micros(200);
 
-/// Idle time before the empty commit that makes the next open fast.
+/// Idle time before the empty commit that confirms the last one.
 pub const IDLE_COMMIT: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to write after a disk failure.

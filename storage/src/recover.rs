@@ -297,10 +297,7 @@ pub(crate) fn last_row(segment: &Segment) -> LastRow {
 /// Returns the last row of all segments.
 fn last_of(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> Option<LastRow> {
     let of_opened = opened.values().map(|segment| last_row(segment));
-    let of_refused = refused.iter().map(|file| {
-        let base = file.about().map_or(0, |about| about.base.saturating_sub(1));
-        (file.found.rows.last_key_value().map_or(0, |(sequence, _)| *sequence).max(base), None)
-    });
+    let of_refused = refused.iter().map(|file| (file.found.last_sequence(), None));
     of_opened.chain(of_refused).max_by_key(|(last, _)| *last)
 }
 

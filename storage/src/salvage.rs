@@ -46,10 +46,16 @@ impl Salvaged {
         (1..=about.parts).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
     }
 
+    /// Returns the sequence number of the last row. For a segment without rows, that is the number before its base.
+    pub(crate) fn last_sequence(&self) -> u64 {
+        let before_base = self.about.as_ref().map_or(0, |about| about.base.saturating_sub(1));
+        self.rows.last_key_value().map_or(0, |(sequence, _)| *sequence).max(before_base)
+    }
+
     /// Returns the sequence numbers of the damaged rows that have no sound copy, as far as their headers are intact.
     pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
         // Higher numbers come from bytes that look like a header by chance.
-        let after_last = self.rows.last_key_value().map_or(0, |(last, _)| last + 1);
+        let after_last = self.last_sequence().saturating_add(1);
         self.unsound.range(..=after_last).copied().filter(|sequence| !self.rows.contains_key(sequence))
     }
 

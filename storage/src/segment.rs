@@ -333,8 +333,9 @@ impl Segment {
         })
     }
 
-    /// Makes an empty commit, after which the next open is fast, even if the process is killed.
-    pub(crate) fn make_reopen_quick(&self) -> Result<(), SegmentError> {
+    /// Makes an empty commit in two phases. If the commit before it is damaged later, redb reports the damage. It would
+    /// otherwise take that commit for an interrupted one, and roll it back.
+    pub(crate) fn confirm_last_commit(&self) -> Result<(), SegmentError> {
         guarded(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_quick_repair(true);

@@ -79,8 +79,8 @@ pub struct Writer {
     pub(crate) is_doubtful: bool,
     /// Number of failed syncs that the writer has handled.
     pub(crate) failed_syncs: u64,
-    /// True if rows were committed after the last commit for a fast reopen.
-    pub(crate) is_reopen_slow: bool,
+    /// True if rows were committed after the last [`Segment::confirm_last_commit`].
+    pub(crate) has_unconfirmed_commit: bool,
     /// True from a commit until the next quiet time.
     is_busy: bool,
     /// True during the last commit, which marks a clean stop.
@@ -199,7 +199,7 @@ impl Writer {
             is_superseded: false,
             is_doubtful: false,
             failed_syncs: 0,
-            is_reopen_slow: true,
+            has_unconfirmed_commit: true,
             is_busy: false,
             is_closing: false,
             committed_at: now,
@@ -299,7 +299,7 @@ impl Writer {
             None if pending.is_closed => return Work::Stop,
             None if !is_well => {}
             None if self.cleaning.is_some() => return Work::Clean,
-            None if !(self.is_reopen_slow || self.is_busy) => {}
+            None if !(self.has_unconfirmed_commit || self.is_busy) => {}
             None if now >= self.committed_at + IDLE_COMMIT => return Work::Idle,
             None => wait_for(self.committed_at + IDLE_COMMIT),
         }
@@ -429,15 +429,15 @@ impl Writer {
         self.active.as_deref().ok_or_else(|| SegmentError::Failed("the segment is not open".to_owned()))
     }
 
-    /// Uses an idle moment for the commit that makes the next open fast.
+    /// Uses an idle moment for the commit that confirms the last one.
     fn use_quiet(&mut self) {
         if std::mem::take(&mut self.is_busy) {
             self.tend();
         }
-        if self.cleaning.is_some() || !std::mem::take(&mut self.is_reopen_slow) {
+        if self.cleaning.is_some() || !std::mem::take(&mut self.has_unconfirmed_commit) {
             return;
         }
-        if let Err(error) = self.active().and_then(Segment::make_reopen_quick) {
+        if let Err(error) = self.active().and_then(Segment::confirm_last_commit) {
             self.fail(&error);
         }
     }
@@ -449,7 +449,7 @@ impl Writer {
         }
         let mut last = Prepared::new(vec![self.riders.take()], self.next_sequence, self.seal, &mut self.state);
         let said = self.checkpoint(&mut last);
-        if let Err(error) = said.and_then(|()| self.active()?.make_reopen_quick()) {
+        if let Err(error) = said.and_then(|()| self.active()?.confirm_last_commit()) {
             let is_synced = self.journal.sync().is_ok();
             tracing::warn!(%error, is_synced, "the store was not closed cleanly");
         }

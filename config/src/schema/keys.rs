@@ -261,7 +261,7 @@ const SESSIONS: &[Key] = &[
         "max_queued_bytes",
         Size(ROOM_BYTES_MIN, u64::MAX),
         Value("256M"),
-        "Maximum size of the queue of a session.",
+        "Maximum size of the queue of a session. On a 32-bit processor, it is capped at 2G.",
     )
     .flag("max-queued-bytes", "BYTES"),
     Key::new(

@@ -14,7 +14,7 @@ use crate::{
     options::Options,
     record::{Kind, Row},
     recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
-    salvage::salvage,
+    salvage::{guess_salt, salvage},
     segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     show::scan_all,
     sources::{newer, with_file},
@@ -112,8 +112,12 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
             Err(SegmentError::Newer { found }) => return Err(newer(&file.name, found)),
             Err(error) => {
                 file.problem(format!("it does not open: {error}"));
-                check_salvaged(&opener, &mut file);
-                last = None; // the journal may continue this segment
+                if salts.is_empty() {
+                    let guessed = with_file(&opener, &file.name, guess_salt).ok().flatten();
+                    salts.extend(guessed.map(|(_, salt)| salt));
+                }
+                let salt = salts.first().copied().unwrap_or_default();
+                last = check_salvaged(&Opener { salt, ..opener.clone() }, &mut file)?;
             }
         }
         checked.files.push(file);
@@ -173,10 +177,20 @@ fn check_file(
     Ok(segment)
 }
 
-/// Counts the rows that a start would salvage from a file that does not open, and names the damaged ones.
-fn check_salvaged(opener: &Opener, file: &mut FileCheck) {
+/// Counts the rows that a start would salvage from a file that does not open, and names the damaged ones. Returns
+/// the last row, which the journal may continue; `None` if the file has no sound row.
+fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRow>, OpenError> {
     // An unreadable file has been reported already.
-    let Ok(found) = with_file(opener, &file.name, |raw| salvage(raw, opener.salt)) else { return };
+    let Ok(found) = with_file(opener, &file.name, |raw| salvage(raw, opener.salt)) else { return Ok(None) };
+    if let Some(format) = found.newer {
+        return Err(newer(&file.name, format));
+    }
+    if found.unreadable_pages > 0 {
+        file.problem(format!("the disk cannot read {} of its pages", found.unreadable_pages));
+    }
+    if found.snapshot().is_none() {
+        file.problem("the snapshot of the queues at its beginning is damaged");
+    }
     for row in found.rows.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
         file.rows += 1;
         file.messages += u64::from(matches!(row.kind, Kind::Message | Kind::Head));
@@ -185,6 +199,7 @@ fn check_salvaged(opener: &Opener, file: &mut FileCheck) {
         file.rows += 1;
         file.problem(format!("row {sequence} is damaged"));
     }
+    Ok(Some(found.last_sequence()).filter(|last| *last > 0).map(|last| (last, None)))
 }
 
 const fn name(part: Part) -> &'static str {

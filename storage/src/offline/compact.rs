@@ -287,7 +287,7 @@ impl Copy<'_> {
 
     fn end(&mut self) -> Result<(), CompactError> {
         if let Some(segment) = self.active.take() {
-            segment.make_reopen_quick()?;
+            segment.confirm_last_commit()?;
             drop(segment); // redb truncates the file when it is closed
             let file = self.opener.disk.open(&name_of(self.number), false);
             self.lens.push(file.and_then(|file| file.len()).map_err(|error| CompactError::Copy(error.to_string()))?);

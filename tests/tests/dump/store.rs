@@ -33,6 +33,10 @@ fn a_flipped_bit_is_found_in_its_file() {
     assert!(dump.stderr.contains("damaged"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
     assert!((52..=53).contains(&found), "one session and all messages, but for the damaged one: {found}");
+    // Without the file that has the salt of the checksums, the damaged row is still named.
+    fs::remove_file(place.file("data").join("STORE")).expect("the identity of the store");
+    let without_salt = primer(&["store", "check", "--json", "--data", &data]).json();
+    assert_eq!(without_salt["files"][0], json["files"][0]);
     // A truncated file that is no longer a valid store.
     fs::write(&file, &bytes[..bytes.len() / 2]).expect("the segment");
     let found = primer(&["store", "check", "--data", &data]);
@@ -41,7 +45,7 @@ fn a_flipped_bit_is_found_in_its_file() {
 }
 
 /// Regression: redb followed a damaged page number before it had verified the page, and asked for 4 GiB. On a small
-/// machine, that aborted the check and the start of the broker.
+/// machine, that aborted the process. The check counts the live messages with the code that starts a broker.
 #[test]
 fn a_damaged_page_number_needs_no_huge_memory() {
     // A branch page of redb has 8 bytes of header, 16 bytes of checksum for each child, and then their page numbers.

@@ -62,7 +62,7 @@ impl Routes {
         for (access, route) in self.0 {
             // A second handler with the same name must not take the endpoint of the first, with another access.
             let Some((method, path)) = endpoints.remove(route.operation_id) else {
-                panic!("openapi.json lacks {}: run `cargo test --workspace openapi`", route.operation_id)
+                panic!("two handlers have the name {}, or openapi.json is out of date", route.operation_id)
             };
             let handler = (route.handler)();
             let service = on(method, move |State(app): State<Arc<App>>, request: Request| handler(request, app));

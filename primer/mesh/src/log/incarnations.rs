@@ -183,12 +183,12 @@ impl Incarnations {
         reach
     }
 
-    /// Returns true for a new member that has not connected yet, or has not told its incarnation. The wait is bounded,
-    /// because the member may be down, or unable to write its disk.
+    /// Returns true for a new member that is not in the view yet. The wait is bounded, because the member may be down,
+    /// or unable to write its disk.
     fn is_expected(&self, now_ms: u64, member: &ObservedMember) -> bool {
-        let has_answered = member.is_steady && member.logs.is_some();
+        let is_peer = member.is_steady && member.logs.is_some_and(|part| !part.is_stuck);
         let is_new = self.members.get(&member.candidate.node).is_some_and(|seen_ms| now_ms < seen_ms + LOST_MS);
-        is_new && !has_answered
+        is_new && !is_peer
     }
 
     /// Returns true if any node wants a directory, and the local node is the one to begin it.
