@@ -34,11 +34,11 @@ async fn print(labels: &Queue) -> Result<()> {
     let mut consumer = labels.consume(1)?;
     while labels.info().messages > 0 {
         let label = consumer.next().await.context("the node has stopped")?;
-        let settled = match send_to_printer(label.text().unwrap_or_default()) {
+        let receipt = match send_to_printer(label.text().unwrap_or_default()) {
             Ok(()) => label.ack()?,
             Err(reason) => label.reject(reason)?,
         };
-        ensure!(settled.durable().await, "cannot write to the disk");
+        ensure!(receipt.durable().await, "cannot write to the disk");
     }
     Ok(())
 }
