@@ -58,13 +58,13 @@ impl Writer {
     }
 
     /// Returns the number of further segments that fit into the budget. A longer segment than usual counts as
-    /// several. A segment of an earlier, larger budget counts as one if evictions are allowed, because its newest
+    /// several. A segment of an earlier, larger budget does not count if evictions are allowed, because its
     /// messages need the room to move.
     pub(crate) fn free_slots(&self) -> u64 {
         let segments = self.shared.segments.read();
         let broken = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
         let slots = |segment: &Arc<Segment>| match segment.len().div_ceil(self.opener.len_max) {
-            _ if self.shared.options.evicts && self.is_oversized(segment) => 1,
+            _ if self.shared.options.evicts && self.is_oversized(segment) => 0,
             slots => slots.max(1),
         };
         let used: u64 = segments.values().map(slots).sum();
@@ -76,7 +76,7 @@ impl Writer {
         segment.len() > self.opener.bound(segment.about.parts)
     }
 
-    fn has_oversized(&self) -> bool {
+    pub(crate) fn has_oversized(&self) -> bool {
         self.shared.segments.read().values().any(|segment| self.is_oversized(segment))
     }
 
@@ -248,10 +248,24 @@ impl Writer {
 
     /// Returns the number of segments to free until the store is below the high watermark.
     fn missing_slots(&self) -> usize {
+        let missing = usize::try_from(self.wanted_slots().saturating_sub(self.free_slots())).unwrap_or(usize::MAX);
+        missing.max(usize::from(self.oversized_excess() > 0))
+    }
+
+    /// Returns the number of slots that are free just below the high watermark.
+    fn wanted_slots(&self) -> u64 {
         let fills_fast = self.large_commit > self.rotate_at() / 4;
-        let wanted = SEGMENTS_RESERVED + 2 + u64::from(fills_fast);
-        let missing = usize::try_from(wanted.saturating_sub(self.free_slots())).unwrap_or(usize::MAX);
-        missing.max(usize::from(self.has_oversized()))
+        SEGMENTS_RESERVED + 2 + u64::from(fills_fast)
+    }
+
+    /// Returns the live bytes in oversized segments that have no room below the high watermark. Only these have to be
+    /// evicted: cleaning moves the others.
+    fn oversized_excess(&self) -> u64 {
+        let spare_slots = self.free_slots().saturating_sub(self.wanted_slots());
+        let room = spare_slots * self.rotate_at() + self.rotate_at().saturating_sub(self.active_bytes);
+        let segments = self.shared.segments.read();
+        let oversized = segments.iter().filter(|(_, segment)| self.is_oversized(segment));
+        oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(room)
     }
 
     /// Requests the eviction of the messages in the oldest segments.
@@ -266,12 +280,12 @@ impl Writer {
         if let Some((number, oldest)) = segments.first_key_value().filter(|(_, oldest)| self.is_oversized(oldest)) {
             // The newest messages of an oversized segment stay, as many as there is room for. The estimate
             // assumes records of equal size.
-            let room = self.free_slots().saturating_sub(SEGMENTS_RESERVED + 2) * self.rotate_at();
             let cost = self.ledger.cost(*number).max(1);
+            // One segment more, because the moved records do not fill their new segments to the last byte.
+            wanted = cost.min(self.oversized_excess() + self.rotate_at());
             let end = oldest.last().ok().flatten().map_or(self.next_sequence, |(last, _)| last + 1);
-            let stay = u128::from(end - oldest.about.base) * u128::from(room.min(cost)) / u128::from(cost);
+            let stay = u128::from(end - oldest.about.base) * u128::from(cost - wanted) / u128::from(cost);
             base = Some(end - u64::try_from(stay).unwrap_or(0));
-            wanted = cost.saturating_sub(room);
         }
         drop(segments);
         base.into_iter().for_each(|base| self.ask_for_room(base, wanted));

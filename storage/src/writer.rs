@@ -351,7 +351,8 @@ impl Writer {
         self.is_busy = true;
         self.tend();
         for _ in 0..CLEAN_STEPS {
-            if self.cleaning.is_some() && self.is_pressed() && self.retry_at.is_none() {
+            let is_urgent = self.cleaning.is_some() && (self.is_pressed() || self.has_oversized());
+            if is_urgent && self.retry_at.is_none() {
                 self.clean();
             }
         }

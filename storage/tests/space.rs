@@ -211,6 +211,34 @@ fn the_newest_of_a_larger_budget_stay() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
+/// Regression: after the budget was lowered, the store asked for evictions until the large file was empty, although its
+/// messages had room in the new budget.
+#[test]
+fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
+    let mut driver = Driver::new(&SimDisk::new(), &Options { budget_bytes: 1 << 30, ..Options::default() });
+    let queue = driver.define();
+    for _ in 0..100 {
+        (0..50).for_each(|_| drop(driver.message(&[queue], 8_000)));
+        assert!(driver.submit());
+    }
+    acknowledge(&mut driver, queue, |position| position % 10 != 0);
+    assert!(driver.submit());
+    driver.store.close();
+    let large_file = driver.disk.snapshot().segments()[0].clone();
+
+    driver.store = open(&driver.disk, &small()).expect("it opens").0;
+    let end = Instant::now() + Duration::from_secs(60);
+    while driver.disk.snapshot().segments().contains(&large_file) {
+        assert_eq!(driver.store.room().number, 0, "the store asks for an eviction");
+        assert!(Instant::now() < end, "{:?}", driver.store.figures());
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+    assert_eq!(driver.store.room().number, 0, "the store has asked for an eviction");
+    driver.store.close();
+    let (_store, found) = open(&driver.disk, &small()).expect("it opens");
+    assert_eq!(found.differs(driver.model()), None);
+}
+
 #[test]
 fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
     let (mut driver, queue) = shrunk(false);
