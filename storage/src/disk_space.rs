@@ -313,19 +313,16 @@ impl Writer {
         if !self.shared.options.evicts || (below <= asked.below && !(is_answered && is_rested())) {
             return;
         }
-        let mut room = Room {
+        // The active segment is left out, because its file stays in any case.
+        let older = self.ledger.segments().filter(|number| *number != self.active_number);
+        let end = older.map(|number| self.ledger.range(number).end).max().unwrap_or(0);
+        *asked = Arc::new(Room {
             number: asked.number + 1,
             below: below.max(asked.below),
             wanted: wanted.max(1),
             asked_at: Some(self.now),
-            ..Room::default()
-        };
-        // The active segment is left out, because its file stays in any case.
-        for number in self.ledger.segments().filter(|number| *number != self.active_number) {
-            let range = self.ledger.range(number);
-            room.add(range.start, range.end.min(self.next_sequence), self.ledger.cost(number));
-        }
-        *asked = Arc::new(room);
+            end: end.min(self.next_sequence),
+        });
         drop(asked);
         self.set_making_room(Some(self.now + ROOM_PATIENCE));
         self.shared.call();

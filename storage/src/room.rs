@@ -1,6 +1,7 @@
 //! Eviction requests: the store asks its owner to evict messages when the disk budget is used up.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::Instant,
 };
@@ -10,8 +11,8 @@ use crate::{
     store::{Shared, Store},
 };
 
-/// Number of parts per segment. Messages are evicted by part, so small parts keep the loss small.
-const PARTS: u64 = 16;
+/// Number of consecutive sequence numbers whose messages are counted, and evicted, together.
+const BLOCK_ROWS: u64 = u64::BITS as u64;
 
 /// An eviction request: the bytes to free, and their places in the store.
 #[derive(Debug, Clone, Default)]
@@ -22,19 +23,9 @@ pub struct Room {
     pub below: u64,
     /// Bytes of file space to free.
     pub(crate) wanted: u64,
-    /// Parts of the segments, in ascending order.
-    pub(crate) spans: Vec<Span>,
     /// First sequence number that must stay.
     pub(crate) end: u64,
     pub(crate) asked_at: Option<Instant>,
-}
-
-/// Part of a segment: the sequence numbers from `first` to the start of the next span.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
-    first: u64,
-    /// Bytes of file space that the live records of the span take, assuming records of equal size.
-    cost: u64,
 }
 
 /// Extent of an eviction.
@@ -53,65 +44,56 @@ impl Room {
         self.wanted
     }
 
-    /// Adds a segment with the records from `first` up to `end`.
-    pub(crate) fn add(&mut self, first: u64, end: u64, cost: u64) {
-        self.end = self.end.max(end);
-        let parts = PARTS.min(end.saturating_sub(first)).max(1);
-        let part = |number: u64| first + (end.saturating_sub(first)) / parts * number;
-        self.spans.extend((0..parts).map(|number| Span { first: part(number), cost: cost.div_ceil(parts) }));
-    }
-
     /// Returns an empty sum, to which the owner adds the messages that it can evict.
     #[must_use]
-    pub fn held(&self) -> Held<'_> {
-        Held { room: self, sums: vec![Sum::default(); self.spans.len() + 1] }
+    pub const fn held(&self) -> Held {
+        Held { end: self.end, blocks: BTreeMap::new() }
     }
 }
 
 /// Messages that can be evicted, summed up by their place in the store.
 #[derive(Debug)]
-pub struct Held<'r> {
-    room: &'r Room,
-    /// Sums by span. The first sum is for older messages, which cleaning has moved out of removed segments.
-    sums: Vec<Sum>,
+pub struct Held {
+    /// First sequence number that must stay.
+    end: u64,
+    /// Blocks that have messages, by their first sequence number.
+    blocks: BTreeMap<u64, Block>,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct Sum {
+#[derive(Debug, Default)]
+struct Block {
+    /// Bytes of file space that the messages take.
     bytes: u64,
-    largest: u64,
+    /// One bit for each sequence number whose message is counted in `bytes`.
+    counted: u64,
 }
 
-impl Held<'_> {
-    /// Adds a message by its sequence number and its length in the store.
+impl Held {
+    /// Adds a message by its sequence number and its length in the store. A message with several holders counts once.
     pub fn add(&mut self, sequence: u64, len: u32) {
-        let spans = &self.room.spans;
-        let at = spans.partition_point(|span| span.first <= sequence);
-        // Messages in the active segment do not count, because evicting them frees no file.
-        if sequence < self.room.end
-            && let Some(sum) = self.sums.get_mut(at)
-        {
-            let cost = record_cost(len);
-            sum.bytes += cost;
-            sum.largest = cost.max(sum.largest);
+        if sequence >= self.end {
+            return;
+        }
+        let offset = sequence % BLOCK_ROWS;
+        let block = self.blocks.entry(sequence - offset).or_default();
+        let bit = 1 << offset;
+        if block.counted & bit == 0 {
+            block.counted |= bit;
+            block.bytes += record_cost(len);
         }
     }
 
     /// Returns the extent of an eviction that frees `wanted` bytes, oldest messages first. Frees less if there are not
-    /// enough messages. A message with several holders counts approximately once.
+    /// enough messages.
     #[must_use]
     pub fn reach(&self, wanted: u64) -> Reach {
-        assert_eq!(self.sums.len(), self.room.spans.len() + 1, "each span has a sum, and so have older messages");
-        let costs = std::iter::once(u64::MAX).chain(self.room.spans.iter().map(|span| span.cost));
-        let ends = self.room.spans.iter().map(|span| span.first).chain([self.room.end]);
         let mut reach = Reach { below: 0, bytes: 0 };
-        for ((sum, cost), end) in self.sums.iter().zip(costs).zip(ends) {
+        for (first, block) in &self.blocks {
             if reach.bytes >= wanted {
                 break;
             }
-            if sum.bytes > 0 {
-                reach = Reach { below: end, bytes: reach.bytes + sum.bytes.min(cost.max(sum.largest)) };
-            }
+            reach.below = self.end.min(first + BLOCK_ROWS);
+            reach.bytes += block.bytes;
         }
         reach
     }
@@ -158,9 +140,7 @@ mod tests {
 
     /// Returns a request for three segments of 1,600 records each.
     fn room() -> Room {
-        let mut room = Room { wanted: 1_600 * record_cost(LEN), ..Room::default() };
-        (0..3).for_each(|number| room.add(number * 1_600, (number + 1) * 1_600, 1_600 * record_cost(LEN)));
-        room
+        Room { wanted: 1_600 * record_cost(LEN), end: 4_800, ..Room::default() }
     }
 
     fn reach(room: &Room, wanted: u64, sequences: impl Iterator<Item = u64>) -> Reach {
@@ -189,22 +169,31 @@ mod tests {
         assert_eq!(reach(&room, room.wanted(), five), Reach { below: 1_600, bytes: room.wanted() });
     }
 
+    /// Regression: the records were assumed to be spread evenly over the sequence numbers of their segment. After a
+    /// restart, which skips millions of numbers, far more was evicted than the store had asked for.
+    #[test]
+    fn a_gap_in_the_sequence_numbers_costs_no_message() {
+        let restart = 1_600 + crate::limits::SEQUENCE_GAP;
+        let room = Room { end: restart + 1_600, ..Room::default() };
+        let wanted = 640 * record_cost(LEN);
+        assert_eq!(reach(&room, wanted, (0..1_600).chain(restart..room.end)), Reach { below: 640, bytes: wanted });
+    }
+
     /// A record of one megabyte takes one sequence number per row, and counts at the first.
     #[test]
     fn a_large_record_counts_in_full() {
-        let mut room = Room::default();
-        (0..9).for_each(|number| room.add(number * 744, (number + 1) * 744, record_cost(1_000_000)));
+        let room = Room { end: 9 * 744, ..Room::default() };
         let mut held = room.held();
         (0..9).for_each(|number| held.add(number * 744, 1_000_000));
         let reach = held.reach(record_cost(1_000_000));
-        assert_eq!((reach.below, reach.bytes), (744 / PARTS, record_cost(1_000_000)));
+        assert_eq!((reach.below, reach.bytes), (BLOCK_ROWS, record_cost(1_000_000)));
     }
 
     #[test]
     fn who_has_too_little_lets_go_of_all() {
         let room = room();
-        let some = reach(&room, room.wanted(), 100..200);
-        assert_eq!((some.below, some.bytes), (200, 100 * record_cost(LEN)));
+        let some = reach(&room, room.wanted(), 92..192);
+        assert_eq!((some.below, some.bytes), (192, 100 * record_cost(LEN)));
         let nothing = Reach { below: 0, bytes: 0 };
         assert_eq!(reach(&room, room.wanted(), 0..0), nothing);
         assert_eq!(reach(&room, room.wanted(), 4_800..9_000), nothing, "what is written now stays");
