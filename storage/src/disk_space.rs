@@ -249,7 +249,7 @@ impl Writer {
     /// Returns the number of segments to free until the store is below the high watermark.
     fn missing_slots(&self) -> usize {
         let missing = usize::try_from(self.wanted_slots().saturating_sub(self.free_slots())).unwrap_or(usize::MAX);
-        missing.max(usize::from(self.oversized_excess() > 0))
+        missing.max(usize::from(self.has_oversized() && self.oversized_excess() > 0))
     }
 
     /// Returns the number of slots that are free just below the high watermark.
@@ -268,6 +268,13 @@ impl Writer {
         oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(room)
     }
 
+    /// Returns the bytes to evict so that a segment can go. Of an oversized segment, that is the excess and one new
+    /// segment more, because moved records do not fill their new segments to the last byte.
+    fn bytes_to_evict(&self, segment: &Segment) -> u64 {
+        let cost = self.ledger.cost(segment.about.number);
+        if self.is_oversized(segment) { cost.min(self.oversized_excess() + self.rotate_at()) } else { cost }
+    }
+
     /// Requests the eviction of the messages in the oldest segments.
     pub(crate) fn evict_oldest(&mut self) {
         let segments = self.shared.segments.read();
@@ -281,8 +288,7 @@ impl Writer {
             // The newest messages of an oversized segment stay, as many as there is room for. The estimate
             // assumes records of equal size.
             let cost = self.ledger.cost(*number).max(1);
-            // One segment more, because the moved records do not fill their new segments to the last byte.
-            wanted = cost.min(self.oversized_excess() + self.rotate_at());
+            wanted = self.bytes_to_evict(oldest);
             let end = oldest.last().ok().flatten().map_or(self.next_sequence, |(last, _)| last + 1);
             let stay = u128::from(end - oldest.about.base) * u128::from(cost - wanted) / u128::from(cost);
             base = Some(end - u64::try_from(stay).unwrap_or(0));
@@ -296,7 +302,7 @@ impl Writer {
         let asked = self.shared.room.lock().below;
         let segments = self.shared.segments.read();
         let next = segments.values().zip(segments.values().skip(1)).find(|(_, next)| next.about.base > asked);
-        let next = next.map(|(segment, next)| (next.about.base, self.ledger.cost(segment.about.number)));
+        let next = next.map(|(segment, next)| (next.about.base, self.bytes_to_evict(segment)));
         drop(segments);
         next.into_iter().for_each(|(base, cost)| self.ask_for_room(base, cost));
     }
