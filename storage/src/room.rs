@@ -14,7 +14,7 @@ use crate::{
 /// Number of consecutive sequence numbers whose messages are counted, and evicted, together.
 const BLOCK_ROWS: u64 = u64::BITS as u64;
 
-/// An eviction request: the bytes to free, and their places in the store.
+/// An eviction request: the bytes to free, and the sequence numbers whose messages may go.
 #[derive(Debug, Clone, Default)]
 pub struct Room {
     /// Number of the request, in ascending order; 0 if there was no request yet.
