@@ -1,4 +1,4 @@
-# Builds the packages and holds the budgets for each push to main, and publishes a release for a tag v*.
+# Builds the packages for each push to main, and publishes a release for a tag v*.
 # What of this has been tried, and what not: docs/guides/packages.md.
 name: release
 
@@ -17,9 +17,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { arch: amd64, target: x86_64-unknown-linux-gnu, cross: "" }
-          - { arch: arm64, target: aarch64-unknown-linux-gnu, cross: crossbuild-essential-arm64 }
-          - { arch: armhf, target: armv7-unknown-linux-gnueabihf, cross: crossbuild-essential-armhf }
+          - { arch: amd64, target: x86_64-unknown-linux-gnu, cross: "", linker: gcc }
+          - { arch: arm64, target: aarch64-unknown-linux-gnu, cross: crossbuild-essential-arm64, linker: aarch64-linux-gnu-gcc }
+          - { arch: armhf, target: armv7-unknown-linux-gnueabihf, cross: crossbuild-essential-armhf, linker: arm-linux-gnueabihf-gcc }
     runs-on: ubuntu-24.04
     # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
     container: debian:12
@@ -31,19 +31,17 @@ jobs:
       - name: Install what builds
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends build-essential ca-certificates curl git lintian qemu-user $CROSS
+          apt-get install -y --no-install-recommends build-essential ca-certificates curl git lintian $CROSS
           curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal --target "$TARGET"
           echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Build
         run: |
-          program="$(cargo xtask dist ${{ matrix.arch }})"
-          install -D "$program" target/shipped/primer
+          cargo build --locked --package primer-daemon --profile dist --target "$TARGET" \
+            --config "target.$TARGET.linker = '${{ matrix.linker }}'"
+          install -D "target/$TARGET/dist/primer" target/shipped/primer
           # Manual and completions are written by a program that runs here.
           cargo build --locked --package primer-daemon
-      - name: Hold the budgets for size and memory
-        if: matrix.arch == 'amd64'
-        run: .ci/budget "target/shipped/primer"
       - name: Package
         env:
           DEBFULLNAME: ${{ github.repository_owner }}

@@ -1,8 +1,6 @@
 //! The table of a bridge to PostgreSQL: its name, and where the value of each column comes from.
 #![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
 
-use primer_core::sort;
-
 use crate::definition::{BridgeDefinition, DefinitionError, require, wrong};
 
 const DEFAULT_TABLE: &str = "messages";
@@ -65,7 +63,7 @@ impl Table {
             require(!definition.columns.contains_key("id"), "columns", why)?;
             columns.push(Column::new(("id", "id"))?);
         }
-        sort::by_key(&mut columns, |column| (column.source != Source::Id, column.source != Source::Time));
+        columns.sort_by_key(|column| (column.source != Source::Id, column.source != Source::Time));
         Ok(Self { sql_name, columns })
     }
 }

@@ -8,7 +8,6 @@ use primer::{
     frontend::CommandError,
 };
 use primer_broker::bridging::Repeat;
-use primer_core::sort;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -57,7 +56,7 @@ impl AskBridges {
             statuses.extend(part.bridges.into_iter().map(|status| (runs_at(&status, &node), status)));
         }
         // The first status of a name gives the state. The sort is stable, so among equals that is the local one.
-        sort::by_key(&mut statuses, |(is_running, _)| !is_running);
+        statuses.sort_by_key(|(is_running, _)| !is_running);
         let mut bridges = BTreeMap::<String, BridgeStatus>::new();
         for (_, status) in statuses {
             match bridges.get_mut(&status.name) {

@@ -3,7 +3,6 @@
 use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use primer_broker::bridging::{BrokerName, VIA};
-use primer_core::sort;
 use primer_dial::{Link, Server, deflate, tls};
 use primer_mqtt::{
     ReasonCode, Version,
@@ -146,7 +145,7 @@ impl Caller<'_> {
     /// Connects in the first dialect that the remote takes, beginning with `known`, which has worked before.
     pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, String> {
         let mut dialects = self.dialects();
-        sort::by_key(&mut dialects, |dialect| Some(*dialect) != known);
+        dialects.sort_by_key(|dialect| Some(*dialect) != known);
         let (opened, was_closed) = self.descend(&dialects, known).await?;
         if !was_closed {
             return Ok(opened);

@@ -11,7 +11,7 @@ use primer::{
     frontend::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
-use primer_core::{limits::PRIORITY_DEFAULT, sort};
+use primer_core::limits::PRIORITY_DEFAULT;
 use tokio::time::Instant;
 
 use crate::{
@@ -194,7 +194,7 @@ impl Lanes {
             lane.spec = spec;
             self.all.push(lane);
         }
-        sort::by_key(&mut self.all, |lane| std::cmp::Reverse(lane.spec.priority));
+        self.all.sort_by_key(|lane| std::cmp::Reverse(lane.spec.priority));
         self.prefetch = prefetch;
     }
 

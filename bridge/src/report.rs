@@ -8,7 +8,7 @@ use primer_broker::{
     bridging::Bridging,
     inspect::model::{Finding, Severity},
 };
-use primer_core::{readable::span, sort};
+use primer_core::readable::span;
 use tokio::time::Instant;
 
 use crate::{
@@ -120,7 +120,7 @@ impl Report {
         };
         status.counters.denied = bridge.outlet.denied.load(Ordering::Relaxed);
         lanes.iter().for_each(|lane| self.add_lane(&mut status, lane));
-        sort::by_key(&mut status.lanes, |lane| std::cmp::Reverse(lane.priority));
+        status.lanes.sort_by_key(|lane| std::cmp::Reverse(lane.priority));
         let shrinks = status.out_rate - status.in_rate;
         let is_behind = status.backlog > status.in_flight;
         status.drain_ms = (shrinks > 0.01 && is_behind).then(|| (status.backlog as f64 / shrinks * 1e3) as u64);

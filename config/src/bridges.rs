@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, fmt::Write, path::Path};
 
 use primer_bridge::{BridgeDefinition, Lazy, Mapping};
-use primer_core::sort;
 use serde::{Deserialize, Serialize, de::IntoDeserializer};
 use serde_json::{Map, Value, json};
 use toml::{Spanned, de::DeValue};
@@ -222,7 +221,7 @@ pub(crate) fn pairs(keys: &Map<String, Value>) -> Vec<(&str, String)> {
         toml::Value::try_from(single.unwrap_or(value)).ok().map(|value| value.to_string())
     };
     let mut all: Vec<_> = keys.iter().filter_map(|(key, value)| Some((key.as_str(), shown(key, value)?))).collect();
-    sort::by_key(&mut all, |(key, _)| (LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len()), *key));
+    all.sort_by_key(|(key, _)| (LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len()), *key));
     all
 }
 

@@ -39,7 +39,7 @@ venv/bin/pip() {
 cargo() {
     case "$*" in
     "test --workspace") ;; # This command is what runs the pages.
-    "run --profile quick -- serve") serve_until_ready ;;
+    "run -- serve") serve_until_ready ;;
     "new --quiet spooler") mkdir -p spooler/src ;;
     "build --quiet") check_spooler ;;
     "run --quiet -- "*) { "$TESTED" "${@:4}" 2>&1; } 2>/dev/null ;; # Without the shell's notice of a crash.

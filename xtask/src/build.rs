@@ -59,7 +59,7 @@ impl Processor {
     }
 
     /// Builds the program, and returns its path. `flags` are for the last call of rustc, which links.
-    pub(crate) fn build(&self, workspace: &Workspace, profile: &str, flags: &[String]) -> Result<PathBuf> {
+    pub(crate) fn build(&self, workspace: &Workspace, profile: &str, flags: &[&str]) -> Result<PathBuf> {
         let Self { target, gnu, .. } = self;
         let mut cargo = self.cargo(workspace, "rustc");
         run(cargo.args(["--package", "primer-daemon", "--profile", profile, "--"]).args(flags))
@@ -73,18 +73,9 @@ impl Processor {
         if self.is_native() {
             return run(Command::new(program).arg("--version"));
         }
-        run(self.emulator().arg(program).arg("--version"))
-            .with_context(|| format!("cannot run {} with qemu-user", program.display()))
-    }
-
-    /// Returns the command of qemu-user for this processor. It finds the C library of Debian's cross compiler.
-    pub(crate) fn emulator(&self) -> Command {
         let architecture = self.gnu.split('-').next().unwrap_or_default();
-        let mut qemu = Command::new(format!("qemu-{architecture}"));
-        if !self.is_native() {
-            qemu.arg("-L").arg(Path::new("/usr").join(self.gnu));
-        }
-        qemu
+        run(Command::new(format!("qemu-{architecture}")).arg(program).arg("--version"))
+            .with_context(|| format!("cannot run {} with qemu-user", program.display()))
     }
 
     /// Returns true for the processor of this machine, whose usual builds can be used.

@@ -10,7 +10,6 @@ mod build;
 mod check;
 mod conformance;
 mod embeddable;
-mod function_order;
 mod interop;
 mod package;
 mod perf;
@@ -28,7 +27,7 @@ use crate::workspace::Workspace;
 
 const HELP: &str = "\
 cargo xtask check [--no-tests]   the gate: formatting, tidy, conformance, deny, clippy, tests
-cargo xtask tidy                 what rustfmt and clippy do not check: edges, sizes, banned words, links
+cargo xtask tidy                 edges between crates, rings of imports, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
@@ -37,7 +36,6 @@ cargo xtask sim [--seeds N] [--from N] [--record]
                                  whole brokers with faults, in the simulator; --record updates the known failures
 cargo xtask sim --seed N         the story of one seed, and the smallest schedule for each of its failures
 cargo xtask perf [--record]      instructions a message on the main paths, beside the recorded ones (needs valgrind)
-cargo xtask dist [PROCESSOR]     the program as it is shipped, with its functions in order (needs qemu-user)
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
@@ -66,8 +64,6 @@ fn run(args: &[String]) -> Result<()> {
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),
-        ["dist"] => function_order::build_dist(&Workspace::find()?, None).map(drop),
-        ["dist", processor] => function_order::build_dist(&Workspace::find()?, Some(processor)).map(drop),
         ["package", ref options @ ..] => package::run(&Workspace::find()?, options),
         ["release", ref options @ ..] => release::run(&Workspace::find()?, options),
         ["book-links"] => book::preprocess(),

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 
 use crate::{
     build::{self, PROCESSORS, Processor},
-    function_order, package,
+    package,
     workspace::Workspace,
 };
 
@@ -38,12 +38,11 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let native = native.map_or_else(|| build::native(workspace), Ok)?;
     let out = workspace.target_directory()?.join("package");
     for processor in processors {
-        let flags = function_order::ordering_flags(workspace, processor, profile)?;
         // A package uses the system's C library, for its updates and for its ways to resolve names, such as mDNS.
-        let dynamic = processor.build(workspace, profile, &flags)?;
+        let dynamic = processor.build(workspace, profile, &[])?;
         package::pack(workspace, &dynamic, &native, &out)?;
         let folder = out.join(format!("static-{}", processor.debian));
-        build_static(workspace, processor, profile, flags, &folder)?;
+        build_static(workspace, processor, profile, &folder)?;
         let tag = format!("primer:{}", processor.debian);
         let mut image = Command::new(builder);
         image.args(["build", "--file", "packaging/Dockerfile", "--platform", processor.platform, "--tag", &tag]);
@@ -52,15 +51,8 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn build_static(
-    workspace: &Workspace,
-    processor: &Processor,
-    profile: &str,
-    mut flags: Vec<String>,
-    folder: &Path,
-) -> Result<()> {
-    flags.push("-Ctarget-feature=+crt-static".to_owned());
-    let built = processor.build(workspace, profile, &flags)?;
+fn build_static(workspace: &Workspace, processor: &Processor, profile: &str, folder: &Path) -> Result<()> {
+    let built = processor.build(workspace, profile, &["-Ctarget-feature=+crt-static"])?;
     processor.try_out(&built)?;
     let program = folder.join("primer");
     let copied = fs::create_dir_all(folder).and_then(|()| fs::copy(built, &program));

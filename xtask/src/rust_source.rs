@@ -1,4 +1,4 @@
-//! Views of a Rust file: the text, the code without comments and strings, and the comments.
+//! The code of a Rust file, without its comments and strings.
 //!
 //! This is not a parser. Comments, strings and characters are recognized, so that a word in a comment is not taken for
 //! a call. Items under `#[cfg(test)]` are found by counting brackets.
@@ -11,12 +11,8 @@ pub(crate) struct RustSource {
 /// A line of a source file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Line {
-    /// Text of the line, without the line end.
-    pub(crate) text: String,
     /// Code of the line. `_` replaces the characters in strings.
     pub(crate) code: String,
-    /// Comment of the line.
-    pub(crate) comment: String,
     /// True if the line belongs to an item that exists only in tests.
     pub(crate) is_test: bool,
 }
@@ -24,18 +20,9 @@ pub(crate) struct Line {
 impl RustSource {
     /// Splits the text of a file into lines.
     pub(crate) fn new(text: &str) -> Self {
-        let (code, comment) = separate(text);
-        let mut lines: Vec<Line> = text
-            .split('\n')
-            .zip(code.split('\n'))
-            .zip(comment.split('\n'))
-            .map(|((text, code), comment)| Line {
-                text: text.to_owned(),
-                code: code.to_owned(),
-                comment: comment.to_owned(),
-                is_test: false,
-            })
-            .collect();
+        let code = code_in(text);
+        let mut lines: Vec<Line> =
+            code.split('\n').map(|code| Line { code: code.to_owned(), is_test: false }).collect();
         for (first, last) in test_items(&code) {
             for line in lines.iter_mut().take(last + 1).skip(first) {
                 line.is_test = true;
@@ -66,11 +53,10 @@ enum LexerState {
     RawText(usize),
 }
 
-/// Returns the code and the comments of a file, each with the lines of the file.
-fn separate(text: &str) -> (String, String) {
+/// Returns the code of a file, on the same lines as in the file.
+fn code_in(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut code = String::new();
-    let mut comment = String::new();
     let mut state = LexerState::Code;
     let mut at = 0;
     while let Some(&char) = chars.get(at) {
@@ -86,14 +72,11 @@ fn separate(text: &str) -> (String, String) {
             LexerState::Text => in_text(char, &mut state),
             LexerState::RawText(hashes) => in_raw_text(&chars, at, hashes, &mut state),
         };
-        let is_comment = matches!(state, LexerState::LineComment | LexerState::BlockComment(_));
         for &char in chars.iter().skip(at).take(taken) {
             match (char, &state) {
                 ('\n', _) => {
                     code.push('\n');
-                    comment.push('\n');
                 }
-                (char, _) if is_comment => comment.push(char),
                 (char, LexerState::Text | LexerState::RawText(_)) => {
                     code.push(if char.is_whitespace() { ' ' } else { '_' });
                 }
@@ -102,7 +85,7 @@ fn separate(text: &str) -> (String, String) {
         }
         at += taken;
     }
-    (code, comment)
+    code
 }
 
 /// Processes one step in code: adds to `code`, or changes the state. Returns the number of characters consumed.
@@ -243,9 +226,6 @@ mod tests {
         assert_eq!(code_of("a // dbg!(1)\nb").trim_end(), "a \nb");
         assert_eq!(code_of("a /* x /* y */ z */ b").replace(' ', ""), "ab");
         assert_eq!(code_of("a / b"), "a / b");
-        let source = RustSource::new("let a = 1; // why\n/* one\ntwo */ x");
-        let comments: Vec<_> = source.lines().map(|(_, line)| line.comment.trim().to_owned()).collect();
-        assert!(comments[0].contains("why") && comments[1].contains("one") && comments[2].contains("two"));
     }
 
     #[test]

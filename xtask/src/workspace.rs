@@ -18,27 +18,12 @@ pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) manifest_path: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
-    pub(crate) description: Option<String>,
-    pub(crate) readme: Option<String>,
-    pub(crate) keywords: Vec<String>,
-    pub(crate) categories: Vec<String>,
-    /// Registries to which the package may be published; `None` allows all registries, an empty list allows none.
-    pub(crate) publish: Option<Vec<String>>,
-}
-
-impl Package {
-    /// Returns true if the package is published, as a dependency or for installation.
-    pub(crate) fn is_published(&self) -> bool {
-        self.publish.as_ref().is_none_or(|registries| !registries.is_empty())
-    }
 }
 
 /// A dependency of a package.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Dependency {
     pub(crate) name: String,
-    /// Required version; `*` if the manifest names none.
-    pub(crate) req: String,
     /// `None` for a normal dependency, otherwise `dev` or `build`.
     pub(crate) kind: Option<String>,
     /// Path of a dependency in the workspace.

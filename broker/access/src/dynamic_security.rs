@@ -9,7 +9,7 @@
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use primer_core::{address, sort, topic};
+use primer_core::{address, topic};
 use serde::Deserialize;
 
 use crate::{
@@ -162,7 +162,7 @@ impl DynamicSecurity {
             roles.into_iter().map(|role| (role.rolename.clone(), Arc::new(role.ordered()))).collect();
         let resolve = |references: &[Reference]| -> Vec<Arc<Role>> {
             let mut references: Vec<&Reference> = references.iter().collect();
-            sort::by_key(&mut references, |one| (one.rank(), &one.name));
+            references.sort_by_key(|one| (one.rank(), &one.name));
             references.into_iter().filter_map(|one| roles.get(&one.name).cloned()).collect()
         };
         let mut hashes = BTreeMap::new();
@@ -174,7 +174,7 @@ impl DynamicSecurity {
         }
         let mut memberships: Vec<(&Reference, &Group)> =
             groups.iter().flat_map(|group| group.clients.iter().map(move |member| (member, group))).collect();
-        sort::by_key(&mut memberships, |(member, group)| (member.rank(), &group.groupname));
+        memberships.sort_by_key(|(member, group)| (member.rank(), &group.groupname));
         for (member, group) in memberships {
             if let Some(user) = users.get_mut(&member.name) {
                 user.roles.extend(resolve(&group.roles));
@@ -294,7 +294,7 @@ impl Role {
                 rule.topic = filter.to_owned();
             }
         }
-        sort::by_key(&mut self.acls, |rule| (rule.acltype, Reverse(rule.priority)));
+        self.acls.sort_by_key(|rule| (rule.acltype, Reverse(rule.priority)));
         self
     }
 

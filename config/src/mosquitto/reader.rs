@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use primer_core::sort;
-
 use super::report::{Report, ReportSection};
 use crate::{
     Machine,
@@ -102,7 +100,7 @@ fn included(line: &Line, machine: &dyn Machine, report: &mut Report) -> Vec<Path
     match machine.list(Path::new(&line.value)) {
         Ok(mut files) => {
             files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
-            sort::by_key(&mut files, |file| (file.to_string_lossy().to_ascii_uppercase(), file.clone()));
+            files.sort_by_cached_key(|file| (file.to_string_lossy().to_ascii_uppercase(), file.clone()));
             if files.len() > INCLUDED_FILES_MAX {
                 let says = format!("it has {} files; {INCLUDED_FILES_MAX} at most", files.len());
                 report.fault(&line.origin, line.key(), says);

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use primer_core::sort;
-
 use crate::problem::{Origin, Problem};
 
 /// Group of notes.
@@ -80,7 +78,7 @@ impl Report {
 
     /// Returns the notes, sorted by group and line.
     pub(super) fn into_notes(mut self) -> Vec<Note> {
-        sort::by_key(&mut self.notes, |note| (note.group, place(&note.problem.origin)));
+        self.notes.sort_by_cached_key(|note| (note.group, place(&note.problem.origin)));
         self.notes.dedup(); // a line of the whole broker is looked at for each listener
         self.notes
     }

@@ -7,7 +7,6 @@ use std::{
 };
 
 use primer::frontend::within;
-use primer_core::sort;
 use tokio::time::Instant;
 
 use super::{
@@ -128,7 +127,7 @@ fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> R
     }
     let mut outcomes =
         Vec::from_iter(outcomes.into_iter().map(|(name, [before, after])| Outcome { name, before, after }));
-    sort::by_key(&mut outcomes, |one| std::cmp::Reverse(one.before.abs_diff(one.after)));
+    outcomes.sort_by_key(|one| std::cmp::Reverse(one.before.abs_diff(one.after)));
     outcomes.truncate(OUTCOMES_MAX);
     RuleDifference { id: id.to_owned(), messages: tried, differing, outcomes, cases }
 }

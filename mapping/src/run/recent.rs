@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use primer::cluster::{Call, Calls};
-use primer_core::sort;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -45,7 +44,7 @@ pub(super) async fn of_cluster(shared: &Shared, rule: &str, last: usize) -> Vec<
     // The history of one node has the order of the calls, even after a step of its clock.
     if !others.is_empty() {
         all.append(&mut others);
-        sort::by_key(&mut all, |message| message.content().origin.time_unix_ms);
+        all.sort_by_key(|message| message.content().origin.time_unix_ms);
     }
     all.split_off(all.len().saturating_sub(last))
 }

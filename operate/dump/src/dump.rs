@@ -12,7 +12,6 @@ use primer::{
     journal::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
     log::offline::StoredLog,
 };
-use primer_core::sort;
 
 use super::{
     DumpError, Progress,
@@ -287,7 +286,7 @@ impl<'w> Writer<'w> {
     /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.
     fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool, is_part: bool) -> io::Result<u64> {
         let mut left_out = 0;
-        sort::by(&mut logs, |a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
+        logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
         for mut log in logs {
             self.write(&Line::Log(logs::line(&log.header, is_part.then_some(log.epoch))));
             let missing = log.visit(&mut |record| {

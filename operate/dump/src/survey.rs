@@ -8,7 +8,6 @@ use primer::{
     log::FoundBatches,
 };
 use primer_broker::schema;
-use primer_core::sort;
 use serde::Serialize;
 
 use super::{DumpError, format::Destination, keyed, outward, queue_outward, tables};
@@ -180,7 +179,7 @@ pub fn survey(
     }
     let mut largest: Vec<Queue> = queues.into_values().collect();
     let size = |queue: &Queue| if by_messages { queue.messages } else { queue.bytes };
-    sort::by(&mut largest, |a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
+    largest.sort_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     largest.truncate(queues_max);
     survey.queues = largest;
     let unreadable = |error| DumpError::Open { directory: directory.to_owned(), source: OpenError::Disk(error) };
@@ -203,7 +202,7 @@ fn name_of(state: &StoreState, id: QueueId) -> String {
 
 fn largest_tables(mut all: Vec<Table>, tables_max: usize, by_entries: bool) -> Vec<Table> {
     let size = |table: &Table| if by_entries { table.entries } else { table.bytes };
-    sort::by(&mut all, |a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
+    all.sort_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     all.truncate(tables_max);
     all
 }

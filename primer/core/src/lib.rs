@@ -26,7 +26,6 @@ pub mod retained_topics;
 pub mod row;
 pub mod scope;
 pub mod shares;
-pub mod sort;
 pub mod stable_hash;
 pub mod text;
 pub mod topic;

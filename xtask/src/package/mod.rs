@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use self::{program::Program, tree::Tree};
-use crate::{function_order, workspace::Workspace};
+use crate::{build::Processor, workspace::Workspace};
 
 /// Options of the task.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ struct Options {
 /// Builds the package.
 pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let options = read(args)?;
-    let bin = options.bin.map_or_else(|| function_order::build_dist(workspace, None), Ok)?;
+    let bin = options.bin.map_or_else(|| Processor::of_this_machine()?.build(workspace, "dist", &[]), Ok)?;
     let out = options.out.unwrap_or(workspace.target_directory()?.join("package"));
     pack(workspace, &bin, options.native.as_deref().unwrap_or(&bin), &out)
 }

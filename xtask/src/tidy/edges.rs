@@ -126,7 +126,6 @@ mod tests {
     fn package(name: &str, dependencies: &[(&str, Option<&str>)]) -> Package {
         let dependency = |(name, kind): &(&str, Option<&str>)| Dependency {
             name: (*name).to_owned(),
-            req: "^0.1.0".to_owned(),
             kind: kind.map(str::to_owned),
             path: Some(name.into()),
         };
@@ -134,11 +133,6 @@ mod tests {
             name: name.to_owned(),
             manifest_path: "Cargo.toml".into(),
             dependencies: dependencies.iter().map(dependency).collect(),
-            description: None,
-            readme: None,
-            keywords: Vec::new(),
-            categories: Vec::new(),
-            publish: None,
         }
     }
 

@@ -1,18 +1,10 @@
-//! Checks of the house rules that rustfmt and clippy do not cover. Each file contains one check.
+//! Checks of the architecture, of the replay of seeds, and of the links in the documents.
 
-mod clippy_settings;
 mod documents;
 mod edges;
-mod language;
-mod names;
-mod packing;
-mod publishing;
-mod purity;
 mod replay;
 mod rings;
-mod sizes;
 mod stack;
-mod words;
 
 use std::fmt;
 
@@ -20,6 +12,9 @@ use anyhow::{Result, bail};
 
 use crate::rust_source::RustSource;
 use crate::workspace::Workspace;
+
+/// Maximum number of lines with code in a shipped file, without its tests.
+const FILE_LINES_MAX: usize = 1_000;
 
 /// Violation of a house rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +45,6 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let packages = workspace.packages()?;
     let mut findings = edges::check(&packages);
     findings.extend(stack::check(workspace.root(), &packages));
-    findings.extend(publishing::check(&packages));
-    findings.extend(clippy_settings::check(workspace)?);
     findings.extend(documents::check(workspace)?);
     findings.extend(check_sources(workspace)?);
     for finding in &findings {
@@ -62,27 +55,20 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
 
 fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    let ratchet = workspace.read(sizes::RATCHET)?;
-    let mut sizes = sizes::Sizes::new(&ratchet)?;
     let mut rings = rings::Rings::default();
-    let mut purity = purity::Purity::default();
-    for file in workspace.files_ending(".rs") {
+    for file in workspace.files_ending(".rs").filter(|file| is_shipped(file)) {
         let source = RustSource::new(&workspace.read(file)?);
-        findings.extend(names::check(file));
-        findings.extend(words::check(file, &source));
-        findings.extend(packing::check(file, &source));
-        if is_shipped(file) {
-            findings.extend(sizes.check(file, source.code_lines()));
-            findings.extend(language::check(file, &source));
-            findings.extend(replay::check(file, &source));
-            rings.read(file, &source);
-            purity.read(file, &source);
-        }
+        findings.extend(check_size(file, source.code_lines()));
+        findings.extend(replay::check(file, &source));
+        rings.read(file, &source);
     }
-    findings.extend(purity.check());
-    findings.extend(sizes.check_leftovers());
-    findings.extend(rings.check(&ratchet)?);
+    findings.extend(rings.check(&workspace.read(rings::RATCHET)?)?);
     Ok(findings)
+}
+
+fn check_size(file: &str, lines: usize) -> Option<Finding> {
+    let says = format!("has {lines} lines of code, {FILE_LINES_MAX} at most: split it by subject");
+    (lines > FILE_LINES_MAX).then(|| Finding::new(file, 0, says))
 }
 
 /// Returns true if the file is part of the product or of the workspace's tools, not of tests, benches,

@@ -1,18 +1,21 @@
 //! Check for rings of modules that import each other. Such modules cannot be read, tested or moved on their own.
 //!
 //! The check counts the modules in the largest ring of each crate, and the count may only fall
-//! (`xtask/ratchet.toml`). A module is a file. Its imports are the `use` trees and paths that begin with `crate`,
-//! `self` or `super`. Tests are excluded.
+//! (`xtask/ratchet.toml`). A module is a file or a whole folder directly under `src`. Its imports are the `use` trees
+//! and paths that begin with `crate`, `self` or `super`. Tests are excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-use super::{Finding, sizes::RATCHET};
+use super::Finding;
 use crate::rust_source::RustSource;
 
-/// Largest ring that needs no entry in the ratchet file. Four modules allow for a module and its parts.
+/// File with the sizes of the rings that exist.
+pub(super) const RATCHET: &str = "xtask/ratchet.toml";
+
+/// Largest ring that needs no entry in the ratchet file.
 const FREE: usize = 4;
 
 #[derive(Deserialize)]
@@ -62,7 +65,7 @@ impl Rings {
                 _ => format!(
                     "{len} modules import each other in a ring ({}), {} at most: have one take what it needs as an \
                      argument, or move what several need to a module of its own",
-                    ring.iter().map(|path| path.join("::")).collect::<Vec<_>>().join(", "),
+                    ring.join(", "),
                     limit.unwrap_or(FREE)
                 ),
             };
@@ -76,25 +79,28 @@ impl Rings {
 }
 
 /// Returns the modules of the largest ring, in the order of their names.
-fn largest_ring(modules: &BTreeMap<Path, String>) -> Vec<&Path> {
-    let imports: BTreeMap<&Path, BTreeSet<&Path>> =
-        modules.iter().map(|(path, code)| (path, imports_of(modules, path, code))).collect();
-    let reached: BTreeMap<&Path, BTreeSet<&Path>> =
-        imports.keys().map(|path| (*path, reachable(&imports, path))).collect();
-    let ring = |path: &&Path| -> Vec<&Path> {
-        let back = |other: &&&Path| reached[**other].contains(*path);
-        reached[*path].iter().filter(back).copied().collect()
+fn largest_ring(files: &BTreeMap<Path, String>) -> Vec<&str> {
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (path, code) in files {
+        let module = path[0].as_str();
+        let imported = imports_of(files, path, code).into_iter().map(|target| target[0].as_str());
+        imports.entry(module).or_default().extend(imported.filter(|other| *other != module));
+    }
+    let reached: BTreeMap<&str, BTreeSet<&str>> =
+        imports.keys().map(|module| (*module, reachable(&imports, module))).collect();
+    let ring = |module: &&str| -> Vec<&str> {
+        reached[*module].iter().copied().filter(|other| reached[other].contains(module)).collect()
     };
     imports.keys().map(ring).max_by_key(Vec::len).unwrap_or_default()
 }
 
 /// Returns all modules that a module imports directly or indirectly.
-fn reachable<'m>(imports: &BTreeMap<&'m Path, BTreeSet<&'m Path>>, from: &Path) -> BTreeSet<&'m Path> {
+fn reachable<'m>(imports: &BTreeMap<&'m str, BTreeSet<&'m str>>, from: &str) -> BTreeSet<&'m str> {
     let mut seen = BTreeSet::new();
-    let mut next: Vec<&Path> = imports.get(from).into_iter().flatten().copied().collect();
-    while let Some(path) = next.pop() {
-        if seen.insert(path) {
-            next.extend(&imports[path]);
+    let mut next: Vec<&str> = imports[from].iter().copied().collect();
+    while let Some(module) = next.pop() {
+        if seen.insert(module) {
+            next.extend(&imports[module]);
         }
     }
     seen
@@ -196,6 +202,14 @@ mod tests {
         assert_eq!(ring(&[a, b, ("x/src/c.rs", "use super::a::Name;\n"), ("x/src/d.rs", "")]), 3);
         assert_eq!(ring(&[a, b, ("x/src/c.rs", "// crate::a::Name\n"), ("x/src/d.rs", "")]), 0);
         assert_eq!(ring(&[a, b, ("x/src/c.rs", "#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n")]), 0);
+    }
+
+    #[test]
+    fn a_folder_counts_as_one_module() {
+        let inner = ("x/src/a/inner.rs", "use super::Thing;\nuse crate::b::Name;\n");
+        let outer = ("x/src/a/mod.rs", "use self::inner::Part;\n");
+        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "")]), 0);
+        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "use crate::a::Thing;\n")]), 2);
     }
 
     #[test]

@@ -36,10 +36,9 @@ mod tests {
     use super::*;
 
     fn is_allowed(from: &str, to: &str, kind: Option<&str>) -> bool {
-        let dependency = json!({"name": "b", "req": "*", "kind": kind, "path": format!("/w/{to}")});
+        let dependency = json!({"name": "b", "kind": kind, "path": format!("/w/{to}")});
         let package = json!({
             "name": "a", "manifest_path": format!("/w/{from}/Cargo.toml"), "dependencies": [dependency],
-            "keywords": [], "categories": [],
         });
         check(Path::new("/w"), &[serde_json::from_value(package).expect("a package")]).is_empty()
     }

@@ -6,7 +6,6 @@ use primer::{
     cluster::{Call, Calls, Replies},
     frontend::CommandError,
 };
-use primer_core::sort;
 use serde::{Deserialize, Serialize};
 
 use super::commands::{Heal, Heals};
@@ -38,7 +37,7 @@ pub(super) async fn of_cluster(hub: &Hub, only: Option<&str>) -> Result<Heals, C
     for (node, reports) in by_node {
         heals.extend(reports.into_iter().map(|report| Heal { node: Some(node.clone()), ..report }));
     }
-    sort::by_key(&mut heals, |report| report.id);
+    heals.sort_by_key(|report| report.id);
     Ok(Heals { heals, missing })
 }
 

@@ -7,7 +7,7 @@ use primer_core::{
     address::FilterAddress,
     backlog::{Item, Left, Position},
     message::Message,
-    sort, topic,
+    topic,
 };
 use primer_mqtt::{
     ReasonCode,
@@ -171,7 +171,7 @@ impl Console {
                     message: schema::message(&one.content, u64::MAX)?,
                 })
             }));
-            sort::by_key(&mut page, |one| one.position);
+            page.sort_by_key(|one| one.position);
         }
         Some((page, next))
     }
@@ -316,7 +316,7 @@ impl Console {
 
     fn in_order(&self) -> Vec<Arc<SharedSession>> {
         let mut all = self.hub.registry.all();
-        sort::by_key(&mut all, |session| session.key.0);
+        all.sort_by_key(|session| session.key.0);
         all
     }
 

@@ -7,7 +7,7 @@ use primer::{
     frontend::{Call, name::DEAD},
     log::LogInfo,
 };
-use primer_core::{readable::span, sort};
+use primer_core::readable::span;
 use serde_json::Map;
 
 use super::{
@@ -61,10 +61,10 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let now_ms = hub.plane.clock.now_ms();
     let mut recent = hub.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
     all.extend(of_losses(&recent));
-    sort::by(&mut recent, |a, b| a.incident.client.cmp(&b.incident.client));
+    recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
     let by_client = recent.chunk_by(|a, b| a.incident.client == b.incident.client);
     all.extend(by_client.filter_map(|same| two_devices(same.iter()).or_else(|| of_reconnects(same))));
-    sort::by_key(&mut all, |one| std::cmp::Reverse(one.severity));
+    all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
 }

@@ -15,7 +15,6 @@ use primer::{
     Node,
     frontend::{KeyedTable, Saving},
 };
-use primer_core::sort;
 use tokio::time::timeout;
 
 use super::model::{AuditEntry, AuditKind};
@@ -207,7 +206,7 @@ fn make_room(table: &KeyedTable) {
         ranked.push((*newer, key));
         *newer += 1;
     }
-    sort::by_key(&mut ranked, |(newer, _)| *newer); // stable: of equal ones, the newest stay
+    ranked.sort_by_key(|(newer, _)| *newer); // stable: of equal ones, the newest stay
     ranked.iter().skip(AUDIT_ENTRIES_KEPT).for_each(|(_, key)| table.set(key, None));
 }
 

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
-use primer_core::{address::Address, sort};
+use primer_core::address::Address;
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
@@ -77,7 +77,7 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     }
     // A session drops old messages without reading their topics. The busiest lane of the client shows the loss.
     let mut lanes: Vec<Lane<'_>> = lanes.into_values().collect();
-    sort::by_key(&mut lanes, |lane| Reverse(lane.samples.len()));
+    lanes.sort_by_key(|lane| Reverse(lane.samples.len()));
     let mut rest = Lane { topics: vec!["#"], ..Lane::default() };
     for loss in of_sessions {
         let lane = lanes.iter_mut().find(|lane| lane.way.subscribers.contains(&loss.client)).unwrap_or(&mut rest);
@@ -93,7 +93,7 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
 /// Puts faults first, then warnings, then the higher rates.
 pub(super) fn sort(flows: &mut [Flow]) {
     let worst = |flow: &Flow| flow.losses.iter().map(|loss| loss.severity).max().unwrap_or_default();
-    sort::by(flows, |a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
+    flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
 }
 
 /// Returns the sampled topics that contain `filter`, in any case.
@@ -192,7 +192,7 @@ fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window
     if samples.len() > shown {
         samples.select_nth_unstable_by_key(shown, |one| Reverse(one.at_ms));
     }
-    sort::by_key(&mut samples[..shown], |one| Reverse(one.at_ms));
+    samples[..shown].sort_by_key(|one| Reverse(one.at_ms));
     let refused = losses.iter().filter(|one| one.kind == Kind::Refusal).map(|one| &one.client);
     let publishers: HashSet<&String, foldhash::fast::RandomState> =
         samples.iter().map(|one| &one.client).chain(refused).collect();

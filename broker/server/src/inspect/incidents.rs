@@ -10,7 +10,6 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{drops::Reason, frontend::Clock};
-use primer_core::sort;
 
 use super::model::{Incident, Kind, Severity, cut};
 use crate::{
@@ -182,7 +181,7 @@ impl Incidents {
         for ring in &self.rings {
             all.extend(ring.lock().entries.iter().rev().filter(|one| is_wanted(one)).take(each_max).cloned());
         }
-        sort::by_key(&mut all, |one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
+        all.sort_by_key(|one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
         all
     }
 }

@@ -11,7 +11,6 @@ use primer::{
     cluster::{Call, Cluster, Peer, Replies},
     frontend::CommandError,
 };
-use primer_core::sort;
 
 use super::{
     flows::rejoined,
@@ -67,14 +66,14 @@ impl Inspector {
     /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
     pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
         let Replies { mut by_node, missing } = self.ask(question.clone(), None).await?;
-        sort::by_key(&mut by_node, |(_, WhyReply { has_session, why })| {
+        by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
             let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
             Reverse((*has_session, last.map(|last| last.unix_ms)))
         });
         let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
         let mut all = parts.next().ok_or_else(CommandError::stopping)?;
         all.incidents.extend(parts.flat_map(|part| part.incidents));
-        sort::by_key(&mut all.incidents, |one| Reverse(one.unix_ms));
+        all.incidents.sort_by_key(|one| Reverse(one.unix_ms));
         Ok(Why { missing, ..all })
     }
 
@@ -93,20 +92,20 @@ impl Inspector {
             all.extend(part.into_iter().map(|one| Incident { node: node.clone(), ..one }));
         }
         if needs_sorting {
-            sort::by_key(&mut all, |one| Reverse(one.unix_ms));
+            all.sort_by_key(|one| Reverse(one.unix_ms));
         }
         all.truncate(limit);
         Ok((all, missing))
     }
 
     pub(crate) async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
-        let own = self.hub()?.node_name().into_owned();
+        let own = self.hub()?.node_name();
         let changes_from = selection.node.clone().unwrap_or(own);
         let question = ListAuditEntries { selection: selection.clone(), changes_from };
         let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
         let count = by_node.iter().map(|(_, part)| part.count).fold(0, usize::saturating_add);
         let mut all: Vec<_> = by_node.into_iter().flat_map(|(_, part)| part.entries).collect();
-        sort::by(&mut all, |(a, _), (b, _)| b.cmp(a));
+        all.sort_by(|(a, _), (b, _)| b.cmp(a));
         let entries = all.into_iter().skip(selection.skip).take(selection.limit).map(|(_, entry)| entry).collect();
         Ok(AuditPage { entries, count, missing })
     }
@@ -119,7 +118,7 @@ impl Inspector {
             all.lines.extend(part.lines);
             all.left_out = all.left_out.saturating_add(part.left_out);
         }
-        sort::by_key(&mut all.lines, |(unix_ms, _)| *unix_ms);
+        all.lines.sort_by_key(|(unix_ms, _)| *unix_ms);
         Ok(all)
     }
 
@@ -143,7 +142,7 @@ impl Inspector {
     pub(crate) fn node_names(&self) -> Vec<String> {
         let Some(hub) = self.hub.upgrade() else { return Vec::new() };
         let others = hub.plane.node.cluster().into_iter().flat_map(other_brokers).map(|peer| peer.member.name);
-        let names: BTreeSet<String> = others.chain([hub.node_name().into_owned()]).collect();
+        let names: BTreeSet<String> = others.chain([hub.node_name()]).collect();
         names.into_iter().collect()
     }
 
@@ -175,7 +174,7 @@ impl Inspector {
         let own = question.clone().answer(Arc::clone(&hub), self.observer.clone());
         let others = hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|one| one != node));
         let (own, others) = join(own, others).await;
-        let own = own.map(|lists| (hub.node_name().into_owned(), lists));
+        let own = own.map(|lists| (hub.node_name(), lists));
         for (node, lists) in own.into_iter().chain(others.by_node) {
             let mut lists = lists.iter();
             for (origin, part) in &mut *parts {

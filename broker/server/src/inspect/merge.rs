@@ -5,8 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
 };
 
-use primer_core::sort;
-
 use super::{
     alarms,
     flows::{self, SAMPLES_MAX, counted, kind, rejoined},
@@ -30,8 +28,8 @@ pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
         all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalls"));
     }
     all.alarms = combine(all.alarms, alarm_key, add_alarm);
-    sort::by_key(&mut all.alarms, |alarm| Reverse(alarm.severity));
-    sort::by(&mut all.nodes, |a, b| a.name.cmp(&b.name));
+    all.alarms.sort_by_key(|alarm| Reverse(alarm.severity));
+    all.nodes.sort_by(|a, b| a.name.cmp(&b.name));
     Some(all)
 }
 
@@ -43,7 +41,7 @@ pub(super) fn topics(parts: impl IntoIterator<Item = LiveTopics>, limit: usize) 
         all.topics.extend(part.topics);
     }
     all.topics = combine(all.topics, |row| row.last.topic.clone(), add_topic);
-    sort::by_key(&mut all.topics, |row| row.last.age_ms);
+    all.topics.sort_by_key(|row| row.last.age_ms);
     all.is_estimate |= all.topics.len() > limit;
     all.topics.truncate(limit);
     all
@@ -113,7 +111,7 @@ fn add_flow(all: &mut Flow, part: Flow) {
     all.byte_rate += part.byte_rate;
     all.losses.extend(part.losses);
     all.samples.extend(part.samples);
-    sort::by_key(&mut all.samples, |sample| sample.age_ms);
+    all.samples.sort_by_key(|sample| sample.age_ms);
     all.samples.truncate(SAMPLES_MAX);
 }
 

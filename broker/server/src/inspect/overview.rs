@@ -11,10 +11,7 @@ use primer::{
     info::{GroupInfo, QueueInfo},
     journal::Figures,
 };
-use primer_core::{
-    address::{Dialect, FilterAddress},
-    sort,
-};
+use primer_core::address::{Dialect, FilterAddress};
 use tokio::{
     sync::Mutex,
     task::yield_now,
@@ -107,7 +104,7 @@ impl Walk {
         let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
         let store = walk.store.zip(before.store).map(|(now, before)| store_row(hub, &now, &before, seconds));
         let mut all = Overview {
-            node: hub.node_name().into_owned(),
+            node: hub.node_name(),
             uptime_ms: at_ms,
             unix_ms: hub.plane.clock.unix_ms(),
             in_rate,
@@ -323,6 +320,6 @@ fn first<'r, T: Clone + 'r>(
         rows.select_nth_unstable_by(limit, &order);
         rows.truncate(limit);
     }
-    sort::by(&mut rows, order);
+    rows.sort_by(order);
     rows.into_iter().cloned().collect()
 }

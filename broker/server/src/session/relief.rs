@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use primer::frontend::{Holder, Room};
-use primer_core::sort;
 use tokio::time::Instant;
 
 use crate::{
@@ -45,7 +44,7 @@ pub(crate) async fn relieve(hub: &Hub) {
             sessions.push((bytes, session));
         }
     }
-    sort::by_key(&mut sessions, |(bytes, _)| std::cmp::Reverse(*bytes));
+    sessions.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     // Each freed byte raises the party's share by four bytes.
     let mut excess = party.excess(&hub.plane.budget).div_ceil(5);
     for (_, session) in sessions {

@@ -1,10 +1,7 @@
 //! Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
 
 use primer::cluster::{Cluster, Peer};
-use primer_core::{
-    shares::{PartyId, Shares},
-    sort,
-};
+use primer_core::shares::{PartyId, Shares};
 use primer_devices::{
     presence::{Link, Presence},
     sparkplug,
@@ -217,7 +214,7 @@ impl Presences {
         let mut of_offline = Shares::new();
         offline.iter().for_each(|one| of_offline.add(one.party, 1));
         let greedy = of_offline.greedy(offline.len() as u64).map(|(party, _)| party);
-        sort::by_key(&mut offline, |one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
+        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
         offline.into_iter().map(|one| one.id).collect()
     }
 

@@ -11,7 +11,6 @@ use primer_broker::{
     console::Replies,
     inspect::model::{Finding, ListenerRow},
 };
-use primer_core::sort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -365,7 +364,7 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
             }
         }
     }
-    sort::by_key(&mut all, |one| Reverse((one.until_unix_ms, one.finding.severity)));
+    all.sort_by_key(|one| Reverse((one.until_unix_ms, one.finding.severity)));
     all
 }
 

@@ -10,7 +10,6 @@ use axum::{
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use primer::cluster::{Call, Calls};
 use primer_broker::console::{Console, Replies};
-use primer_core::sort;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::page::{Page, Paging};
@@ -78,7 +77,7 @@ impl Scope {
     pub(super) async fn ask<R: NodeRequest>(&self, app: &App, request: R) -> Result<Replies<R::Reply>, ApiError> {
         let mut replies = app.console.gather(&request, self.node.as_deref(), request.clone().answer(app)).await?;
         let own = app.console.node_name();
-        sort::by_key(&mut replies.by_node, |(name, _)| (*name != own, name.clone()));
+        replies.by_node.sort_by_cached_key(|(name, _)| (*name != own, name.clone()));
         Ok(replies)
     }
 

@@ -8,7 +8,6 @@ use std::{
     collections::{BTreeMap, VecDeque},
 };
 
-use primer_core::sort;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -173,7 +172,7 @@ fn push_coarse(frames: &mut VecDeque<Frame>, later: Frame) {
 fn frame_of(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, Values>) -> Frame {
     let mut rows: Vec<_> = rows.into_iter().filter(|(_, values)| *values != Values::default()).collect();
     let weight = |values: &Values| values.counts.into_iter().fold(values.levels[0], u64::saturating_add);
-    sort::by_key(&mut rows, |(key, values)| (key.subject_bit(), Reverse(weight(values))));
+    rows.sort_by_cached_key(|(key, values)| (key.subject_bit(), Reverse(weight(values))));
     let mut kept = Vec::new();
     let mut cut_subjects = 0;
     for same in rows.chunk_by(|(a, _), (b, _)| a.subject_bit() == b.subject_bit()) {

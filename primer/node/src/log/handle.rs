@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer_core::{
     address::{LOG, Start},
-    sort, topic,
+    topic,
 };
 use primer_mesh::log::{last::Topics, provisional::SeenRecords, wire::Append};
 
@@ -204,7 +204,7 @@ impl Log {
         while !left.is_empty() {
             records.extend(self.logs().fetch_some(&log, &mut left).await?);
         }
-        sort::by(&mut records, |a, b| a.topic().cmp(b.topic()));
+        records.sort_by(|a, b| a.topic().cmp(b.topic()));
         Ok(records)
     }
 

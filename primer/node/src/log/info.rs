@@ -1,6 +1,6 @@
 //! State and figures of logs, for people.
 
-use primer_core::{queue::name::DEAD_OF_LOG, sort};
+use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::{
     dispatching::split_key,
     limits::MOVE_MS,
@@ -101,7 +101,7 @@ impl Node {
     #[must_use]
     pub fn log_infos(&self) -> Vec<LogInfo> {
         let mut infos: Vec<LogInfo> = self.logs().all().iter().map(|log| LogInfo::of(self, log, &[])).collect();
-        sort::by(&mut infos, |a, b| a.name.cmp(&b.name));
+        infos.sort_by(|a, b| a.name.cmp(&b.name));
         infos
     }
 }

@@ -10,7 +10,6 @@ use std::{
     sync::Arc,
 };
 
-use primer_core::sort;
 use primer_mesh::log::{
     ReplicaWrite, StoredReplica, Writes,
     wire::{Batch, Bytes, Entry, Identity, LogId, Message, Standing, StoredGenerations},
@@ -109,7 +108,7 @@ impl FoundBatches {
                 replica.batches.push(batch);
             }
             // A commit that was reported as failed, and then repeated, may be there twice.
-            sort::by_key(&mut replica.batches, |batch| batch.end.index);
+            replica.batches.sort_by_key(|batch| batch.end.index);
             replica.batches.dedup();
             restored.replicas.insert(id, replica);
             restored.places.logs.insert(id, place);

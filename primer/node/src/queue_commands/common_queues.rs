@@ -2,7 +2,6 @@
 
 use std::sync::Weak;
 
-use primer_core::sort;
 use primer_mesh::queue::{Summary, wire::Message};
 
 use crate::{
@@ -102,7 +101,7 @@ impl Node {
 
 fn forget_older_half(tombstones: &Table) {
     let mut all = tombstones.entries("");
-    sort::by_key(&mut all, |(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_ms));
+    all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_ms));
     all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));
 }
 

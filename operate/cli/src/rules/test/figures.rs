@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-use primer_core::sort;
 use primer_mapping::{Rule, dry_run::Figures};
 
 use crate::{
@@ -47,7 +46,7 @@ pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
     }
     line("outputs", &units::count(figures.outputs));
     let mut destinations: Vec<(&String, &u64)> = figures.destinations.iter().collect();
-    sort::by_key(&mut destinations, |(_, count)| std::cmp::Reverse(**count));
+    destinations.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     for (to, count) in destinations.iter().take(DESTINATIONS_SHOWN) {
         line("", &format!("{} to {}", units::count(**count), plain(to)));
     }
