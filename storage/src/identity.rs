@@ -8,8 +8,8 @@
 //! 24  u32  CRC-32C of bytes 0..24
 //! ```
 //!
-//! A second copy at byte 512 protects against one damaged sector. The file is written when the store or its
-//! journal is created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost
+//! A second copy at byte 512 protects against one damaged sector. The file is written when the store
+//! is created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost
 //! `STORE` is rebuilt from the segments.
 
 use std::io;
@@ -29,8 +29,8 @@ const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies do not o
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Identity {
     Salt(u64),
-    /// Format of a newer version that has written the file.
-    Newer(u8),
+    /// Format of another version that has written the file.
+    UnknownFormat(u8),
     /// The file does not exist or has no sound copy.
     Missing,
 }
@@ -80,8 +80,8 @@ fn decode(bytes: &[u8; BYTES]) -> Option<Identity> {
     if !head.starts_with(MAGIC) || crc32c::crc32c(head).to_le_bytes() != *crc {
         return None;
     }
-    if head[8] > FORMAT {
-        return Some(Identity::Newer(head[8]));
+    if head[8] != FORMAT {
+        return Some(Identity::UnknownFormat(head[8]));
     }
     head.last_chunk::<8>().map(|salt| Identity::Salt(u64::from_le_bytes(*salt)))
 }

@@ -24,7 +24,6 @@ use crate::{
     commit::Prepared,
     cost::row_cost,
     folder::{self, Disk},
-    identity,
     limits::{JOURNAL_BYTES, JOURNAL_RETRY_PAUSE, PAGE_BYTES},
     record::{HEADER_BYTES, Kind, Seal},
     salvage::salvage,
@@ -166,9 +165,8 @@ impl Journal {
             return;
         }
         self.make_at = now + JOURNAL_RETRY_PAUSE;
-        // The present format in `STORE` keeps away the versions that would overlook the journal.
         let disk = &*opener.disk;
-        let made = identity::write(disk, opener.salt).and_then(|()| folder::make_filled(disk, NAME, JOURNAL_BYTES));
+        let made = folder::make_filled(disk, NAME, JOURNAL_BYTES);
         let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
             file.write(LABEL_AT, &label(opener.seal()))?;
             file.sync_data().map(|()| file)

@@ -151,8 +151,8 @@ fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<Listed> {
     let number = |at: usize| bytes.get(at..at + 8)?.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
     let end = HEAD_BYTES + usize::from(u16::from_le_bytes([bytes[32], bytes[33]]));
     let crc = bytes.get(end..end + 4)?;
-    // A list in a newer format is ignored. The segments of the newer version prevent the start anyway.
-    if !bytes.starts_with(MAGIC) || bytes[8] > FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
+    // A list in an unknown format is ignored. The segments of that format prevent the start anyway.
+    if !bytes.starts_with(MAGIC) || bytes[8] != FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
         return None;
     }
     let mut numbers = Vec::new();

@@ -46,17 +46,17 @@ pub enum OpenError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// A file has a newer format.
+    /// A file has an unknown format.
     #[error(
-        "{file} has format {found}, newer than this version of Primer reads ({reads}): start a newer version, \
-         or choose another data directory"
+        "{file} has format {found}, and this version of Primer reads only format {reads}: start the version that \
+         wrote it, or choose another data directory"
     )]
-    Newer {
+    UnknownFormat {
         /// Name of the file.
         file: String,
         /// Format of the file.
         found: u8,
-        /// Newest format that this version reads.
+        /// Format that this version reads.
         reads: u8,
     },
     /// The folder cannot be written to.
@@ -181,14 +181,17 @@ pub(crate) fn recover(
 pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>) -> Result<Gathered, OpenError> {
     let len_max = options.segment_bytes();
     let mut opener = Opener { disk: Arc::clone(disk), stats: Arc::clone(stats), len_max, salt: 0 };
-    let (names, numbers) = look(disk)?;
+    let names = disk.list().map_err(OpenError::Disk)?;
+    let numbers = segment_numbers(&names);
     let known = match identity::read(&**disk) {
         Ok(Identity::Salt(salt)) => Some(salt),
         Ok(Identity::Missing) => None,
-        Ok(Identity::Newer(found)) => return Err(sources::newer(identity::NAME, found)),
+        Ok(Identity::UnknownFormat(found)) => return Err(sources::unknown_format(identity::NAME, found)),
         Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
     };
     let Sources { opened, mut refused } = sources::open_all(&mut opener, known, &numbers)?;
+    // Only now is the folder known to be of this format.
+    remove_unfinished(&**disk, &names);
     if known.is_none() {
         identity::write(&**disk, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
@@ -260,18 +263,21 @@ pub(crate) fn read_journal(
     Ok(tail)
 }
 
-/// Removes unfinished segments. Returns the names of all files, and the segment numbers in ascending order.
-fn look(disk: &Arc<dyn Disk>) -> Result<(Vec<String>, Vec<u64>), OpenError> {
-    let names = disk.list().map_err(OpenError::Disk)?;
+/// Removes the segments whose making was interrupted.
+fn remove_unfinished(disk: &dyn Disk, names: &[String]) {
     for name in names.iter().filter(|name| segment::is_unfinished(name)) {
         tracing::info!(file = name, "removing a segment whose making was interrupted; nothing was in it");
         if let Err(error) = disk.remove(name) {
             tracing::warn!(file = name, %error, "it cannot be removed");
         }
     }
+}
+
+/// Returns the numbers of the segments among the files, in ascending order.
+fn segment_numbers(names: &[String]) -> Vec<u64> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
     numbers.sort_unstable();
-    Ok((names, numbers))
+    numbers
 }
 
 /// Returns the file names of listed segments that are missing. A segment that was set aside before the manifest was

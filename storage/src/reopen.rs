@@ -37,9 +37,10 @@ impl Writer {
             SegmentError::DiskFull if was_given_up => Health::ReserveUsedUp,
             SegmentError::DiskFull => Health::DiskFull,
             SegmentError::Bound => Health::BudgetUsedUp,
-            SegmentError::Newer { .. } | SegmentError::Unsure(_) | SegmentError::Io(_) | SegmentError::Failed(_) => {
-                Health::DiskFailed
-            }
+            SegmentError::UnknownFormat { .. }
+            | SegmentError::Unsure(_)
+            | SegmentError::Io(_)
+            | SegmentError::Failed(_) => Health::DiskFailed,
         });
     }
 

@@ -31,8 +31,8 @@ pub(crate) struct Salvaged {
     pub(crate) about: Option<About>,
     /// Parts of snapshots, by base and part number.
     snapshots: BTreeMap<(u64, u32), Vec<u8>>,
-    /// Format of the file, if a newer version has written it.
-    pub(crate) newer: Option<u8>,
+    /// Format of the file, if another version has written it.
+    pub(crate) unknown_format: Option<u8>,
     /// Number of pages that could not be read.
     pub(crate) unreadable_pages: u64,
     /// Total length of all sound rows in bytes.
@@ -64,7 +64,7 @@ impl Salvaged {
             Kind::About => match About::decode(row.body) {
                 Ok(Some(about)) => self.about = Some(about),
                 Ok(None) => {}
-                Err(format) => self.newer = Some(format),
+                Err(format) => self.unknown_format = Some(format),
             },
             Kind::Snapshot => {
                 if let Some((part, changes)) = snapshot_part(row.body) {
@@ -91,7 +91,7 @@ pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvag
         }
         found.unsound.extend(record::claimed_sequence(bytes));
         let body = record::read_about(bytes, |body| About::salt_of(body).filter(|known| *known == salt))?;
-        found.newer = found.newer.or(About::decode(body).err());
+        found.unknown_format = found.unknown_format.or(About::decode(body).err());
         Some(HEADER_BYTES + body.len())
     })?;
     Ok(Salvaged { unreadable_pages, ..found })

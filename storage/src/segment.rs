@@ -92,12 +92,12 @@ impl About {
         body.get(1..9)?.first_chunk::<8>().map(|salt| u64::from_le_bytes(*salt))
     }
 
-    /// Decodes a description. Returns the format as the error if a newer version has written the description.
+    /// Decodes a description. Returns the format as the error if another version has written the description.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, u8> {
         let mut reader = VarintReader::new(body);
         match reader.byte() {
             None => return Ok(None),
-            Some(format) if format > FORMAT => return Err(format),
+            Some(format) if format != FORMAT => return Err(format),
             Some(_) => {}
         }
         let mut decode = || {
@@ -286,7 +286,7 @@ impl Opener {
                 Ok(Segment { about, seal, database: Some(database), size })
             }
             Ok(None) => Err(SegmentError::Failed("what it says of itself makes no sense".to_owned())),
-            Err(found) => Err(SegmentError::Newer { found }),
+            Err(found) => Err(SegmentError::UnknownFormat { found }),
         }
     }
 }

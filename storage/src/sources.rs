@@ -30,8 +30,8 @@ impl Refused {
     }
 }
 
-pub(crate) fn newer(file: &str, found: u8) -> OpenError {
-    OpenError::Newer { file: file.to_owned(), found, reads: segment::FORMAT }
+pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
+    OpenError::UnknownFormat { file: file.to_owned(), found, reads: segment::FORMAT }
 }
 
 /// Opens all segments. Takes the store's salt from the segments if `known` is `None`.
@@ -59,7 +59,7 @@ pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64])
                 opened.insert(*number, Arc::new(segment));
             }
             Ok(segment) => bad.push((name, format!("it is segment {} under another name", segment.about.number))),
-            Err(SegmentError::Newer { found }) => return Err(newer(&name, found)),
+            Err(SegmentError::UnknownFormat { found }) => return Err(unknown_format(&name, found)),
             // A full disk is not damage. The content of the file must not count as lost.
             Err(error @ SegmentError::DiskFull) => return Err(OpenError::Unwritable(error.to_string())),
             // A lasting error of the disk may be a bad block in this file, whose other rows can be saved.
@@ -99,8 +99,8 @@ fn guess(opener: &Opener, bad: &[(String, String)]) -> Result<u64, OpenError> {
 
 fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenError> {
     let found = with_file(opener, &name, |file| salvage::salvage(file, opener.salt))?;
-    if let Some(format) = found.newer {
-        return Err(newer(&name, format));
+    if let Some(format) = found.unknown_format {
+        return Err(unknown_format(&name, format));
     }
     tracing::warn!(file = name, why, rows = found.rows.len(), "a file is not used as it is");
     Ok(Refused { name, why, found })

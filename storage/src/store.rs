@@ -301,7 +301,7 @@ impl Store {
     /// every message that a queue holds, once per queue and in commit order.
     ///
     /// # Errors
-    /// Returns an error if nothing can be read or written, or if the files have a newer format. Damage is not
+    /// Returns an error if nothing can be read or written, or if the files have an unknown format. Damage is not
     /// an error: see [`Report`].
     pub fn open(
         disk: Arc<dyn Disk>,

@@ -283,7 +283,12 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
 }
 
 #[test]
-fn files_of_a_newer_version_are_left_alone() {
+fn files_of_an_older_or_a_newer_format_are_left_alone() {
+    assert_left_alone(1);
+    assert_left_alone(3);
+}
+
+fn assert_left_alone(format: u8) {
     const STATE: redb::TableDefinition<'static, u32, &'static [u8]> = redb::TableDefinition::new("state");
     let (_, folder) = small_store(3);
     let salt = salt_of(&folder);
@@ -292,22 +297,25 @@ fn files_of_a_newer_version_are_left_alone() {
     let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
     let database = redb::Database::builder().create_with_backend(Dynamic(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
-    transaction.open_table(STATE).expect("it is there").insert(0, &*about_of_format(salt, 3)).expect("a row");
+    transaction.open_table(STATE).expect("it is there").insert(0, &*about_of_format(salt, format)).expect("a row");
     transaction.commit().expect("a commit");
     drop(database);
-    let newer = disk.snapshot();
-    let mut broken = newer.clone();
+    let mut foreign = disk.snapshot();
+    foreign.put("0000000009.redb.new", b"unfinished in this format");
+    let mut broken = foreign.clone();
     broken.file(&name).write(0, &[0; 64]);
-    let mut identity = newer.clone();
+    let mut identity = foreign.clone();
     let mut bytes = identity.file("STORE").bytes();
-    bytes[8] = 3;
+    bytes[8] = format;
     let crc = crc32c::crc32c(&bytes[..24]);
     bytes[24..28].copy_from_slice(&crc.to_le_bytes());
     identity.put("STORE", &bytes);
-    for (folder, file) in [(newer, name.as_str()), (broken, &name), (identity, "STORE")] {
+    for (folder, file) in [(foreign, name.as_str()), (broken, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::Newer { file: told, found: 3, reads: 2 }) => assert_eq!(told, file),
+            Err(OpenError::UnknownFormat { file: told, found, reads: 2 }) => {
+                assert_eq!((&*told, found), (file, format));
+            }
             other => panic!("{file}: {other:?}"),
         }
         assert_eq!(disk.snapshot().names, folder.names, "files were renamed");

@@ -198,7 +198,8 @@ fn a_fault_while_opening_costs_nothing() {
                         drop(store);
                     }
                     Err(error) => assert!(
-                        !matches!(error, OpenError::Newer { .. }) && error.to_string().contains("data directory"),
+                        !matches!(error, OpenError::UnknownFormat { .. })
+                            && error.to_string().contains("data directory"),
                         "{says}: {error}"
                     ),
                 }

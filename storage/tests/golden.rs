@@ -1,7 +1,7 @@
-//! Compatibility with all formats: an old store still opens, with all of its content, and goes on.
+//! The format does not change unnoticed: a recorded store still opens, with all of its content, and goes on.
 //!
-//! `golden/vN` contains the files of a store of format N, each as its length and its pages that are not zero. These
-//! files never change. A new format gets a new folder, which this test writes if `PRIMER_WRITE_GOLDEN=1` is set.
+//! `golden/vN` contains the files of a store of the present format, each as its length and its pages that are not zero.
+//! A new format replaces the folder. This test writes the new one if `PRIMER_WRITE_GOLDEN=1` is set.
 
 use std::{fs, path::PathBuf};
 
@@ -13,8 +13,8 @@ use primer_storage::{Change, Draft, QueueId, offline::Reading};
 
 const PAGE: usize = 4096;
 
-fn golden(format: u8) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{format}"))
+fn golden() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{}", Reading::FORMAT))
 }
 
 /// Encodes a file as its length (u64), then the number (u32) and the bytes of each page that is not zero.
@@ -38,9 +38,9 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-fn read(format: u8) -> Folder {
+fn read() -> Folder {
     let mut folder = Folder::default();
-    for entry in fs::read_dir(golden(format)).expect("the golden files") {
+    for entry in fs::read_dir(golden()).expect("the golden files") {
         let entry = entry.expect("a file");
         let name = entry.file_name().into_string().expect("a name");
         folder.put(&name, &inflate(&fs::read(entry.path()).expect("a golden file")));
@@ -73,42 +73,39 @@ fn write() {
     }
     driver.message(&[b], 70_000);
     assert!(driver.submit());
-    // From format 2 on, the store is killed while only its journal has the last commit.
+    // The store is killed while only its journal has the last commit.
     driver.gone(a, 3);
     driver.gone(b, 0);
     driver.remove(a, b"removed");
     driver.drop_queue(dropped);
     driver.message(&[b], 100);
     assert!(driver.submit());
-    fs::create_dir_all(golden(Reading::FORMAT)).expect("a folder");
+    fs::create_dir_all(golden()).expect("a folder");
     let mut folder = disk.snapshot();
     folder.lose("RESERVE");
     // The journal's unused pages mean nothing, and would not compress.
     folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 251 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
-        fs::write(golden(Reading::FORMAT).join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
+        fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
     }
 }
 
 #[test]
-fn stores_of_all_formats_open_and_go_on() {
+fn the_recorded_store_opens_and_goes_on() {
     if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
         write();
     }
-    for format in 1..=Reading::FORMAT {
-        let disk = SimDisk::of(read(format));
-        let (store, found) = open(&disk, &small()).expect("it opens");
-        assert_eq!(found.report.was_unclean, format > 1);
-        assert_content(&found);
-        for tag in [70, 1] {
-            let mut draft = Draft::default();
-            draft.change(Change::Lease { queue: QueueId(0), position: 1, tag, ticket: None });
-            assert!(wait(&store, store.submit(draft)));
-        }
-        let mut killed = disk.snapshot();
-        assert_eq!(killed.file("STORE").bytes()[8], Reading::FORMAT, "older versions would overlook the journal");
-        assert_content(&open(&SimDisk::of(killed), &small()).expect("it opens again").1);
+    let disk = SimDisk::of(read());
+    let (store, found) = open(&disk, &small()).expect("it opens");
+    assert!(found.report.was_unclean);
+    assert_content(&found);
+    for tag in [70, 1] {
+        let mut draft = Draft::default();
+        draft.change(Change::Lease { queue: QueueId(0), position: 1, tag, ticket: None });
+        assert!(wait(&store, store.submit(draft)));
     }
+    let killed = disk.snapshot();
+    assert_content(&open(&SimDisk::of(killed), &small()).expect("it opens again").1);
 }
 
 fn assert_content(found: &Found) {

@@ -443,7 +443,6 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     hub.plane.node.backend().restore(queues, &state); // before the sessions, which may consume from queues
     accounts::restore(hub);
     join(hub)?; // before the subscriptions, which the other nodes have to know
-    cluster::older_rows::convert(hub, journal, &state);
     Ok(found.restore(hub, journal, &state))
 }
 

@@ -131,12 +131,7 @@ impl Found {
             }
             let session = hub.registry.create(&hub.queue_bounds, &Arc::from(client_id));
             let is_over = self.restore_session(hub, journal, &session, queue, known, &stubs);
-            let is_possible = text::is_clean(client_id);
-            if !is_possible {
-                // Earlier versions accepted such client identifiers.
-                tracing::warn!("The session of {client_id:?} ends: a client identifier has no control characters");
-            }
-            if is_over || !is_possible {
+            if is_over {
                 ended.push(session);
             }
         }

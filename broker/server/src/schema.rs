@@ -224,8 +224,7 @@ pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {
 }
 
 /// Returns the value of a subscription, followed by its position in a log: u64 log or 0, u8 kind (0 earliest, 1 offset,
-/// 2 time, 3 last of each topic), u64 number. An anchor lies between the two, where older versions do not look: u64
-/// offset, u64 time.
+/// 2 time, 3 last of each topic), u64 number. An anchor lies between the two: u64 offset, u64 time.
 #[must_use]
 pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Box<[u8]> {
     let Some(Bookmark { log, start, anchor }) = bookmark else { return subscription(options, id) };

@@ -372,7 +372,6 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         is_witness: effective.boolean("cluster.witness") == Some(true),
         has_five_voters: effective.number("cluster.voters") == Some(5),
         is_first: false, // the broker knows
-        feature_level: None,
         redundancy: Redundancy {
             copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
             short: SHORT

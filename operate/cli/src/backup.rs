@@ -57,7 +57,7 @@ pub(crate) fn run(Backup { with_secrets, file, target }: &Backup) -> anyhow::Res
     }
     if !outcome.missing.is_empty() {
         eprintln!(
-            "primer: the backup lacks {}: not answering, without --data, or of an older version. Messages without a \
+            "primer: the backup lacks {}: not answering, or without --data. Messages without a \
              copy at another node are not in the file. See `primer cluster status`, and repeat the backup",
             outcome.missing.join(", ")
         );

@@ -157,13 +157,6 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
              messages to {queues_united} queues"
         );
     }
-    if let Some(first) = &restored.first_changed {
-        eprintln!(
-            "primer: {} topics had control characters, which make clients close the connection; U+FFFD replaces \
-             them. The first was {first:?}",
-            restored.topics_changed
-        );
-    }
     if !restored.missing_nodes.is_empty() {
         let nodes = restored.missing_nodes.join(", ");
         eprintln!("primer: the backup was made without {nodes}; messages that had no copy elsewhere are not here");

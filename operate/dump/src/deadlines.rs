@@ -13,7 +13,7 @@ use super::{
 pub(super) struct Deadlines(Option<Stamp>);
 
 impl Deadlines {
-    /// Reads the clock stamp of a store. Stores of earlier versions have none: their deadlines are by the wall clock.
+    /// Reads the clock stamp of a store. A store that was just restored has none: its deadlines are by the wall clock.
     pub(super) fn of(state: &StoreState) -> Self {
         Self(stamp_of(state))
     }

@@ -207,9 +207,9 @@ impl<'w> Writer<'w> {
         let Progress { sessions, queues, tables, rows, messages, .. } = self.done;
         self.write(&Line::End(End {
             sessions,
-            queues: Some(queues),
-            tables: Some(tables),
-            rows: Some(rows),
+            queues,
+            tables,
+            rows,
             messages,
             left_out,
             crc32c: hexadecimal(self.crc),

@@ -14,20 +14,11 @@ use super::{
     tables::Table,
 };
 
-/// Format of new dumps.
+/// Format of the dump of one store.
 pub(super) const FORMAT: u32 = 6;
 
-/// Format of the parts in a backup of a cluster, and the newest format that can be read.
+/// Format of the parts in a backup of a cluster.
 pub(super) const FORMAT_OF_PARTS: u32 = 7;
-
-/// First format with queues.
-pub(super) const FORMAT_OF_QUEUES: u32 = 2;
-
-/// First format with tables.
-pub(super) const FORMAT_OF_TABLES: u32 = 3;
-
-/// First format with the rows of keyed tables.
-pub(super) const FORMAT_OF_ROWS: u32 = 6;
 
 /// A line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
@@ -99,7 +90,7 @@ pub(super) struct Session<'a> {
     pub(super) expiry_s: Option<u32>,
     /// End of the last connection; `null` if the client was connected.
     pub(super) gone_unix_ms: Option<u64>,
-    /// Identity of the client on its current or last connection. Missing before format 4.
+    /// Identity of the client on its current or last connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<By>,
     pub(super) subscriptions: Vec<Subscription>,
@@ -343,15 +334,9 @@ pub(super) struct Share {
 #[serde(deny_unknown_fields)]
 pub(super) struct End {
     pub(super) sessions: u64,
-    /// Missing in format 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) queues: Option<u64>,
-    /// Missing before format 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) tables: Option<u64>,
-    /// Missing before format 6.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) rows: Option<u64>,
+    pub(super) queues: u64,
+    pub(super) tables: u64,
+    pub(super) rows: u64,
     pub(super) messages: u64,
     /// Number of records that were damaged or invalid, and are not in the dump.
     pub(super) left_out: u64,

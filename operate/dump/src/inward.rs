@@ -67,9 +67,6 @@ pub(super) struct Inward {
     own_next: u64,
     /// Topics of retained messages; only for a merge.
     topics: Option<HashSet<Box<str>>>,
-    /// Number of topics with characters that clients refuse, and the first of these topics.
-    pub(super) cleaned: u64,
-    pub(super) first_cleaned: Option<String>,
 }
 
 /// A keyed table in the new store.
@@ -111,8 +108,6 @@ impl Inward {
             own_from: 0,
             own_next: 0,
             topics: keeps_topics.then(HashSet::new),
-            cleaned: 0,
-            first_cleaned: None,
         }
     }
 
@@ -132,9 +127,9 @@ impl Inward {
     }
 
     pub(super) fn session(&mut self, session: &Session<'_>) -> Result<(), Wrong> {
-        const CLIENT_ID: &str = "a client identifier of 1 to 65,535 bytes without U+0000, once in a dump";
+        const CLIENT_ID: &str = "a client identifier of 1 to 65,535 bytes without control characters, once in a dump";
         let client_id = &*session.client_id;
-        if client_id.is_empty() || client_id.len() > usize::from(u16::MAX) || client_id.contains('\0') {
+        if client_id.is_empty() || client_id.len() > usize::from(u16::MAX) || !text::is_clean(client_id) {
             return Err(wrong("no client has this client_id", CLIENT_ID));
         }
         if self.has_session(client_id) {
@@ -150,12 +145,10 @@ impl Inward {
             entries.push((schema::USER.into(), schema::identity(&by.into()).into()));
         }
         for one in &session.subscriptions {
-            let filter = self.clean(&one.filter);
-            entries.push((schema::filter_key(&filter), subscription(one, &filter)?));
+            entries.push((schema::filter_key(&one.filter), subscription(one)?));
         }
         if let Some(one) = &session.will {
-            let topic = self.clean(&one.topic);
-            entries.push((schema::WILL.into(), will(one, &topic)?));
+            entries.push((schema::WILL.into(), will(one)?));
         }
         for id in &session.received {
             entries.push((schema::by_packet_id(schema::INBOUND, packet_id(*id)?), [].into()));
@@ -174,8 +167,8 @@ impl Inward {
 
     pub(super) fn message(&mut self, message: &Message<'_>) -> Result<(), Wrong> {
         const TO: &str = "at least one destination";
-        let topic = self.clean(&message.topic);
-        let properties = content(&topic, &message.properties)?;
+        let topic = &*message.topic;
+        let properties = content(topic, &message.properties)?;
         if message.to.is_empty() {
             return Err(wrong("the message goes nowhere", TO));
         }
@@ -188,27 +181,16 @@ impl Inward {
                 changes.push(Change::Lease { queue, position, tag: packet_id(*id)?.get(), ticket: None });
             }
             if let (Destination::Retained { .. }, Some(topics)) = (one, &mut self.topics) {
-                topics.insert((*topic).into());
+                topics.insert(topic.into());
             }
             ticket.add();
             destinations.push(queue, position, &note);
         }
-        let head = schema::content_head(&topic, &properties);
+        let head = schema::content_head(topic, &properties);
         let parts: [&[u8]; 4] = [&head, topic.as_bytes(), &properties, &message.payload.0];
         self.draft.message(ticket, &destinations, message.expires_unix_ms, &parts);
         changes.into_iter().for_each(|change| self.change(change));
         Ok(())
-    }
-
-    /// Replaces control characters in a topic or filter, which clients refuse and earlier versions accepted.
-    fn clean<'t>(&mut self, topic: &'t str) -> Cow<'t, str> {
-        // No version accepted U+0000, so its line is invalid.
-        let cleaned = if topic.contains('\0') { Cow::Borrowed(topic) } else { text::cleaned(topic) };
-        if matches!(cleaned, Cow::Owned(_)) {
-            self.cleaned += 1;
-            self.first_cleaned.get_or_insert_with(|| topic.to_owned());
-        }
-        cleaned
     }
 
     /// Returns queue, position and note of a destination. Adds further changes to `changes`.
@@ -352,8 +334,8 @@ fn packet_id(number: u16) -> Result<PacketId, Wrong> {
     PacketId::new(number).ok_or_else(|| wrong("packet identifier 0", "1 to 65,535"))
 }
 
-fn subscription(one: &Subscription, filter: &str) -> Result<Box<[u8]>, Wrong> {
-    let Subscription { no_local, retain_as_published, retain_handling, id, .. } = one;
+fn subscription(one: &Subscription) -> Result<Box<[u8]>, Wrong> {
+    let Subscription { filter, no_local, retain_as_published, retain_handling, id, .. } = one;
     if let Err(error) = topic::check_filter(filter) {
         return Err(wrong(format!("the filter {filter:?} {error}"), "a topic filter"));
     }
@@ -376,7 +358,8 @@ fn subscription(one: &Subscription, filter: &str) -> Result<Box<[u8]>, Wrong> {
     Ok(schema::log_subscription(options, *id, start.map(Bookmark::at)))
 }
 
-fn will(one: &Will<'_>, topic: &str) -> Result<Box<[u8]>, Wrong> {
+fn will(one: &Will<'_>) -> Result<Box<[u8]>, Wrong> {
+    let topic = &*one.topic;
     let properties = content(topic, &one.properties)?;
     let parts = Parts { topic, properties: &properties, payload: &one.payload.0, expires_at_ms: message::NEVER_MS };
     let terms = WillTerms { qos: qos(one.qos)?, retain: one.retain, delay_s: one.delay_s, expiry_s: one.expiry_s };

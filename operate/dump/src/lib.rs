@@ -113,13 +113,16 @@ pub enum DumpError {
         /// Description of the first line.
         says: String,
     },
-    /// The dump was written by a newer version.
-    #[error("the dump has format {found}, newer than this version of Primer reads ({reads}): use a newer version")]
-    Newer {
+    /// Another version of Primer has written the dump.
+    #[error(
+        "the dump has format {found}, and this version of Primer reads only the formats {} and {}: restore it with \
+         the version that its first line names",
+        format::FORMAT,
+        format::FORMAT_OF_PARTS
+    )]
+    UnknownFormat {
         /// Format of the dump.
-        found: u32,
-        /// Newest supported format.
-        reads: u32,
+        found: u64,
     },
     /// A line is invalid.
     #[error("line {line} of the dump: {says}; expected {expected}")]

@@ -4,9 +4,7 @@ use std::io::{BufRead, Read};
 
 use super::{
     DumpError, Progress,
-    format::{
-        End, FORMAT, FORMAT_OF_PARTS, FORMAT_OF_QUEUES, FORMAT_OF_ROWS, FORMAT_OF_TABLES, Header, Line, PartHeader,
-    },
+    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, PartHeader},
 };
 
 /// Maximum length of a line in bytes. A queue with the maximum number of identifiers, each of maximum length, fits. The
@@ -21,8 +19,6 @@ pub(super) struct Lines<R> {
     crc: u32,
     pub(super) progress: Progress,
     pub(super) left_out: u64,
-    /// Format in the first line.
-    format: u32,
     part: Option<PartHeader>,
 }
 
@@ -58,13 +54,12 @@ impl<R: BufRead> Lines<R> {
     fn begin_after(input: R, number: u64) -> Result<Option<(Self, Header)>, DumpError> {
         let line = Vec::new();
         let progress = Progress::default();
-        let mut lines = Self { input, line, number, crc: 0, progress, left_out: 0, format: 0, part: None };
+        let mut lines = Self { input, line, number, crc: 0, progress, left_out: 0, part: None };
         if !lines.read()? {
             return Ok(None);
         }
         let header = header(&lines.line)?;
         lines.count();
-        lines.format = header.format;
         lines.part.clone_from(&header.part);
         Ok(Some((lines, header)))
     }
@@ -92,17 +87,9 @@ impl<R: BufRead> Lines<R> {
         }
         self.count();
         let number = self.number;
-        let format = self.format;
         let progress = &mut self.progress;
         let line = serde_json::from_slice(&self.line).map_err(|error| of_json(number, &error))?;
         match &line {
-            Line::Queue(_) if format < FORMAT_OF_QUEUES => {
-                return Err(too_old(number, format, "queue", FORMAT_OF_QUEUES));
-            }
-            Line::Table(_) if format < FORMAT_OF_TABLES => {
-                return Err(too_old(number, format, "table", FORMAT_OF_TABLES));
-            }
-            Line::Row(_) if format < FORMAT_OF_ROWS => return Err(too_old(number, format, "row", FORMAT_OF_ROWS)),
             Line::PrimerDump(_) | Line::End(_) => {
                 let says = "a second first line".to_owned();
                 let expected = "a session, a queue, a table, a message, or the end: one dump after another is no dump";
@@ -177,22 +164,13 @@ impl<R: BufRead> Lines<R> {
         self.left_out = end.left_out;
         let Progress { sessions, queues, tables, rows, messages, .. } = self.progress;
         let counts = [
-            ("sessions", sessions, Some(end.sessions), FORMAT),
-            ("queues", queues, end.queues, FORMAT_OF_QUEUES),
-            ("tables", tables, end.tables, FORMAT_OF_TABLES),
-            ("rows", rows, end.rows, FORMAT_OF_ROWS),
-            ("messages", messages, Some(end.messages), FORMAT),
+            ("sessions", sessions, end.sessions),
+            ("queues", queues, end.queues),
+            ("tables", tables, end.tables),
+            ("rows", rows, end.rows),
+            ("messages", messages, end.messages),
         ];
-        for (what, found, says, since) in counts {
-            let says = match says {
-                Some(says) => says,
-                None if self.format < since => 0,
-                None => {
-                    let says = format!("missing field `{what}`");
-                    let expected = format!("how many {what} there are");
-                    return Err(DumpError::Line { line: self.number, says, expected });
-                }
-            };
+        for (what, found, says) in counts {
             if found != says {
                 return Err(DumpError::Count { what, found, says });
             }
@@ -219,13 +197,6 @@ fn out_of_order(line: u64, number: usize) -> DumpError {
     DumpError::Line { line, says, expected: format!("part {number} of the backup") }
 }
 
-/// Error for a kind of line that the format of the dump does not have yet.
-fn too_old(line: u64, format: u32, what: &str, since: u32) -> DumpError {
-    let says = format!("a {what} in a dump of format {format}");
-    let expected = format!("format {since} in the first line of a dump with {what}s");
-    DumpError::Line { line, says, expected }
-}
-
 pub(super) fn hexadecimal(crc: u32) -> String {
     format!("{crc:08x}")
 }
@@ -235,7 +206,7 @@ fn is_end(line: &[u8]) -> bool {
     rest.is_some_and(|rest| rest.starts_with(b"\"end\""))
 }
 
-/// Parses the first line. The format is checked first, since a newer format may have other fields.
+/// Parses the first line. The format is checked first, since another format may have other fields.
 fn header(line: &[u8]) -> Result<Header, DumpError> {
     const SHOWN: usize = 40;
     let value: Result<serde_json::Value, _> = serde_json::from_slice(line);
@@ -244,8 +215,8 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
         let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]);
         return Err(DumpError::NoDump { says: format!("`{}`", text.trim_end().escape_debug()) });
     };
-    if format > u64::from(FORMAT_OF_PARTS) {
-        return Err(DumpError::Newer { found: u32::try_from(format).unwrap_or(u32::MAX), reads: FORMAT_OF_PARTS });
+    if ![FORMAT, FORMAT_OF_PARTS].map(u64::from).contains(&format) {
+        return Err(DumpError::UnknownFormat { found: format });
     }
     match serde_json::from_slice(line) {
         Ok(Line::PrimerDump(header)) => Ok(header),

@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn messages_of_queues_and_retained_ones_are_given_with_all_that_is_known() {
         let dump = concat!(
-            r#"{"primer_dump":{"format":2,"program":"0","time":"","incarnation":0}}"#,
+            r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#,
             "\n",
             r#"{"queue":{"name":"q","paused":false,"next":0,"groups":[]}}"#,
             "\n",
@@ -165,7 +165,7 @@ mod tests {
             "\n",
         );
         let end = format!(
-            r#"{{"end":{{"sessions":0,"queues":1,"messages":2,"left_out":0,"crc32c":"{:08x}"}}}}"#,
+            r#"{{"end":{{"sessions":0,"queues":1,"tables":0,"rows":0,"messages":2,"left_out":0,"crc32c":"{:08x}"}}}}"#,
             crc32c::crc32c(dump.as_bytes())
         );
         let mut count = 0;

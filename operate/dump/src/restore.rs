@@ -75,10 +75,6 @@ pub struct Restored {
     pub left_out: u64,
     /// Nodes that a backup of a cluster lacks.
     pub missing_nodes: Vec<String>,
-    /// Number of topics and filters with control characters, which clients refuse. U+FFFD replaces the characters.
-    pub topics_changed: u64,
-    /// The first of these topics, before the replacement.
-    pub first_changed: Option<String>,
     /// Number of existing sessions without a counterpart in the dump.
     pub sessions_kept: u64,
     /// Number of existing sessions replaced by those of the dump.
@@ -191,8 +187,6 @@ fn build(
     for log in &mut old_logs {
         restored.left_out += logs::keep(&mut import, log)?;
     }
-    restored.topics_changed = inward.cleaned;
-    restored.first_changed = inward.first_cleaned.take();
     inward.finish(&mut import)?;
     import.keep();
     drop(existing); // closes the old store before its files are replaced

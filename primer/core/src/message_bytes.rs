@@ -4,10 +4,7 @@
 //! u16 length of the topic, u32 length of the properties (both little-endian), topic, properties, payload
 //! ```
 
-use crate::{
-    message::{Message, Parts},
-    properties, text,
-};
+use crate::message::{Message, Parts};
 
 /// Returns the header that precedes topic, properties and payload.
 #[must_use]
@@ -28,12 +25,8 @@ pub fn parts(content: &[u8], expires_at_ms: u64) -> Option<Parts<'_>> {
     Some(Parts { topic: std::str::from_utf8(topic).ok()?, properties, payload, expires_at_ms })
 }
 
-/// Decodes a stored message. Returns `None` in the same cases as [`parts`]. Earlier versions accepted characters in
-/// topics and strings that clients refuse; such characters are replaced by U+FFFD.
+/// Decodes a stored message. Returns `None` in the same cases as [`parts`].
 #[must_use]
 pub fn message(content: &[u8], expires_at_ms: u64) -> Option<Message> {
-    let parts = parts(content, expires_at_ms)?;
-    let topic = text::cleaned(parts.topic);
-    let properties = properties::cleaned(parts.properties);
-    Some(Message::new(&Parts { topic: &topic, properties: &properties, ..parts }))
+    parts(content, expires_at_ms).map(|parts| Message::new(&parts))
 }

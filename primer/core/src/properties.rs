@@ -102,25 +102,6 @@ impl<'a> Iterator for Properties<'a> {
     }
 }
 
-/// Returns the properties in the encoding of [`put`], without characters that clients refuse.
-#[must_use]
-pub fn cleaned(encoded: &[u8]) -> Cow<'_, [u8]> {
-    let is_clean = |property| match property {
-        Property::ContentType(text) | Property::ResponseTopic(text) => text::is_clean(text),
-        Property::User(name, value) => text::is_clean(name) && text::is_clean(value),
-        Property::IsText(_) | Property::CorrelationData(_) => true,
-    };
-    if Properties::of(encoded).all(is_clean) {
-        return Cow::Borrowed(encoded);
-    }
-    let mut all = Vec::with_capacity(encoded.len());
-    for property in Properties::of(encoded) {
-        // A value that is too long for a property is left out.
-        let _ = put(&mut all, property);
-    }
-    Cow::Owned(all)
-}
-
 /// Appends a property. Returns false and appends nothing if a text or the data is too long. Control characters in
 /// texts, which clients would refuse, become U+FFFD: the reason of a dead letter may have several lines.
 #[must_use]
@@ -201,8 +182,5 @@ mod tests {
         assert!(put(&mut encoded, Property::User("reason", "line 1\nline 2")));
         let all: Vec<Property<'_>> = Properties::of(&encoded).collect();
         assert_eq!(all, [Property::User("reason", "line 1\u{fffd}line 2")]);
-        assert_eq!(cleaned(&encoded), encoded);
-        let old = b"\x26\0\x01k\0\x01\t\x09\0\x01\t";
-        assert_eq!(*cleaned(old), *b"\x26\0\x01k\0\x03\xef\xbf\xbd\x09\0\x01\t");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 const SIZES: [(char, u64); 3] = [('G', 1 << 30), ('M', 1 << 20), ('K', 1 << 10)];
 const TIMES: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// Unit that is read and never written, because older versions do not know it.
+/// Unit that is read and never written: `14d` is easier to compare with `30d` than `2w` is.
 const WEEK: (&str, u64) = ("w", 604_800_000);
 
 /// Longest time accepted. `Duration` and the clock support longer times.

@@ -33,11 +33,7 @@ impl Reply {
     /// everything else.
     #[must_use]
     pub fn new(audience: &Audience, answer: Answer, of_groups: impl IntoIterator<Item = Answer>) -> Self {
-        let mut refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, one)| Some((group, one.err()?)));
-        if audience.is_one_group() {
-            // Older nodes send nothing else, and read the answer alone.
-            return refusals.next().map_or(answer, |(_, code)| Err(code)).into();
-        }
+        let refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, one)| Some((group, one.err()?)));
         Self { answer, returned: refusals.map(|(group, code)| (Arc::clone(group), code)).collect() }
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     routes::Audience,
 };
 
-/// Times of a frame's sender, in milliseconds. Both are 0 in most heartbeats, and in frames of older versions.
+/// Times of a frame's sender, in milliseconds. Both are 0 in most heartbeats.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
     /// Cluster time.

@@ -46,15 +46,11 @@ pub struct ObservedMember {
     pub is_slow: bool,
     /// True if the node only votes, and has no clients.
     pub is_witness: bool,
-    /// True if the version of the node replicates queues.
-    pub has_queues: bool,
-    /// True if the version of the node expects every node to hold every message of a queue.
-    pub expects_all_copies: bool,
-    /// True if the version of the node takes [bundles](crate::replica::wire::Addressees::more_payloads) of copies.
-    pub takes_bundles: bool,
+    /// False while only the identifier of the node is known, and not its zone or its role.
+    pub has_introduced_itself: bool,
     /// True if sessions at the node may belong to users.
     pub has_users: bool,
-    /// Part of the node in logs; `None` until its incarnation is durable, and for an older version.
+    /// Part of the node in logs; `None` until its incarnation is durable.
     pub logs: Option<LogMember>,
 }
 
@@ -157,10 +153,9 @@ impl Membership {
         let sessions = select(&self.sessions, members, awaited, self.sessions.copies, |member| {
             member.candidate.node == own || member.is_steady && !member.candidate.is_program
         });
-        let stores_queues = |member: &ObservedMember| member.is_steady && member.has_queues && !member.is_witness;
-        let has_older = members.iter().any(|member| stores_queues(member) && member.expects_all_copies);
-        let copies = if has_older { usize::MAX } else { 1 };
-        let queues = select(&self.queues, members, Vec::new(), copies, |member| {
+        let stores_queues =
+            |member: &ObservedMember| member.is_steady && member.has_introduced_itself && !member.is_witness;
+        let queues = select(&self.queues, members, Vec::new(), 1, |member| {
             member.candidate.node == own || stores_queues(local) && stores_queues(member)
         });
         let has_changed = sessions.is_some() || queues.is_some();
@@ -236,7 +231,7 @@ impl Membership {
     pub fn reaches_holder(&self, queue: &str, copies: usize) -> bool {
         let able = self.members.iter().filter(|member| !member.is_witness);
         // After a start, the zones of absent members are unknown, so any of them may be the holders.
-        let is_unknown = |member: &ObservedMember| !member.is_steady && !member.has_queues;
+        let is_unknown = |member: &ObservedMember| !member.is_steady && !member.has_introduced_itself;
         if able.clone().any(is_unknown) {
             return able.filter(|member| !member.is_steady && !member.candidate.is_program).count() < copies;
         }

@@ -311,12 +311,8 @@ impl Stamp {
 
     /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (steady_ms, rest) = bytes.split_first_chunk()?;
-        let (wall_ms, rest) = rest.split_first_chunk()?;
-        // Older versions took their stamps from the wall clock.
-        let (cluster_ms, rest) = rest.split_first_chunk().unwrap_or((wall_ms, rest));
-        let lag_ms = rest.first_chunk().copied().map_or(0, u64::from_le_bytes);
-        let [steady_ms, wall_ms, cluster_ms] = [*steady_ms, *wall_ms, *cluster_ms].map(u64::from_le_bytes);
+        let (numbers, _) = bytes.as_chunks();
+        let [steady_ms, wall_ms, cluster_ms, lag_ms] = numbers.first_chunk()?.map(u64::from_le_bytes);
         Some(Self { steady_ms, wall_ms, cluster_ms, lag_ms })
     }
 
@@ -366,12 +362,6 @@ mod tests {
 
     const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
         Stamp { steady_ms, wall_ms, cluster_ms: steady_ms + 9, lag_ms: 0 }
-    }
-
-    #[test]
-    fn the_stamp_of_an_older_version_has_the_wall_clock_as_its_cluster_time() {
-        let old = Stamp::from_bytes(&stamp(1000, TODAY_MS).to_bytes()[..16]);
-        assert_eq!(old, Some(Stamp { steady_ms: 1000, wall_ms: TODAY_MS, cluster_ms: TODAY_MS, lag_ms: 0 }));
     }
 
     #[test]

@@ -180,13 +180,10 @@ pub struct Definition {
     pub deliveries_max: u32,
     /// Number of unacknowledged messages at each MQTT consumer, at least 1. `None` for a number that follows the speed
     /// of the consumer. Default: `None`.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub prefetch: Option<u32>,
     /// True if MQTT consumers acknowledge with a publish, and their PUBACK only means "received". Default: false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub explicit_ack: bool,
     /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, GroupDefinition>,
     /// Delay before a failed message is delivered again. Default: no delay.
     #[serde(rename = "retry_delay_ms", with = "whole_millis")]
@@ -216,16 +213,12 @@ pub struct Definition {
     /// Topic filters. A message published to a matching topic is also pushed into the queue. Default: none.
     pub bind: Vec<String>,
     /// True if each node of a cluster has a separate queue with this name, without copies. Default: false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local: bool,
     /// Nodes that hold the queue. Default: as the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<Copies>,
     /// Treatment of a message with fewer copies. Default: as the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub short: Option<UnderReplicated>,
     /// Moment at which a copy counts. Default: as the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub copy_sync: Option<CopySync>,
 }
 

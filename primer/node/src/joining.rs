@@ -19,7 +19,7 @@ use primer_mesh::{
 use crate::{
     calls,
     cluster::{
-        Arrived, Cluster, ClusterOptions, NodeId, OWN_TABLE, Stamp, Transport,
+        Arrived, Cluster, ClusterOptions, NodeId, OWN_TABLE, Transport,
         host::{Departure, Host},
     },
     common_values::CommonValues,
@@ -53,27 +53,10 @@ impl Node {
     /// A value without a row is from before the cluster, and loses against every change in the cluster.
     fn announce(&self, cluster: &Cluster, table: &'static str, values: &dyn CommonValues) {
         let own: BTreeMap<String, Vec<u8>> = values.all().into_iter().collect();
-        self.convert_older_stamps(cluster, table, &own);
         own.iter().for_each(|(key, value)| cluster.put(table, key, Some(value), cluster.first_stamp()));
         let keys: BTreeSet<String> = own.keys().cloned().chain(cluster.keys(table)).collect();
         for key in keys.iter().filter(|key| self.backend().common_value(table, key).as_ref() != own.get(*key)) {
             self.change(cluster, table, key);
-        }
-    }
-
-    /// Makes rows of the stamps that older versions have stored: under `c/TABLE/KEY`, with a 1 behind for a deletion.
-    fn convert_older_stamps(&self, cluster: &Cluster, table: &str, own: &BTreeMap<String, Vec<u8>>) {
-        let prefix = format!("c/{table}/");
-        let notes = self.table(OWN_TABLE);
-        for (name, note) in notes.entries(&prefix) {
-            let Some((key, (stamp, flag))) = name.strip_prefix(&prefix).zip(Stamp::read(&note)) else { continue };
-            match own.get(key) {
-                _ if flag == [1] => cluster.put(table, key, None, stamp),
-                Some(value) => cluster.put(table, key, Some(value), stamp),
-                None => {}
-            }
-            // The removal of a valid key cannot fail.
-            let _ = notes.set(&name, None);
         }
     }
 
@@ -198,7 +181,7 @@ fn take_from_node(inner: &Inner, cluster: &Cluster, Arrived { forwarded, reply_t
 fn deliver_to_program(inner: &Inner, cluster: &Cluster, messages: &[Arrived]) {
     let mut answers = Vec::new();
     for Arrived { forwarded, audience, reply_to, .. } in messages {
-        // A broker of an older version takes a program for a holder of sessions.
+        // A broker that lacks the row of this member takes it for a holder of sessions.
         let is_for_session = audience.addressees.is_some();
         if !is_for_session {
             inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);

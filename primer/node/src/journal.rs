@@ -117,7 +117,7 @@ impl Journal {
     /// Opens the store, as [`Store::open`] does.
     ///
     /// # Errors
-    /// Fails if the disk can neither be read nor written, or if a newer version wrote the files.
+    /// Fails if the disk can neither be read nor written, or if another version wrote the files.
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,

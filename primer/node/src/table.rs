@@ -210,7 +210,7 @@ impl Content {
         self.bytes -= before.map_or(0, |before| key.len() + before.len());
     }
 
-    /// Returns the keys with an entry or a stamp. Older versions have stored a deletion as a stamp without an entry.
+    /// Returns the keys with an entry or a stamp. A deletion outside of the cluster leaves the stamp behind.
     fn keys(&self) -> BTreeSet<Box<str>> {
         self.entries.keys().chain(self.stamps.keys()).cloned().collect()
     }

@@ -17,7 +17,7 @@ use crate::{
     salvage::{guess_salt, salvage},
     segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     show::scan_all,
-    sources::{newer, with_file},
+    sources::{unknown_format, with_file},
     state::StoreState,
     stats::Stats,
 };
@@ -75,13 +75,13 @@ impl FileCheck {
 /// Checks a store.
 ///
 /// # Errors
-/// Returns an error if the folder cannot be read, or if a file has a newer format.
+/// Returns an error if the folder cannot be read, or if a file has an unknown format.
 pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
     let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
     let salt = match identity::read(&*view) {
         Ok(Identity::Salt(salt)) => Some(salt),
         Ok(Identity::Missing) => None,
-        Ok(Identity::Newer(found)) => return Err(newer(identity::NAME, found)),
+        Ok(Identity::UnknownFormat(found)) => return Err(unknown_format(identity::NAME, found)),
         Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
     };
     let stats = Arc::new(Stats::default());
@@ -109,7 +109,7 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
                     file.problem("it belongs to another store");
                 }
             }
-            Err(SegmentError::Newer { found }) => return Err(newer(&file.name, found)),
+            Err(SegmentError::UnknownFormat { found }) => return Err(unknown_format(&file.name, found)),
             Err(error) => {
                 file.problem(format!("it does not open: {error}"));
                 if salts.is_empty() {
@@ -182,8 +182,8 @@ fn check_file(
 fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRow>, OpenError> {
     // An unreadable file has been reported already.
     let Ok(found) = with_file(opener, &file.name, |raw| salvage(raw, opener.salt)) else { return Ok(None) };
-    if let Some(format) = found.newer {
-        return Err(newer(&file.name, format));
+    if let Some(format) = found.unknown_format {
+        return Err(unknown_format(&file.name, format));
     }
     if found.unreadable_pages > 0 {
         file.problem(format!("the disk cannot read {} of its pages", found.unreadable_pages));

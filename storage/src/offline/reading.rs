@@ -49,7 +49,7 @@ impl Reading {
     /// Opens a store for inspection. Damage is not an error: see [`Report`].
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be read, or if a file has a newer format.
+    /// Returns an error if the folder cannot be read, or if a file has an unknown format.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;

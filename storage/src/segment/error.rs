@@ -17,9 +17,9 @@ pub(crate) enum SegmentError {
     /// The disk is full.
     #[error("the disk is full")]
     DiskFull,
-    /// A newer version has written the segment.
-    #[error("format {found} is newer than {FORMAT}, which this version reads: use a newer version of Primer")]
-    Newer { found: u8 },
+    /// Another version has written the segment.
+    #[error("the format is {found}, and this version of Primer reads only format {FORMAT}")]
+    UnknownFormat { found: u8 },
     /// The new segment was created, but may be missing after a crash. The previous segment must not grow any more.
     #[error("a new segment may or may not be there: {0}")]
     Unsure(io::Error),

@@ -7,7 +7,7 @@ use std::{
     sync::Once,
 };
 
-use primer::cluster::{FEATURE_LEVEL, LOST_MS};
+use primer::cluster::LOST_MS;
 use serde_json::json;
 
 use crate::{
@@ -56,8 +56,8 @@ fn record_panics() {
 }
 
 fn play(schedule: &Schedule, observers: Observers) -> Violations {
-    let levels = vec![FEATURE_LEVEL; schedule.nodes - usize::from(schedule.has_join())];
-    let world = &mut World::start_with(schedule.seed, &levels, schedule.workloads.clone(), observers);
+    let nodes = schedule.nodes - usize::from(schedule.has_join());
+    let world = &mut World::start_with(schedule.seed, nodes, schedule.workloads.clone(), observers);
     let mut load = Load::begin(world);
     assert!(world.steps < BEGIN, "the load is set up before the first fault");
     let mut nemesis = Nemesis::new(schedule);

@@ -69,7 +69,7 @@ fn a_dump_that_was_altered_is_refused() {
 #[test]
 fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     let place = ScratchDir::new("dump");
-    let header = r#"{"primer_dump":{"format":1,"program":"0","time":"","incarnation":0}}"#;
+    let header = r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#;
     let session = |id: &str| {
         format!(r#"{{"session":{{"client_id":"{id}","expiry_s":null,"gone_unix_ms":1,"subscriptions":[]}}}}"#)
     };
@@ -81,7 +81,10 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     for (lines, texts) in [
         (vec!["hello"], vec!["no dump of Primer", "`hello`"]),
         (vec!["{}"], vec!["no dump of Primer", "expected {\"primer_dump\""]),
-        (vec![&*header.replace("1,", "9,")], vec!["format 9", "newer"]),
+        (vec![&*header.replace("6,", "5,")], vec!["format 5", "reads only"]),
+        (vec![&*header.replace("6,", "8,")], vec!["format 8", "reads only"]),
+        (vec![header, &session(r"a\tb")], vec!["line 2", "client_id", "control characters"]),
+        (vec![header, &retained.replace(r#""t""#, r#""a\tb""#)], vec!["line 2", "topic name"]),
         (vec![header, "garbage"], vec!["line 2", "expected", "JSON"]),
         (vec![header, "{\"what\":1}"], vec!["line 2", "unknown variant `what`"]),
         (vec![header, &session("a"), &session("a")], vec!["line 3", "\"a\"", "once in a dump"]),
@@ -100,10 +103,8 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     ] {
         // The last line has the correct checksum, so that only the content of the other lines is wrong.
         let body = lines.join("\n") + "\n";
-        let end = format!(
-            "{{\"end\":{{\"sessions\":0,\"messages\":0,\"left_out\":0,\"crc32c\":\"{:08x}\"}}}}\n",
-            crc32c(body.as_bytes())
-        );
+        let counts = r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#;
+        let end = format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{:08x}\"}}}}\n", crc32c(body.as_bytes()));
         refused(&place, (body + &end).as_bytes(), &texts);
     }
 }

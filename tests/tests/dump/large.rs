@@ -53,7 +53,7 @@ fn write_dump(path: &std::path::Path, messages: u64, payload_bytes: usize) {
         text.write_all(line.as_bytes()).expect("a line");
         crc.value()
     };
-    put("{\"primer_dump\":{\"format\":1,\"program\":\"0\",\"time\":\"\",\"incarnation\":3}}\n", true);
+    put("{\"primer_dump\":{\"format\":6,\"program\":\"0\",\"time\":\"\",\"incarnation\":3}}\n", true);
     let session = "{\"session\":{\"client_id\":\"s\",\"expiry_s\":null,\"gone_unix_ms\":1,\"subscriptions\":[]}}\n";
     put(session, true);
     let payload = "QUJD".repeat(payload_bytes / 3);
@@ -64,10 +64,8 @@ fn write_dump(path: &std::path::Path, messages: u64, payload_bytes: usize) {
         let message = format!("\"sequence\":{n},\"topic\":\"{topic}\",\"payload\":\"{payload}\"");
         value = put(&format!("{{\"message\":{{{message},\"to\":[{{\"session\":{to}}}]}}}}\n"), true);
     }
-    put(
-        &format!("{{\"end\":{{\"sessions\":1,\"messages\":{messages},\"left_out\":0,\"crc32c\":\"{value:08x}\"}}}}\n"),
-        false,
-    );
+    let counts = format!(r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":{messages}"#);
+    put(&format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{value:08x}\"}}}}\n"), false);
 }
 
 /// CRC-32C with a lookup table.

@@ -1,7 +1,6 @@
 //! Tests of `primer backup`, and of the commands for a data directory without a broker: `dump`, `restore` and `store`.
 
 mod backup;
-mod characters;
 mod cycle;
 mod faults;
 mod fixture;

@@ -6,9 +6,9 @@ use crate::dump::faults::{crc32c, refused};
 use crate::dump::fixture::{content, durable, primer, primer_with, serve, stop};
 
 /// Builds a dump from a header, the lines, and a last line with the given counts.
-pub(crate) fn made_up(format: u32, body: &[&str], end: &str) -> Vec<u8> {
-    let header = format!(r#"{{"primer_dump":{{"format":{format},"program":"0","time":"","incarnation":0}}}}"#);
-    let body = [&[&*header], body].concat().join("\n") + "\n";
+pub(crate) fn made_up(body: &[&str], end: &str) -> Vec<u8> {
+    let header = r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#;
+    let body = [&[header], body].concat().join("\n") + "\n";
     let crc = crc32c(body.as_bytes());
     format!(r#"{body}{{"end":{{{end},"left_out":0,"crc32c":"{crc:08x}"}}}}"#).into_bytes()
 }
@@ -61,18 +61,16 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
         ),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &made_up(2, &lines, r#""sessions":0,"queues":0,"messages":0"#), &texts);
+        refused(&place, &made_up(&lines, r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#), &texts);
     }
-    let wrong = r#""sessions":0,"queues":2,"messages":0"#;
+    let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;
     let none = r#""sessions":0,"messages":0"#;
-    refused(&place, &made_up(2, &[jobs], wrong), &["altered", "1 queues", "says 2"]);
-    refused(&place, &made_up(2, &[jobs], none), &["line 3", "missing field `queues`"]);
-    refused(&place, &made_up(1, &[jobs], none), &["line 2", "a queue in a dump of format 1"]);
-    refused(&place, &made_up(8, &[jobs], none), &["format 8", "newer"]);
+    refused(&place, &made_up(&[jobs], wrong), &["altered", "1 queues", "says 2"]);
+    refused(&place, &made_up(&[jobs], none), &["line 3", "missing field `queues`"]);
 }
 
 #[test]
-fn a_dump_of_format_1_is_restored() {
+fn a_dump_that_another_program_has_written_is_restored() {
     let place = ScratchDir::new("dump");
     let lines = [
         r#"{"session":{"client_id":"s","expiry_s":null,"gone_unix_ms":1,"subscriptions":[]}}"#,
@@ -82,7 +80,7 @@ fn a_dump_of_format_1_is_restored() {
             r#"{"retained":{"position":0,"qos":1}}]}}"#
         ),
     ];
-    let dump = made_up(1, &lines, r#""sessions":1,"messages":1"#);
+    let dump = made_up(&lines, r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":1"#);
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&dump));
@@ -108,15 +106,17 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
     let third = message(3, "");
     let sixth = message(6, r#","id":"a""#);
     let fifth = message(5, r#","key":{"base64":"/w=="}"#);
-    let dump = made_up(2, &[queue, &third, &sixth, &fifth], r#""sessions":0,"queues":1,"messages":3"#);
+    let dump = made_up(&[queue, &third, &sixth, &fifth], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":3"#);
     let data = place.arg("data");
     let other = place.arg("other");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     let again = primer(&["dump", "--data", &data]).good().stdout;
     assert_eq!(content(&again), content(&dump));
     // A store that contains only a queue is not empty, because a restore would lose the queue.
-    let nothing =
-        made_up(2, &[&queue.replace("true,\"next", "false,\"next")], r#""sessions":0,"queues":1,"messages":0"#);
+    let nothing = made_up(
+        &[&queue.replace("true,\"next", "false,\"next")],
+        r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#,
+    );
     primer_with(&["restore", "--data", &other, "-"], &nothing).good();
     primer_with(&["restore", "--data", &other, "-"], &dump)
         .failed_with(&["0 sessions, 1 queues, 0 tables and 0 messages"]);

@@ -291,7 +291,7 @@ fn a_merge_into_too_many_groups_is_refused() {
         let group = |n| format!(r#"{{"name":"{of}-{n}","at_most_once":false,"by_key":false,"from":0}}"#);
         let groups = (0..40).map(group).collect::<Vec<_>>().join(",");
         let queue = format!(r#"{{"queue":{{"name":"q","paused":false,"next":0,"groups":[{groups}]}}}}"#);
-        made_up(2, &[&queue], r#""sessions":0,"queues":1,"messages":0"#)
+        made_up(&[&queue], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#)
     };
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &with_groups("a")).good();

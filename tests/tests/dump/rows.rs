@@ -15,7 +15,7 @@ fn row(table: &str, key: &str, value: &str) -> String {
 /// Returns a dump that has only these rows.
 fn dump_of(rows: &[String]) -> Vec<u8> {
     let end = format!(r#""sessions":0,"queues":0,"tables":0,"rows":{},"messages":0"#, rows.len());
-    made_up(6, &rows.iter().map(String::as_str).collect::<Vec<_>>(), &end)
+    made_up(&rows.iter().map(String::as_str).collect::<Vec<_>>(), &end)
 }
 
 fn device(broker: &Broker, command: &str, id: &str) -> Value {
@@ -105,9 +105,8 @@ fn what_is_wrong_with_a_row_is_told_with_its_line() {
         refused(&place, &dump_of(&lines), &texts);
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
-    refused(&place, &made_up(6, &[&good], none), &["line 3", "missing field `rows`"]);
-    refused(&place, &made_up(6, &[&good], &format!(r#"{none},"rows":2"#)), &["altered", "1 rows", "says 2"]);
-    refused(&place, &made_up(5, &[&good], none), &["line 2", "a row in a dump of format 5", "format 6"]);
+    refused(&place, &made_up(&[&good], none), &["line 3", "missing field `rows`"]);
+    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["altered", "1 rows", "says 2"]);
     let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
     primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
 }

@@ -10,7 +10,7 @@ use crate::dump::fixture::{content, lines, primer, primer_with, serve, stop};
 use crate::dump::large::measured;
 use crate::dump::queue_lines::made_up;
 
-const NOTHING_ELSE: &str = r#""sessions":0,"queues":0,"tables":1,"messages":0"#;
+const NOTHING_ELSE: &str = r#""sessions":0,"queues":0,"tables":1,"rows":0,"messages":0"#;
 
 /// Returns a rule that counts messages.
 fn counting(output: &str) -> String {
@@ -133,15 +133,15 @@ fn a_table_without_entries_is_none() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let restore = ["restore", "--data", &data, "-"];
-    primer_with(&restore, &made_up(3, &[&table("t", &[])], NOTHING_ELSE)).good();
+    primer_with(&restore, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
     assert!(names(&primer(&["dump", "--data", &data]).good().stdout).is_empty());
-    primer_with(&restore, &made_up(3, &[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
+    primer_with(&restore, &made_up(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
     assert_eq!(names(&primer(&["dump", "--data", &data]).good().stdout), ["t"]);
-    primer_with(&restore, &made_up(3, &[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 tables"]);
+    primer_with(&restore, &made_up(&[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 tables"]);
     // In a merge, a table without entries replaces a table with entries.
     let merge = ["restore", "--merge", "--data", &data, "-"];
-    primer_with(&merge, &made_up(3, &[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
-    primer_with(&merge, &made_up(3, &[&table("t", &[])], NOTHING_ELSE)).good();
+    primer_with(&merge, &made_up(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
+    primer_with(&merge, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
     assert_eq!(names(&primer(&["dump", "--data", &data]).good().stdout), ["u"]);
 }
 
@@ -168,17 +168,15 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
         (vec![r#"{"table":{"name":"t"}}"#.to_owned()], vec!["line 2", "missing field `entries`"]),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &made_up(3, &lines, NOTHING_ELSE), &texts);
+        refused(&place, &made_up(&lines, NOTHING_ELSE), &texts);
     }
     let keys: Vec<String> = (0..17).map(|n| n.to_string()).collect();
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*too_long)).collect();
     let texts = ["line 2", "the table \"t\" has 8912903 bytes", "8,388,608 at most"];
-    refused(&place, &made_up(3, &[&table("t", &many)], NOTHING_ELSE), &texts);
+    refused(&place, &made_up(&[&table("t", &many)], NOTHING_ELSE), &texts);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
-    refused(&place, &made_up(3, &[&good], &NOTHING_ELSE.replace('1', "2")), &["altered", "1 tables", "says 2"]);
-    refused(&place, &made_up(3, &[&good], none), &["line 3", "missing field `tables`"]);
-    refused(&place, &made_up(2, &[&good], none), &["line 2", "a table in a dump of format 2", "format 3"]);
-    primer_with(&["restore", "--data", &place.arg("target"), "-"], &made_up(2, &[], none)).good();
+    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["altered", "1 tables", "says 2"]);
+    refused(&place, &made_up(&[&good], none), &["line 3", "missing field `tables`"]);
 }
 
 /// Tables of the maximum size: the program needs memory for one line of the dump in addition to the store's own memory.
@@ -195,7 +193,7 @@ fn the_largest_tables_are_restored() {
     entries[15].1 = &last;
     let lines: Vec<String> = ["a", "b"].iter().map(|name| table(name, &entries)).collect();
     let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-    let dump = made_up(3, &lines, &NOTHING_ELSE.replace('1', "2"));
+    let dump = made_up(&lines, &NOTHING_ELSE.replace('1', "2"));
     fs::write(place.file("dump"), &dump).expect("a file");
     for args in [
         vec!["restore", "--data", &data, "--disk-limit", "1G", &file],
@@ -217,7 +215,7 @@ fn stats_name_tables() {
     let tables =
         [table("small", &[("k", "dg=="), ("l", "")]), table("large", &[("key", "AAAAAAAA")]), table("no", &[])];
     let tables: Vec<&str> = tables.iter().map(|table| &**table).collect();
-    let dump = made_up(3, &tables, &NOTHING_ELSE.replace('1', "3"));
+    let dump = made_up(&tables, &NOTHING_ELSE.replace('1', "3"));
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
     for (name, number) in [("named_tables", 2), ("in_named_tables", 3), ("table_bytes", 12), ("records_damaged", 0)] {

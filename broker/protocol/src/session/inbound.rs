@@ -95,7 +95,7 @@ impl PublishToken {
 #[derive(Debug, Clone, Copy)]
 struct Exchange {
     serial: u32,
-    /// `None` if the exchange was restored from an older version or a dump, which have no fingerprints.
+    /// `None` if the exchange was restored from a dump, which has no fingerprints.
     fingerprint: Option<u32>,
     /// Connection on which the client last sent the publish and waits for the PUBREC.
     epoch: u32,

@@ -1,6 +1,6 @@
 //! Requests and answers of `$CONTROL/cluster/v1`.
 
-use std::{collections::BTreeMap, ops::Not};
+use std::collections::BTreeMap;
 
 use primer::{frontend::Empty, log::ReplicaInfo};
 use serde::{Deserialize, Serialize};
@@ -50,8 +50,8 @@ primer::requests! {
 pub struct Join {
     /// `SECRET@HOST`; by default the cluster from before a restore.
     pub join: Option<String>,
-    /// True to let a restored broker join while messages wait. Older brokers refuse the field.
-    #[serde(default, skip_serializing_if = "Not::not")]
+    /// True to let a restored broker join while messages wait.
+    #[serde(default)]
     pub with_messages: bool,
 }
 
@@ -61,8 +61,8 @@ pub struct Join {
 pub struct Forget {
     /// Name or identifier.
     pub node: String,
-    /// True to throw out a node that is connected. Older brokers refuse the field.
-    #[serde(default, skip_serializing_if = "Not::not")]
+    /// True to throw out a node that is connected.
+    #[serde(default)]
     pub force: bool,
 }
 
@@ -112,8 +112,6 @@ pub struct Member {
     pub is_slow: bool,
     /// Address of a second machine that runs as this node.
     pub copy_at: Option<String>,
-    /// Level of the protocol between nodes.
-    pub feature_level: u32,
     /// `ahead` or `behind`, if the clock is far off.
     pub clock: Option<String>,
     /// Node that relays the link.

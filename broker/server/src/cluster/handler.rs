@@ -194,7 +194,6 @@ async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
             is_unsteady: link.is_some_and(|link| link.is_unsteady),
             is_slow: link.is_some_and(|link| link.is_slow),
             copy_at: peer.copy_at.clone(),
-            feature_level: peer.member.level,
             clock: link.and_then(|link| link.skew).map(|skew| skew.name().to_owned()),
             through: link.and_then(|link| link.through).and_then(name),
             heard_ms_ago: link.map(|link| link.heard_ms_ago),

@@ -10,7 +10,6 @@ mod corrections;
 mod delayed;
 pub(crate) mod handler;
 mod heal_reports;
-pub(crate) mod older_rows;
 pub(crate) mod options;
 pub(crate) mod questions;
 pub(crate) mod refused_wills;

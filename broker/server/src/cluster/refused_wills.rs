@@ -24,7 +24,7 @@ pub(super) struct RefusedWill {
     will: Box<Will>,
 }
 
-/// Answer of a node that is going to publish the will. An older version gives none.
+/// Answer of a node that is going to publish the will.
 #[derive(Debug)]
 pub(super) struct Taken;
 
@@ -63,7 +63,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
     let sound: Vec<&Candidate> = view.staying().filter(|one| !one.is_unwritable).collect();
-    // At random, so that the next attempt gets past a node of an older version.
+    // At random, so that the next attempt gets past a node that does not take the will.
     let chosen = sound.get(primer::system::random() as usize % sound.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };
     let Some(rows) = Rows::lock(&hub) else { return };

@@ -1,6 +1,4 @@
 //! Answers of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are cut.
-//!
-//! Fields that older versions lack have defaults, so that the command line can read the answers of those.
 
 use std::{
     collections::BTreeMap,
@@ -16,12 +14,8 @@ pub struct Overview {
     /// Name of the node that was asked.
     pub node: String,
     /// Nodes that the figures are about, by name.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub nodes: Vec<NodeShare>,
     /// Nodes that have not answered in time.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub missing: Vec<String>,
     /// Time since the start of the node that was asked.
     pub uptime_ms: u64,
@@ -93,8 +87,6 @@ pub struct LiveTopics {
     /// True if topics may be missing, because a node takes only samples, or the list is cut.
     pub is_estimate: bool,
     /// Nodes that have not answered in time.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub missing: Vec<String>,
 }
 
@@ -115,8 +107,6 @@ pub struct ClientRow {
     /// Client identifier.
     pub id: String,
     /// Node that has the session.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub node: String,
     /// User name of the last connection.
     pub user: Option<String>,
@@ -190,8 +180,6 @@ pub struct Passed {
     /// Time of the publish, in milliseconds since the start of its node.
     pub at_ms: u64,
     /// Time since the publish.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub age_ms: u64,
     /// Publisher.
     pub client: String,
@@ -259,12 +247,9 @@ pub struct QueueRow {
     /// Time until the queue is empty at the present rates.
     pub empty_in_ms: Option<u64>,
     /// True if a group has consumers, and a backlog that is a minute old and does not shrink.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub is_behind: bool,
     /// True if the figures are those of the queue's leader. Other nodes do not see all of its traffic.
-    #[serde(default, rename = "is_from_home")]
-    #[cfg_attr(feature = "openapi", schema(required))]
+    #[serde(rename = "is_from_home")]
     pub is_from_leader: bool,
 }
 
@@ -347,8 +332,6 @@ pub struct Finding {
     /// Node that an alarm is about. Other nodes raise the alarm.
     pub node: Option<String>,
     /// Nodes that raise the alarm; empty for a broker that is alone.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub nodes: Vec<String>,
 }
 
@@ -359,12 +342,8 @@ pub struct Why {
     /// True if no step is a fault.
     pub arrives: bool,
     /// Node that knows the client best, and has found the steps.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub node: String,
     /// Nodes that have not answered in time.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub missing: Vec<String>,
     /// Steps up to the first fault.
     pub steps: Vec<Finding>,
@@ -397,8 +376,6 @@ pub struct Incident {
     /// Time of the first event, in milliseconds since 1970.
     pub unix_ms: u64,
     /// Name of the node at which it happened.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub node: String,
     /// Kind.
     pub kind: Kind,

@@ -109,8 +109,8 @@ impl Document {
     /// Returns a stamp above all stamps in the shadow, so a write takes effect even if the clock is behind.
     fn next_stamp(&self, now: ShadowStamp) -> ShadowStamp {
         let Some(last) = self.root.assigned.max(self.root.opened) else { return now };
-        // An older version has stamped by the time of day, which can be years ahead of the cluster time. Such a shadow
-        // goes on that way. If its stamps only counted upwards, the side with more writes would win a merge.
+        // A shadow from the backup of another cluster can be years ahead of the cluster time. Such a shadow goes on by
+        // the time of day. If its stamps only counted upwards, the side with more writes would win a merge.
         let has_times_of_day = last.cluster_ms > now.cluster_ms.saturating_add(SHADOW_STAMP_LEAD_MS_MAX);
         let time_ms = if has_times_of_day { now.unix_ms } else { now.cluster_ms };
         ShadowStamp { cluster_ms: time_ms.max(last.cluster_ms.saturating_add(1)), ..now }

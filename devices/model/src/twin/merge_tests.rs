@@ -133,7 +133,7 @@ fn with_valve(mut document: Document, valve: &str, now: ShadowStamp) -> Document
 }
 
 #[test]
-fn the_later_write_wins_in_an_old_shadow_whose_stamps_are_ahead_of_the_cluster_time() {
+fn the_later_write_wins_in_a_restored_shadow_whose_stamps_are_ahead_of_the_cluster_time() {
     const TODAY_MS: u64 = 1_790_000_000_000;
     let at = |cluster_ms, node| ShadowStamp { cluster_ms, node, unix_ms: TODAY_MS + cluster_ms };
     let old = desire(None, &json!({}), TODAY_MS, 1);

@@ -112,7 +112,7 @@ impl Control {
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
     fn ask(&mut self, handler: &'static str, command: &str, mut fields: Value) -> anyhow::Result<Value> {
         self.asked += 1;
-        // An older broker refuses a field that it does not know, also without a value.
+        // An option that was not given is left out.
         fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
         fields["command"] = command.into();
         let topic = format!("$CONTROL/{handler}/v1");
@@ -176,9 +176,7 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
         ));
     }
     if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {
-        return error.context(format!(
-            "this broker does not support commands about {about}: it runs without {about}, or is an older version"
-        ));
+        return error.context(format!("this broker does not support commands about {about}: it runs without {about}"));
     }
     error
 }

@@ -86,22 +86,15 @@ pub struct Member {
     pub is_full: bool,
     /// True if the disk of the node takes no writes, because it has failed, hangs or has no free space.
     pub is_unwritable: bool,
-    /// The [`FEATURE_LEVEL`] of the node.
-    pub level: u32,
     /// True if the node only votes, and stores no messages.
     pub is_witness: bool,
     /// True for a program that embeds a node without a broker. It has queues, logs and tables, and no sessions.
     pub is_program: bool,
     /// True once a client has proven a user name at the node. Its client identifiers may then have owners.
     pub has_users: bool,
-    /// Part of the node in logs; `None` for an older version.
+    /// Part of the node in logs; `None` until its incarnation is durable.
     pub logs: Option<LogMember>,
 }
-
-/// Features of this version: 0 replicates sessions, 1 also queues, 2 takes one message for several share groups, 3
-/// passes on the rows and messages of other nodes, and keeps a queue on `copies` nodes, and 4 takes bundles of copies.
-/// Two nodes use the features that both have.
-pub const FEATURE_LEVEL: u32 = 4;
 
 /// Value that all nodes of a cluster have.
 #[derive(Debug, Clone, PartialEq)]
@@ -148,15 +141,8 @@ impl RowValue for Common {
         key.first() == Some(&SESSION) && key.contains(&0)
     }
 
-    fn returns_groups(&self) -> bool {
-        matches!(self, Self::Member(member) if member.level >= 2)
-    }
-
     fn gossip_zone(&self) -> Option<&str> {
-        match self {
-            Self::Member(member) if member.level >= 3 => Some(&member.zone),
-            _ => None,
-        }
+        self.as_member().map(|member| &*member.zone)
     }
 
     /// Each shared or keyed table counts by itself.

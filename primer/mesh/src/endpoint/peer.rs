@@ -39,6 +39,7 @@ impl Peer {
 
     pub(super) fn into_observed(self) -> ObservedMember {
         let is_steady = self.is_steady();
+        let has_introduced_itself = self.has_introduced_itself();
         let Self { id, term, member, link, .. } = self;
         let is_slow = link.as_ref().is_some_and(|link| link.is_slow);
         let candidate = Candidate {
@@ -58,9 +59,7 @@ impl Peer {
             is_steady,
             is_slow,
             is_witness: member.is_witness,
-            has_queues: member.level >= 1,
-            expects_all_copies: member.level < 3,
-            takes_bundles: member.level >= 4,
+            has_introduced_itself,
             has_users: member.has_users,
             logs: member.logs,
         }

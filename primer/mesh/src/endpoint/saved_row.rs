@@ -5,8 +5,7 @@
 //! the value as it travels between nodes, or nothing for a deletion
 //! ```
 //!
-//! Beside them, the history of each writer is under a zero byte and the writer (u32, little-endian). It is too short
-//! for a row, so that older versions ignore it:
+//! Beside them, the history of each writer is under a zero byte and the writer (u32, little-endian):
 //!
 //! ```text
 //! u64 time up to which the feed has had all rows, u64 time of the latest forgotten deletion (little-endian)

@@ -286,7 +286,7 @@ impl<V: RowValue> Feed<V> {
         self.rows.get(key).map_or(stamp, |present| stamp.after(present.stamp))
     }
 
-    /// Catches up with a stamp that is far ahead. Such a stamp is from a store, or from a node of an older version.
+    /// Catches up with a stamp that is far ahead. Such a stamp is from a store.
     fn follow(&mut self, now_ms: u64, stamp: Stamp) {
         if stamp.unix_ms > self.time_ms(now_ms).saturating_add(STAMP_LEAD_MS) {
             self.advance(now_ms, stamp.unix_ms);

@@ -22,13 +22,7 @@ pub trait RowValue: Clone {
         false
     }
 
-    /// Returns false for the value of a member that needs a message of its own for each share group, because it does
-    /// not say which groups have refused a message.
-    fn returns_groups(&self) -> bool {
-        true
-    }
-
-    /// Returns the zone in the value of a member; `None` for a member that passes on no rows or messages of others.
+    /// Returns the zone in the value of a member; `None` for any other value.
     fn gossip_zone(&self) -> Option<&str> {
         None
     }

@@ -354,8 +354,8 @@ impl<A> Dispatching<A> {
     }
 
     fn on_verdict(&mut self, now_ms: u64, answer: Verdict) {
-        let (kind, time_ms) = answer.meaning();
-        let Verdict { consumer, offset, reason, is_declined, .. } = answer;
+        let kind = answer.kind();
+        let Verdict { consumer, offset, time_ms, reason, is_declined, .. } = answer;
         match kind.verdict(time_ms) {
             _ if is_declined => self.dispatcher.decline(now_ms, consumer, offset),
             Some(verdict) => self.dispatcher.settle(now_ms, consumer, offset, verdict, reason),

@@ -3,7 +3,7 @@
 //! and votes.
 //!
 //! Each node tells the others the number of its start, and that of the start before. A node that has seen a start in
-//! between knows that the disk was restored from an old copy. Older versions have only this check, and it also finds a
+//! between knows that the disk was restored from an old copy. This check also finds a
 //! second running copy of a disk. [`Generations`](super::Generations) finds an image of any age.
 
 #[cfg(test)]

@@ -190,22 +190,18 @@ pub struct Verdict {
     /// Offset of the record.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Delay of a retry, or new duration of the lease. `None` for an acknowledgement, which is all
-    /// that a node knows if it is too old for `kind`.
+    /// Delay of a retry, or new duration of the lease. `None` for the usual time.
     #[prost(uint64, optional, tag = "3")]
     pub time_ms: Option<u64>,
-    /// Kind of the answer; `None` from an older version.
-    #[prost(enumeration = "VerdictKind", optional, tag = "4")]
-    pub stated_kind: Option<i32>,
+    /// Kind of the answer.
+    #[prost(enumeration = "VerdictKind", tag = "4")]
+    pub kind: i32,
     /// Reason of a rejection.
     #[prost(string, optional, tag = "5")]
     pub reason: Option<String>,
     /// True if the consumer cannot take the record.
     #[prost(bool, tag = "6")]
     pub is_declined: bool,
-    /// True if the usual time applies in place of `time_ms`.
-    #[prost(bool, tag = "7")]
-    pub has_usual_time: bool,
 }
 
 /// Answer to a query.
@@ -229,7 +225,7 @@ pub struct Answer {
     /// Result of a pull.
     #[prost(message, repeated, tag = "6")]
     pub dispatches: Vec<Dispatch>,
-    /// Length of the chain that has committed an append; `None` from an older version.
+    /// Length of the chain that has committed an append; `None` in other answers.
     #[prost(uint32, optional, tag = "7")]
     pub copies: Option<u32>,
 }
@@ -327,23 +323,10 @@ pub struct GroupStatus {
 }
 
 impl Verdict {
-    /// Creates a verdict that older versions understand too. Without `time_ms`, the usual time applies.
+    /// Creates a verdict. Without `time_ms`, the usual time applies.
     #[must_use]
     pub fn new(consumer: u64, offset: u64, kind: VerdictKind, time_ms: Option<u64>) -> Self {
-        let has_usual_time = time_ms.is_none();
-        let time_ms = (kind != VerdictKind::Ack).then(|| time_ms.unwrap_or(0));
-        Self { consumer, offset, time_ms, has_usual_time, stated_kind: Some(kind.into()), ..Self::default() }
-    }
-
-    /// Returns the kind and the time that [`new`](Self::new) was given.
-    #[must_use]
-    pub fn meaning(&self) -> (VerdictKind, Option<u64>) {
-        let kind = match (self.stated_kind, self.time_ms) {
-            (Some(_), _) => self.stated_kind(),
-            (None, Some(_)) => VerdictKind::Nack,
-            (None, None) => VerdictKind::Ack,
-        };
-        (kind, self.time_ms.filter(|_| !self.has_usual_time))
+        Self { consumer, offset, time_ms, kind: kind.into(), ..Self::default() }
     }
 }
 

@@ -10,7 +10,7 @@ const LEAD_MS: u64 = 1_000_000;
 
 fn member(node: u64, is_steady: bool) -> ObservedMember {
     let candidate = Candidate { node: NodeId(node), ..Candidate::default() };
-    ObservedMember { candidate, is_steady, has_queues: true, ..ObservedMember::default() }
+    ObservedMember { candidate, is_steady, has_introduced_itself: true, ..ObservedMember::default() }
 }
 
 fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_backlog: bool) -> bool {
@@ -41,10 +41,10 @@ fn equal_members_change_no_view() {
 }
 
 #[test]
-fn a_witness_and_an_old_version_have_no_queues() {
+fn a_witness_and_an_unknown_member_have_no_queues() {
     let witness = ObservedMember { is_witness: true, ..member(2, true) };
-    let old = ObservedMember { has_queues: false, ..member(2, true) };
-    for other in [witness, old] {
+    let unknown = ObservedMember { has_introduced_itself: false, ..member(2, true) };
+    for other in [witness, unknown] {
         let mut membership = Membership::new(NodeId(1), 2);
         observe(&mut membership, 0, other, false);
         assert_eq!((membership.sessions().nodes.len(), membership.queues().nodes.len()), (2, 1));

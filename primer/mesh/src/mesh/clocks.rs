@@ -88,7 +88,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.feed.learn_time(now_ms, times.cluster_ms).iter().for_each(|row| self.tell_host(row));
     }
 
-    /// Returns the local wall clock, and then those of the nodes that are not lost. Older versions tell none.
+    /// Returns the local wall clock, and then those of the nodes that are not lost.
     fn wall_clocks(&self) -> impl Iterator<Item = WallClock> {
         let present = self.peers.values().filter(|peer| peer.presence != Presence::Lost);
         std::iter::once(self.wall_clock).chain(present.filter_map(|peer| peer.incarnation.wall_clock))

@@ -10,7 +10,7 @@ use std::{
 
 use primer_core::shares::PartyId;
 
-use super::{Event, Mesh, Sent};
+use super::{Event, Mesh};
 use crate::{
     feed::RowValue,
     forwards::{NO_MEMBERS, Outgoing, Parcel, QUOTA_EXCEEDED, Reply},
@@ -47,16 +47,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         let groups: Vec<Arc<str>> = left.into_iter().map(Arc::from).collect();
         (!groups.is_empty()).then(|| (self.origin.node, Audience { groups, is_final: true, ..Audience::default() }))
-    }
-
-    /// Sends a message for subscribers and share groups to a node.
-    pub(super) fn forward_to_audience(&mut self, to: NodeId, parcel: Parcel<C>, sent: &mut Vec<Sent>) {
-        if parcel.audience.groups.is_empty() || self.member(to).is_some_and(RowValue::returns_groups) {
-            return sent.extend(self.forward(to, parcel));
-        }
-        for audience in parcel.audience.clone().split() {
-            sent.extend(self.forward(to, copy_for(audience, &parcel)));
-        }
     }
 
     /// Gives the messages for share groups at a quiet or lost node to other members. Messages stay with that node if
@@ -116,7 +106,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let mut all = Vec::new();
         for ((to, refusal), groups) in detours {
             let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
-            self.forward_to_audience(to, Parcel { refusal, ..copy_for(audience, parcel) }, &mut all);
+            all.extend(self.forward(to, Parcel { refusal, ..copy_for(audience, parcel) }));
         }
         all.into_iter().for_each(|sent| self.tell(Event::Redirected { from, number, sent }));
     }

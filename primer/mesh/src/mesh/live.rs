@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Event, Mesh, Path, Value};
+use super::{Event, Mesh, Value};
 use crate::{
     feed::RowValue,
     frame::{Frame, Multicast},
@@ -50,7 +50,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let content = content.clone();
             if to == self.origin.node && self.is_in_order(from, sender, number) {
                 self.tell_arrival(from, None, audience, content);
-            } else if sender == from.node && self.takes_multicast(to) {
+            } else if sender == from.node && self.has_path_to(to) {
                 let receivers = vec![(to, audience)];
                 self.send(to, Frame::Multicast(Multicast { from, number, receivers, content }));
             } else {
@@ -77,7 +77,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         is_in_order
     }
 
-    /// Returns true if a node is in another zone, and both nodes pass messages on.
+    /// Returns true if a node is known to be in another zone.
     fn is_in_other_zone(&self, node: NodeId) -> bool {
         let zones = self.plumtree.zone_of(self.origin.node).zip(self.plumtree.zone_of(node));
         zones.is_some_and(|(own, other)| own != other)
@@ -87,32 +87,24 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn entry_for(&mut self, to: NodeId) -> Option<NodeId> {
         let zone = self.plumtree.zone_of(to)?;
         let is_fit = |entry: &NodeId| {
-            self.plumtree.contains(*entry)
-                && self.plumtree.zone_of(*entry) == Some(zone)
-                && self.takes_multicast(*entry)
+            self.plumtree.contains(*entry) && self.plumtree.zone_of(*entry) == Some(zone) && self.has_path_to(*entry)
         };
         if let Some(entry) = self.live_entries.get(zone).copied().filter(is_fit) {
             return Some(entry);
         }
-        if !self.takes_multicast(to) {
+        if !self.has_path_to(to) {
             return None;
         }
         self.live_entries.insert(zone.to_owned(), to);
         Some(to)
     }
 
-    /// Returns true if a node has a path that passes a multicast. A relay of an older version drops that frame.
-    /// A plain frame over such a path would have no number, and could overtake a multicast unnoticed.
-    fn takes_multicast(&self, node: NodeId) -> bool {
-        match self.peers.get(&node).and_then(|peer| peer.sending) {
-            Some(Path::Direct(_)) => true,
-            Some(Path::Relay(through)) => self.plumtree.zone_of(through).is_some(),
-            None => false,
-        }
+    fn has_path_to(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.sending.is_some())
     }
 
     fn send_directly(&mut self, to: NodeId, audience: Audience, content: C) {
-        if self.peers.get(&to).is_some_and(|peer| peer.sending.is_some()) {
+        if self.has_path_to(to) {
             self.send(to, Frame::Live(audience, content));
         } else {
             self.tell(Event::Dropped(1));

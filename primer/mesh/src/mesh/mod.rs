@@ -471,7 +471,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for (to, audience) in nodes {
             let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
             let parcel = Parcel { topic, party: weight.party, ..Parcel::new(weight.bytes, audience, content.clone()) };
-            self.forward_to_audience(to, parcel, &mut all);
+            all.extend(self.forward(to, parcel));
         }
         all
     }

@@ -118,7 +118,7 @@ pub(super) struct Incarnation {
     /// True if a hello of the peer has counted as an answer, and no heartbeat has shown since that the peer hears this
     /// node.
     pub(super) is_unproven: bool,
-    /// Wall clock of the peer; `None` for an older version.
+    /// Wall clock of the peer; `None` until the peer has told it.
     pub(super) wall_clock: Option<WallClock>,
     /// Bytes from the peer since its last heartbeat.
     pub(super) recent_bytes: usize,

@@ -38,11 +38,11 @@ pub struct Edge {
 #[derive(Debug)]
 pub struct Plumtree {
     own: NodeId,
-    /// Zones of the members that take part. Older versions do not.
+    /// Zones of the members whose rows have arrived.
     zones: BTreeMap<NodeId, Arc<str>>,
     /// Those of them that answer, by zone.
     reachable: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
-    /// Trees of the members that take part.
+    /// Trees of these members.
     trees: BTreeMap<NodeId, Tree>,
 }
 
@@ -84,7 +84,7 @@ impl Plumtree {
         Self { own, zones: BTreeMap::new(), reachable: BTreeMap::new(), trees: BTreeMap::new() }
     }
 
-    /// Records the state of a member, which can be the local node. `zone` is `None` for a node that takes no part.
+    /// Records the state of a member, which can be the local node. `zone` is `None` if it is unknown, or the node has left.
     pub fn set_member(&mut self, node: NodeId, zone: Option<&str>, is_reachable: bool) {
         if self.zone_of(node) == zone && self.contains(node) == (is_reachable && zone.is_some()) {
             return;
@@ -203,7 +203,7 @@ impl Plumtree {
         mates.is_some_and(|mates| mates.contains(&node))
     }
 
-    /// Returns the zone of a member that takes part.
+    /// Returns the zone of a member, if it is known.
     #[must_use]
     pub fn zone_of(&self, node: NodeId) -> Option<&str> {
         self.zones.get(&node).map(|zone| &**zone)
@@ -217,7 +217,7 @@ impl Plumtree {
 
     /// Returns the children of the local node in the first shape of a tree.
     fn children(&self, writer: NodeId) -> BTreeSet<NodeId> {
-        // An older version sends its rows to all nodes itself.
+        // The shape of a tree depends on the zone of its writer.
         let (Some(zone), Some(_)) = (self.zone_of(self.own), self.zone_of(writer)) else { return BTreeSet::new() };
         let place = self.ring(zone, writer).position(|node| node == self.own);
         let Some(place) = place else { return BTreeSet::new() };

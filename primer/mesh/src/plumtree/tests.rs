@@ -43,7 +43,7 @@ fn each_node_has_one_parent_and_each_zone_one_entry() {
 }
 
 #[test]
-fn nobody_passes_on_the_rows_of_an_older_version() {
+fn nobody_passes_on_the_rows_of_a_writer_whose_zone_is_unknown() {
     let mut second = node(2, &[""; 9]);
     assert_eq!(eager(&second), [6, 7, 8, 9]);
     second.set_member(WRITER.node, None, true);

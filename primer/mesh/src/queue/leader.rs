@@ -52,9 +52,7 @@ impl<W> QueueReplica<W> {
         let next = match self.resigned_ms {
             Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
             None if is_vacant && self.is_agreed(now_ms) => {
-                // A broker of feature level 3 ranks programs like brokers, and may be waiting for this one.
-                let is_left_to_own = view.successor(name) == Some(view.own) && now_ms >= absent_ms + 2 * LOST_MS;
-                Some(view.own).filter(|own| is_left_to_own || successor.is_none_or(|one| one.node == *own))
+                Some(view.own).filter(|own| successor.is_none_or(|one| one.node == *own))
             }
             None => None,
         };

@@ -48,7 +48,6 @@ enum Shedding {
 impl Placement {
     /// Returns the choice that follows this one.
     pub(super) fn next(&self, view: &View, name: &str, copies: usize) -> Self {
-        let copies = copies.max(view.copies);
         let view = &*self.view_for_queue(view);
         let chosen = choose(view, name, copies);
         let keeps_surplus = view.get(view.own).is_some_and(|own| own.is_draining)

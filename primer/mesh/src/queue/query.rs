@@ -123,6 +123,6 @@ pub struct SeenMessage {
     pub wait_ms: Option<u64>,
 }
 
-/// Answer of a node that is going to send a [`Reply`]. An older version gives none.
+/// Answer of a node that is going to send a [`Reply`].
 #[derive(Debug)]
 pub struct Begun;

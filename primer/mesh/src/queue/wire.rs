@@ -99,7 +99,7 @@ pub struct Update {
     /// From the leader, for a receiver that lacks messages.
     #[prost(message, optional, tag = "14")]
     pub outline: Option<Outline>,
-    /// True if the sender keeps its place among the holders even while it is full. Older versions never do.
+    /// True if the sender keeps its place among the holders even while it is full.
     #[prost(bool, tag = "15")]
     pub keeps_place: bool,
 }

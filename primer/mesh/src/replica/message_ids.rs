@@ -13,8 +13,8 @@ const NODE_BITS: u64 = 0x3FF << 22;
 /// Returns the writer ID for a new replica at `node`: 32 bits of the cluster time, in units of about a second, 10 bits
 /// of the node, and 22 of the `random` bits.
 ///
-/// The node's bits serve only the order of messages. In rare cases they fit a second node, or a writer of an older
-/// version. A message then waits longer than necessary, or a queue keeps one copy more.
+/// The node's bits serve only the order of messages. In rare cases they fit a second node. A message then waits
+/// longer than necessary, or a queue keeps one copy more.
 #[must_use]
 pub const fn new_writer(cluster_ms: u64, node: NodeId, random: u64) -> u64 {
     let seconds = cluster_ms >> 10;

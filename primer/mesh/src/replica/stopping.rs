@@ -44,9 +44,7 @@ impl Objection {
             Self::NoSuccessor => "all other nodes are lost or draining",
             Self::SessionsNotCopied => "messages of sessions are still being copied, or a node has no room for them",
             Self::OnlyCopy => "cluster.copies is 1: run `primer cluster drain` first",
-            Self::QueuesNotCopied => {
-                "messages of queues are still being copied, or the other nodes are full, or of feature level 0"
-            }
+            Self::QueuesNotCopied => "messages of queues are still being copied, or the other nodes are full",
             Self::LogsNotCopied => {
                 "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
             }

@@ -113,13 +113,6 @@ impl Audience {
     pub fn bytes(&self) -> usize {
         self.groups.iter().map(|group| size_of_val(group) + group.len()).sum()
     }
-
-    /// Returns one audience for the subscribers and one for each share group.
-    pub fn split(self) -> impl Iterator<Item = Self> {
-        let subscribers = self.has_subscribers.then(Self::subscribers);
-        let group = move |group| Self { groups: vec![group], is_final: self.is_final, ..Self::default() };
-        subscribers.into_iter().chain(self.groups.into_iter().map(group))
-    }
 }
 
 /// Returns the group and the filter of a shared subscription.

@@ -44,8 +44,8 @@ pub enum WireError {
     Damaged(u8),
 }
 
-/// Version of the protocol. A new version is needed only for changes that older nodes cannot ignore.
-pub const VERSION: u8 = 2;
+/// Version of the protocol. Nodes of different versions refuse each other.
+pub const VERSION: u8 = 3;
 
 /// First bytes of each direction of a connection. The version follows.
 const NAME: &[u8; 7] = b"PrimerM";

@@ -49,9 +49,6 @@ impl Content for Message {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Number(pub(crate) u64);
 
-/// Value of a member of an older version, which passes nothing on.
-pub(crate) const OLDER_VERSION: Number = Number(99);
-
 impl RowValue for Number {
     fn bytes(&self) -> usize {
         8

@@ -14,7 +14,7 @@ use primer_mesh::{
 };
 
 use crate::{
-    clients::{GROUP, Ledger, Message, Number, OLDER_VERSION, Subscription, Subscriptions, TOPICS},
+    clients::{GROUP, Ledger, Message, Number, Subscription, Subscriptions, TOPICS},
     faults::{Faults, Mutant},
     network::{Network, Wire},
     random::Random,
@@ -44,7 +44,7 @@ pub(crate) struct Plan {
 /// Zones of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Zones {
-    /// One to three zones, and now and then a node of an older version.
+    /// One to three zones.
     Any,
     /// So many zones, over which the nodes are dealt in turn.
     Exactly(usize),
@@ -128,7 +128,6 @@ impl World {
         let node = |node: usize| {
             let zone = match plan.zones {
                 Zones::Exactly(zones) => Number((node % zones) as u64),
-                Zones::Any if random.once_in(10) => OLDER_VERSION,
                 Zones::Any => Number(random.below(zones)),
             };
             let ahead_ms = if random.once_in(4) { random.below(1 << 40) } else { random.below(5_000) };

@@ -45,7 +45,7 @@ pub use primer_mesh::{
     delivery,
     endpoint::{
         Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
-        content::{FEATURE_LEVEL, Forwarded, Member},
+        content::{Forwarded, Member},
     },
     forwards::Reply,
     id::Stamp,
@@ -100,8 +100,6 @@ pub struct ClusterOptions {
     pub is_witness: bool,
     /// True if five nodes vote about logs instead of three.
     pub has_five_voters: bool,
-    /// Level that the node announces and acts on in place of [`FEATURE_LEVEL`]. For tests of mixed versions.
-    pub feature_level: Option<u32>,
 }
 
 /// A node's place in its cluster. Cheap to clone.
@@ -396,7 +394,6 @@ impl Shared {
             zone,
             addresses,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: options.feature_level.unwrap_or(FEATURE_LEVEL),
             is_draining: is_witness,
             is_witness,
             ..Member::default()

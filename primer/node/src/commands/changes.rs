@@ -1,6 +1,6 @@
 //! Changes to the definition of a queue or a log, as the commands that create and update them take these.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -22,17 +22,13 @@ impl DefinitionChanges {
         self.0.is_empty()
     }
 
-    /// Returns the changed definition. `unset` has the fields that the JSON of `base` may leave out. Each field is also
-    /// read alone, so that an error names the field.
-    pub(crate) fn apply<D: Serialize + DeserializeOwned>(self, base: &D, unset: &[&str]) -> Result<D, String> {
+    /// Returns the changed definition. Each field is also read alone, so that an error names the field.
+    pub(crate) fn apply<D: Serialize + DeserializeOwned>(self, base: &D) -> Result<D, String> {
         let mut all = json!(base).as_object().cloned().unwrap_or_default();
         for (field, value) in self.0 {
-            if !all.contains_key(&field) && !unset.contains(&&*field) {
-                let known: BTreeSet<&str> = all.keys().map(String::as_str).chain(unset.iter().copied()).collect();
-                return Err(format!(
-                    "a definition has no field `{field}`: it has {}",
-                    Vec::from_iter(known).join(", ")
-                ));
+            if !all.contains_key(&field) {
+                let known: Vec<&str> = all.keys().map(String::as_str).collect();
+                return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
             }
             let value = if field == "groups" { merged(all.get(&field), value) } else { value };
             let alone = json!({ &field: value });

@@ -10,10 +10,10 @@ use primer_core::{queue::name, topic::check_filter};
 
 pub use self::{answers::*, counts::gather_counts, requests::*};
 use crate::{
-    Browse, Definition, Node, Queue,
+    Browse, Node, Queue,
     clock::time_of,
     commands::{
-        Call, CommandError, DefinitionChanges, Router,
+        Call, CommandError, Router,
         page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
     },
     error::QueueError,
@@ -84,7 +84,7 @@ async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> Outcome<Que
 }
 
 async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
-    let definition = changed(&node.backend().defined_as(&name), definition.unwrap_or_default())?;
+    let definition = definition.unwrap_or_default().apply(&node.backend().defined_as(&name))?;
     let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
     settle(&node, &name).await?;
     Ok(details)
@@ -95,7 +95,7 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
         return Err("`definition` is missing: an object with what is to change".into());
     }
     let queue = existing(&node, &name)?;
-    queue.redefine(changed(&queue.definition(), definition)?)?;
+    queue.redefine(definition.apply(&*queue.definition())?)?;
     settle(&node, &name).await?;
     Ok(QueueDetails::of(&queue).await)
 }
@@ -235,11 +235,6 @@ async fn settle(node: &Node, name: &str) -> Outcome<()> {
         let _ = known.wait().await;
     }
     if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
-}
-
-fn changed(base: &Definition, changes: DefinitionChanges) -> Result<Definition, String> {
-    // JSON lacks these fields while they are unset, because older versions refuse fields that they do not know.
-    changes.apply(base, &["prefetch", "explicit_ack", "groups", "local", "copies", "short", "copy_sync"])
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::changed;
+use crate::commands::DefinitionChanges;
 use crate::{
     Definition, Full, KeyOf,
     commands::request::{COMMANDS_MAX, read},
@@ -47,7 +47,7 @@ fn one_wrong_command_leaves_the_others() {
 #[test]
 fn a_definition_is_changed_field_by_field() {
     let base = Definition { messages_max: 7, ..Definition::default() };
-    let change = |changes: Value| changed(&base, serde_json::from_value(changes).unwrap());
+    let change = |changes: Value| serde_json::from_value::<DefinitionChanges>(changes).unwrap().apply(&base);
     let wanted = Definition { overflow: Full::DropOldest, key: KeyOf::Property("unit".to_owned()), ..base.clone() };
     assert_eq!(change(json!({"overflow": "drop_oldest", "key": {"property": "unit"}})), Ok(wanted));
     assert_eq!(change(json!({"ttl_ms": null})), Ok(base.clone()));

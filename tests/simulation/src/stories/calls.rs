@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer::{Message, Node, cluster::FEATURE_LEVEL};
+use primer::{Message, Node};
 use primer_harness::wire::{self, Packet, Publish, Version, prop};
 use tokio::sync::oneshot;
 
@@ -57,7 +57,7 @@ impl Worker {
 
 /// Returns three nodes, beginning with the leader of the queue.
 fn start() -> (World, [usize; 3]) {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 3]);
+    let mut world = World::start(0, 3);
     // This worker gives the queue a leader.
     let _worker = Worker::connect(&mut world, 0);
     let leader = |node: &Node| node.queue("jobs").unwrap().info().leader;

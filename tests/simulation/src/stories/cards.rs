@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, ops::Range};
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Ack, Packet, Publish, Version, Will};
 
 use crate::{
@@ -18,7 +17,7 @@ const SICK: usize = 0;
 fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
     for (nodes, error) in sizes.iter().flat_map(|nodes| [(*nodes, Error::Eio), (*nodes, Error::NoSpace)]) {
         println!("{nodes} nodes, {error:?}");
-        scenario(&mut World::start(0, &vec![FEATURE_LEVEL; nodes]), error);
+        scenario(&mut World::start(0, nodes), error);
     }
 }
 
@@ -257,7 +256,7 @@ fn what_subscribers_get_from_a_node_with_a_bad_card_is_retained() {
 #[test]
 fn a_bad_card_confirms_no_change_of_subscriptions() {
     const UNSPECIFIED_ERROR: u8 = 0x80;
-    let world = &mut World::start(0, &[FEATURE_LEVEL]);
+    let world = &mut World::start(0, 1);
     let mut early = world.connect(SICK, persistent("early"), &[]);
     let mut late = world.connect(SICK, persistent("late"), &[("old", 1)]);
     world.run(SECOND);
@@ -285,7 +284,7 @@ fn a_bad_card_confirms_no_change_of_subscriptions() {
 #[test]
 fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended() {
     const QUOTA_EXCEEDED: u8 = 0x97;
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut client = world.connect(SICK, persistent("client"), &[("old", 1)]);
     let mut subscribe = |world: &mut World| {
         client.send(&wire::subscribe(Version::V5, 2, &[("old", 1)]));
@@ -302,7 +301,7 @@ fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended
 /// Regression: the card had missed the DISCONNECT, and the next process published the will.
 #[test]
 fn a_will_that_a_bad_card_has_kept_does_not_outlive_a_disconnect() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut observer = world.connect(1, persistent("observer"), &[("gone", 1)]);
     let mut device = world.connect(SICK, persistent("device").will(Will::new("gone", b"device").qos(1)), &[]);
     break_card(world, Error::Eio);

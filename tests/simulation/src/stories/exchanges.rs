@@ -1,6 +1,5 @@
 //! Exchanges at QoS 2 whose PUBREC has reached another process than the client's present leader.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Ack, Packet, Version};
 
 use crate::{
@@ -10,7 +9,7 @@ use crate::{
 
 /// Starts a cluster, with a subscriber at the first node.
 fn start(nodes: usize) -> (World, Connection) {
-    let mut world = World::start(0, &vec![FEATURE_LEVEL; nodes]);
+    let mut world = World::start(0, nodes);
     let meter = world.connect(0, persistent("meter"), &[("tariff", 2)]);
     world.run(SECOND / 2);
     (world, meter)

@@ -1,6 +1,6 @@
 //! Exclusive consumers, which elect the node of a rule or a bridge.
 
-use primer::{Consumer, cluster::FEATURE_LEVEL};
+use primer::Consumer;
 
 use crate::world::{SECOND, World};
 
@@ -13,7 +13,7 @@ fn candidate(world: &World, at: usize) -> Consumer {
 #[test]
 fn a_node_that_restarts_is_not_elected_beside_another_one() {
     for nodes in [2, 3] {
-        let mut world = World::start(0, &vec![FEATURE_LEVEL; nodes]);
+        let mut world = World::start(0, nodes);
         let mut candidates: Vec<_> = world.all().map(|at| candidate(&world, at)).collect();
         let active = |world: &World, candidates: &[Consumer], without| -> Vec<usize> {
             world.all().filter(|at| Some(*at) != without && world.with(*at, |_| candidates[*at].is_active())).collect()

@@ -1,6 +1,5 @@
 //! Share groups whose members have persistent sessions.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Packet, Version};
 
 use crate::{
@@ -13,7 +12,7 @@ use crate::{
 #[test]
 fn an_acknowledged_message_for_a_member_at_a_dead_node_is_on_a_disk() {
     for stalls in [0, 2] {
-        let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+        let mut world = World::start(0, 2);
         let _member = world.connect(0, persistent("member"), &[("$share/g/orders", 1)]);
         let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
         for _ in 0..stalls {

@@ -1,6 +1,6 @@
 //! A user with narrow rights does whatever MQTT allows. All other users get what they get without that user.
 
-use primer::{Definition, cluster::FEATURE_LEVEL};
+use primer::Definition;
 use primer_broker::access::{AccessFiles, AccessOptions, Guard};
 use primer_harness::{
     ScratchDir,
@@ -166,7 +166,7 @@ fn restart_with(world: &mut World, access: &Access) {
 
 /// Runs the site, and returns what each honest client has received.
 fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -> Vec<Vec<String>> {
-    let world = &mut World::start_with(seed, &vec![FEATURE_LEVEL; nodes], [].into(), Observers::default());
+    let world = &mut World::start_with(seed, nodes, [].into(), Observers::default());
     let jobs = Definition {
         bind: vec!["dev/+/job".to_owned()],
         dedupe_window: std::time::Duration::from_secs(600),
@@ -217,7 +217,7 @@ fn compare(world: &World, bytes_max: usize) {
 
 #[test]
 fn a_hostile_user_changes_nothing_for_the_others() {
-    simulate(8, FEATURE_LEVEL, |world| compare(world, 2_000));
+    simulate(8, |world| compare(world, 2_000));
 }
 
 /// Regression: `x` spent the memory with messages that it did not acknowledge, with large messages in place of small
@@ -225,7 +225,7 @@ fn a_hostile_user_changes_nothing_for_the_others() {
 /// of `y` were then dropped or repeated, and `x` could take the client identifiers of others.
 #[test]
 fn a_hostile_user_leaves_memory_and_links_for_the_others() {
-    simulate(20, FEATURE_LEVEL, |world| compare(world, 100_000));
+    simulate(20, |world| compare(world, 100_000));
 }
 
 /// Regression: the messages of `x` filled the link with 16 MiB, and those of `y` waited 13 s behind them.
@@ -233,7 +233,7 @@ fn a_hostile_user_leaves_memory_and_links_for_the_others() {
 fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
     const FLOOD: u16 = 300;
     for (qos, is_retained, user) in [(0, false, "y"), (0, true, "y"), (1, false, "y"), (1, false, "x")] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         restart_with(world, &access(256 << 20));
         let mut sinks = [0, 1].map(|at| world.connect(at, comes("x", &format!("sink{at}")), &[("dev/x/p/#", 0)]));
         let mut screen = world.connect(1, comes("office", "screen"), &[("dev/+/alarm", 1)]);
@@ -281,7 +281,7 @@ fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
 /// Regression: `x` filled the room for messages to a silent node. The acknowledged messages of `y` were then dropped.
 #[test]
 fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
     let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/#", 1)]);
     let mut screen = world.connect(1, comes("office", "screen"), &[("dev/y/#", 1)]);
@@ -301,7 +301,7 @@ fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
 /// The last publishes of an ending connection do not pass the share, and the DISCONNECT behind them still counts.
 #[test]
 fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
     let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
     let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);
@@ -320,7 +320,7 @@ fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {
 /// Regression: the connection found the end of its stream before it had handled the packets that waited.
 #[test]
 fn a_publisher_that_closes_while_it_waits_for_its_share_leaves_no_will() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
     let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
     let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);

@@ -1,6 +1,5 @@
 //! A node that leaves its cluster.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Version};
 use serde_json::json;
 
@@ -11,7 +10,7 @@ use crate::world::{SECOND, World, request};
 #[test]
 fn a_node_that_leaves_keeps_no_at_most_once_message_of_a_new_queue() {
     for seed in 0..40 {
-        let mut world = World::start(seed, &[FEATURE_LEVEL; 2]);
+        let mut world = World::start(seed, 2);
         world.run(SECOND);
         let [mut operator, mut publisher] = [0, 1].map(|at| world.connect(at, wire::connect(Version::V5, ""), &[]));
         operator.send(&request("cluster", &[json!({"command": "leave"})]));

@@ -2,10 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use primer::{
-    LogDefinition, Start,
-    cluster::{FEATURE_LEVEL, UnderReplicated},
-};
+use primer::{LogDefinition, Start, cluster::UnderReplicated};
 use primer_harness::wire::{self, Packet, Publish, Version};
 use serde_json::json;
 
@@ -22,7 +19,7 @@ use crate::{
 };
 
 pub(super) fn two_nodes_with_a_log() -> World {
-    let mut world = World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
+    let mut world = World::start_with(0, 2, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     world
 }
@@ -168,7 +165,7 @@ fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
 #[test]
 fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
     for seed in 0..4 {
-        let world = &mut World::start_with(seed, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
+        let world = &mut World::start_with(seed, 2, [Workload::Log].into(), Observers::default());
         world.run(5 * SECOND);
         let frozen = voter(world);
         append(world, 1 - frozen, 1..=1);
@@ -494,7 +491,7 @@ fn a_log_that_was_created_on_an_old_image_is_kept() {
 /// were kept only until the next start.
 #[test]
 fn the_correction_of_a_late_clock_ages_no_new_record() {
-    let world = &mut World::start_with(0, &[FEATURE_LEVEL], [Workload::Log].into(), Observers::default());
+    let world = &mut World::start_with(0, 1, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     world.cut_power(0);
     world.machines[0].clock.set_to_1970();
@@ -514,7 +511,7 @@ fn the_correction_of_a_late_clock_ages_no_new_record() {
 #[test]
 fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {
     const MONTH_MS: i64 = 30 * 24 * 3600 * 1000;
-    let world = &mut World::start_with(0, &[FEATURE_LEVEL], [Workload::Log].into(), Observers::default());
+    let world = &mut World::start_with(0, 1, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     append(world, 0, 1..=10);
     world.machines[0].clock.set_ahead(MONTH_MS);

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
 use serde_json::json;
 
@@ -65,7 +64,7 @@ fn merge_slowly(world: &mut World) {
 fn a_retained_message_does_not_overtake_its_row() {
     // One of the two nodes of the far zone gets its rows through the other.
     for at in [1, 3] {
-        let world = &mut World::start(TWO_ZONES, &[FEATURE_LEVEL; 4]);
+        let world = &mut World::start(TWO_ZONES, 4);
         let mut subscriber = world.connect(at, clean(""), &[("valve/+", 1)]);
         for valve in 0..10 {
             retain(world, 0, &format!("valve/{valve}"), "open", 1);
@@ -87,7 +86,7 @@ fn a_retained_message_does_not_overtake_its_row() {
 #[test]
 fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
     for (at, qos) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
-        let world = &mut World::start(TWO_ZONES, &[FEATURE_LEVEL; 4]);
+        let world = &mut World::start(TWO_ZONES, 4);
         let mut device = world.connect(at, persistent("device"), &[("command", qos)]);
         let mut operator = world.connect(0, clean(""), &[]);
         world.run(65 * SECOND); // in its first minute, a node records each deletion
@@ -107,7 +106,7 @@ fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
 #[test]
 fn each_kind_of_subscriber_ends_with_the_retained_value() {
     for (winner, publisher_qos) in [("closed", 1), ("closed", 0), ("", 1)] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let mut subscribers = Vec::new();
         for (at, qos) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             for (kind, connect) in [("clean", clean as fn(&str) -> Connect), ("persistent", persistent)] {
@@ -131,7 +130,7 @@ fn each_kind_of_subscriber_ends_with_the_retained_value() {
 /// the last one of the subscribers at the other side.
 #[test]
 fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
     fill_disk(world, 0);
     world.cut_off(0);
@@ -148,7 +147,7 @@ fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
 fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies() {
     let mut last_values = BTreeSet::new();
     for steps in (0..SECOND).step_by(10) {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
         retain(world, 0, "valve", "open", 1);
         world.slow_down();
@@ -166,7 +165,7 @@ fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies()
 /// Regression: a deletion whose row came in time passed for an operator's, although its message had died with its node.
 #[test]
 fn a_subscriber_hears_of_a_deletion_whose_node_has_restarted_before_the_message_left() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
     retain(world, 0, "valve", "open", 1);
     let mut publisher = world.connect(0, clean(""), &[]);
@@ -191,7 +190,7 @@ fn fill_disk(world: &mut World, at: usize) {
 /// Regression: the store had refused the value, so its deletion changed nothing there, and nobody told the subscriber.
 #[test]
 fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
     fill_disk(world, 1);
     retain(world, 0, "valve", "open", 1);
@@ -206,7 +205,7 @@ fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
 /// Regression: a new topic got no row at a full disk, so nothing told that its subscriber had a value.
 #[test]
 fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
     fill_disk(world, 1);
     world.cut_off(0);
@@ -223,7 +222,7 @@ fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
 #[test]
 fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value() {
     for is_clock_set_in_cut in [false, true] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         world.run(2 * SECOND);
         world.cut_power(1);
         world.run(20 * SECOND);
@@ -257,7 +256,7 @@ fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value(
 #[test]
 fn a_box_that_boots_hours_ahead_ends_no_session() {
     const HOUR_MS: i64 = 3600 * 1000;
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let connect = || clean("away").clean(false).session_expiry(3600);
     drop(world.connect(1, connect(), &[("valve", 1)]));
     world.run(2 * SECOND);
@@ -280,7 +279,7 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
 #[test]
 fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
     const DAY_S: u64 = 24 * 3600;
-    let world = &mut World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Devices].into(), Observers::default());
+    let world = &mut World::start_with(0, 2, [Workload::Devices].into(), Observers::default());
     let definition = json!({"group_expiry_ms": DAY_S * 1000});
     world.command(0, "queue", &json!({"command": "createQueue", "name": "jobs", "definition": definition}));
     drop(world.connect(1, clean(""), &[("$share/idle/$queue/jobs", 1)]));
@@ -306,7 +305,7 @@ fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
 #[test]
 fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
     for has_battery in [true, false] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
         retain(world, 1, "state", "online", 1);
         world.run(2 * SECOND);
@@ -329,7 +328,7 @@ fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
 /// Regression: a node without a message for the topic acknowledged from memory, and its restart brought the value back.
 #[test]
 fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     fill_disk(world, 1);
     retain(world, 0, "valve", "open", 1);
     world.cut_off(0);
@@ -342,7 +341,7 @@ fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {
 
 #[test]
 fn a_new_subscriber_gets_a_fresh_retained_value_once() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     world.connect(1, persistent("archive"), &[("valve", 1)]).send(&wire::disconnect());
     retain(world, 0, "valve", "open", 1);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
@@ -351,7 +350,7 @@ fn a_new_subscriber_gets_a_fresh_retained_value_once() {
 
 #[test]
 fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     world.connect(1, persistent("panel"), &[("valve", 1)]).send(&wire::disconnect());
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -366,7 +365,7 @@ fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
 
 #[test]
 fn a_merge_without_a_conflict_repeats_nothing() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let subscribers = [clean("clean"), persistent("persistent")].map(|one| world.connect(1, one, &[("valve", 1)]));
     let _viewer = world.connect(1, clean(""), &[("picture", 1)]);
     world.cut_off(0);
@@ -384,7 +383,7 @@ fn a_merge_without_a_conflict_repeats_nothing() {
 
 #[test]
 fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let subscribers = [0, 1].map(|at| world.connect(at, clean(""), &[("level", 1)]));
     world.machines[0].disk.set_fault(Some(FULL));
     for text in ["1", "2", "3"] {
@@ -399,7 +398,7 @@ fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
 #[test]
 fn a_connected_device_is_online_after_a_slow_merge() {
     for fault in [None, Some(FULL)] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
         retain(world, 1, "state", "online", 1);
         let mut watcher = world.connect(0, clean(""), &[("state", 1)]);
@@ -416,7 +415,7 @@ fn a_connected_device_is_online_after_a_slow_merge() {
 /// Regression: the full disk still had the will of the first cut, so that the second one seemed to replace nothing.
 #[test]
 fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut device = world.connect(0, clean("pump").will(Will::new("status", b"offline").retain()), &[]);
     device.send(&wire::publish(Version::V5, "status", b"online").retain().build());
     for is_first in [true, false] {
@@ -439,7 +438,7 @@ fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
 #[test]
 fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
     for first_node in [0, 1] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let connect = clean("brief").clean(false).session_expiry(5);
         let mut client = world.connect(first_node, connect.clone(), &[("orders", 1)]);
         world.cut_off(0);
@@ -459,7 +458,7 @@ fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
 /// Regression: the client's node took the session back, but not its subscriptions, which stayed deleted.
 #[test]
 fn a_connected_client_keeps_its_subscriptions_if_another_node_has_ended_its_session() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     // The member of a share group gets no grace after its expiry.
     let mut client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1), ("$share/g/jobs", 1)]);
     world.machines[1].process.as_mut().unwrap().fall_asleep();
@@ -484,7 +483,7 @@ fn the_expired_session_of_a_dead_node_ends_all_the_same() {
         assert!(matches!(world.until("a CONNACK", |_| client.next()), Packet::Connack { session_present: false, .. }));
     };
     for event in [an_hour_passes, the_node_is_forgotten, the_client_returns] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let _client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1)]);
         world.cut_power(1);
         world.run(10 * SECOND);
@@ -509,7 +508,7 @@ fn publish_numbers(world: &mut World, numbers: std::ops::Range<u16>) {
 /// Returns two nodes whose merge a second cut has interrupted, and a subscriber at node 1 with the messages so far.
 /// Node 1 has the first of the messages 0 to 199, and the messages 200 to 202 that were published after the first cut.
 fn interrupted_merge() -> (World, Connection, Vec<String>) {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut world = World::start(0, 2);
     let mut subscriber = world.connect(1, persistent("historian"), &[("meter", 1)]);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -569,7 +568,7 @@ fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge(
 /// Regression: the leader had taken later messages first, and could sort them only with two more copies elsewhere.
 #[test]
 fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     drop(world.connect(1, persistent("historian"), &[("meter", 1)]));
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -600,7 +599,7 @@ fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
 #[test]
 fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
     for (awake, cut) in (1..=4).flat_map(|awake| [150, 157, 164].map(|cut| (awake, cut))) {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let mut display = world.connect(0, persistent("display"), &[("count", 1)]);
         let mut counter = world.connect(1, wire::connect(Version::V5, ""), &[]);
         let mut sent = 0;
@@ -634,7 +633,7 @@ fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
 /// Regression: a box without a battery clock started during the cut, and dated the SUBSCRIBE before the UNSUBSCRIBE.
 #[test]
 fn a_subscription_at_a_box_that_has_started_in_1970_replaces_an_earlier_unsubscription() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut van = world.connect(0, persistent("van"), &[("orders", 1)]);
     world.run(5 * SECOND);
     world.cut_off(1);

@@ -11,12 +11,12 @@ mod logs;
 mod merges;
 mod outages;
 mod placement;
+mod restarts;
 mod results;
 mod schedules;
 mod sickness;
 mod stubs;
 mod take_overs;
-mod upgrade;
 mod wills;
 mod workers;
 
@@ -33,13 +33,13 @@ use crate::{
 
 /// Runs a script for each seed, with two and three nodes in turn. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N`
 /// one. With `PRIMER_LOG`, the log lines of the brokers are printed.
-fn simulate(usual_seeds: u64, level: u32, script: fn(&mut World)) {
+fn simulate(usual_seeds: u64, script: fn(&mut World)) {
     let all = 0..number_from("PRIMER_SEEDS").unwrap_or(usual_seeds);
     for seed in number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
         let observers = Observers::default();
         let subscriber = story::subscriber(&observers.time, TestWriter::new);
         let _logging = std::env::var_os("PRIMER_LOG").map(|_| tracing::subscriber::set_default(subscriber));
-        script(&mut World::start_with(seed, &vec![level; 2 + seed as usize % 2], USUAL_WORKLOADS.into(), observers));
+        script(&mut World::start_with(seed, 2 + seed as usize % 2, USUAL_WORKLOADS.into(), observers));
     }
 }
 

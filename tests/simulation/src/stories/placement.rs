@@ -4,7 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use primer::{
     Browse, Copies, Definition, GroupOptions, Message, Node, Queue,
-    cluster::{FEATURE_LEVEL, UnderReplicated},
+    cluster::UnderReplicated,
     error::{PushError, QueueError, Refused},
     info::QueueInfo,
 };
@@ -17,15 +17,15 @@ pub(super) const JOBS: &str = "jobs";
 /// Time after which each node has the copies that it should have, and no others.
 const SETTLED: u64 = 20 * SECOND;
 
-pub(super) fn cluster_with(seed: u64, levels: &[u32], definition: Definition) -> World {
-    let mut world = World::start_with(seed, levels, [].into(), Observers::default());
+pub(super) fn cluster_with(seed: u64, nodes: usize, definition: Definition) -> World {
+    let mut world = World::start_with(seed, nodes, [].into(), Observers::default());
     world.with(0, |node| node.create_queue(JOBS, definition).unwrap());
     world.run(SECOND);
     world
 }
 
 fn five_nodes(definition: Definition) -> World {
-    cluster_with(0, &[FEATURE_LEVEL; 5], definition)
+    cluster_with(0, 5, definition)
 }
 
 /// Runs a task with the queue at a node, and waits for its result.
@@ -97,20 +97,18 @@ fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
 #[test]
 fn the_holders_are_in_two_zones() {
     for seed in [3, 7, 11, 15] {
-        let (holders, _) = holders_and_others(&cluster_with(seed, &[FEATURE_LEVEL; 6], Definition::default()));
+        let (holders, _) = holders_and_others(&cluster_with(seed, 6, Definition::default()));
         assert_eq!((holders.len(), (holders[0] + holders[1]) % 2), (2, 1), "seed {seed}");
     }
 }
 
 #[test]
-fn every_node_holds_a_queue_on_request_or_beside_an_older_version() {
+fn every_node_holds_a_queue_on_request() {
     let everywhere = Definition { copies: Some(Copies::All), ..Definition::default() };
-    for (last_level, definition) in [(FEATURE_LEVEL, everywhere), (2, Definition::default())] {
-        let world = &mut cluster_with(0, &[FEATURE_LEVEL, FEATURE_LEVEL, FEATURE_LEVEL, last_level], definition);
-        push(world, 0, 0..10);
-        world.run(SETTLED);
-        assert_eq!(messages_at(world, &world.running()), [10; 4]);
-    }
+    let world = &mut cluster_with(0, 4, everywhere);
+    push(world, 0, 0..10);
+    world.run(SETTLED);
+    assert_eq!(messages_at(world, &world.running()), [10; 4]);
 }
 
 #[test]
@@ -262,7 +260,7 @@ fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
 
 #[test]
 fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
-    let world = &mut World::start_with(0, &[FEATURE_LEVEL; 3], [].into(), Observers::default());
+    let world = &mut World::start_with(0, 3, [].into(), Observers::default());
     let names = || (0..40).map(|number| format!("q{number}"));
     let mut pushed = world.spawn(0, async move |node| {
         for name in names() {

@@ -1,6 +1,6 @@
 //! Transactions that turn the messages of a queue into new ones, as a rule does, while copies are short.
 
-use primer::{Definition, Message, Node, cluster::FEATURE_LEVEL};
+use primer::{Definition, Message, Node};
 
 use super::placement::{JOBS, cluster_with, drain, holders_and_others, push};
 use crate::{
@@ -40,7 +40,7 @@ struct Outage {
 
 impl Outage {
     fn new(keep_results: fn(&mut World), bandwidth: usize) -> Self {
-        let mut world = cluster_with(0, &[FEATURE_LEVEL; 2], Definition { messages_max: 100, ..Definition::default() });
+        let mut world = cluster_with(0, 2, Definition { messages_max: 100, ..Definition::default() });
         keep_results(&mut world);
         push(&mut world, 0, 0..JOB_COUNT);
         world.run(SECOND);

@@ -1,6 +1,5 @@
 //! A sick node hurts only itself: the clients of the other nodes wait once, and not with each message.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Packet, Version};
 
 use crate::{
@@ -17,7 +16,7 @@ type Illness = fn(&mut World, usize);
 
 /// Makes a node sick, and returns the steps for each PUBACK of a publisher and a subscriber at the two other nodes.
 fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 3]);
+    let mut world = World::start(0, 3);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(3 - sick, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
@@ -58,7 +57,7 @@ fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
 /// Regression: publishers at healthy nodes waited for as long as the disk hung, and the status said nothing.
 #[test]
 fn a_hung_disk_at_the_leader_of_a_session_delays_other_nodes_once() {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut world = World::start(0, 2);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
@@ -82,7 +81,7 @@ fn a_hung_disk_at_the_leader_of_a_session_delays_other_nodes_once() {
 
 #[test]
 fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut world = World::start(0, 2);
     let mut subscribers = ["tariff", "$share/g/tariff"].map(|one| world.connect(0, persistent(one), &[(one, 1)]));
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
     world.machines[0].set_disk_hangs(true);
@@ -104,7 +103,7 @@ fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
 /// A sleeping node takes nothing, and a subscriber there is owed 24 MiB.
 #[test]
 fn messages_for_a_sleeping_node_stop_at_their_users_share_of_16_mib() {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut world = World::start(0, 2);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     world.machines[1].process.as_mut().unwrap().fall_asleep();
@@ -124,7 +123,7 @@ fn messages_for_a_sleeping_node_stop_at_their_users_share_of_16_mib() {
 /// client had gone meanwhile, and messages at QoS 2 came twice.
 #[test]
 fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
-    let mut world = World::start(0, &[FEATURE_LEVEL; 2]);
+    let mut world = World::start(0, 2);
     world.connect(0, persistent("van"), &[("orders", 2)]).send(&wire::disconnect());
     world.run(SECOND);
     world.machines[0].process.as_mut().unwrap().fall_asleep();
@@ -143,7 +142,7 @@ fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
 /// Regression: the status said `connected` while publishers waited for half a minute.
 #[test]
 fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     let slow_ends = |world: &mut World| {
@@ -168,7 +167,7 @@ fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
 /// waited longer and longer, and the status said that all is well.
 #[test]
 fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     world.run(3 * SECOND);
     world.slow_down();
@@ -189,7 +188,7 @@ fn a_leader_with_a_hung_disk_fetches_no_backlog() {
     const BYTES: usize = 1_000;
     let trace = Trace::recording();
     let observers = Observers { trace: trace.clone(), ..Observers::default() };
-    let mut world = World::start_with(0, &[FEATURE_LEVEL; 2], [].into(), observers);
+    let mut world = World::start_with(0, 2, [].into(), observers);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Packet, Version, prop};
 
 use crate::{
@@ -17,7 +16,7 @@ const RETIRED: u64 = 80 * SECOND;
 
 /// Returns five nodes with a session whose client has left node 0.
 fn five_nodes() -> World {
-    let mut world = World::start_with(0, &[FEATURE_LEVEL; 5], [].into(), Observers::default());
+    let mut world = World::start_with(0, 5, [].into(), Observers::default());
     world.run(5 * SECOND);
     world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
     world.run(SECOND);
@@ -129,32 +128,30 @@ fn former_holders_become_stubs_and_go_on_with_the_order_of_their_publishers() {
     assert_eq!(receive(world, before[0]), Vec::from_iter(10..20));
 }
 
-/// A burst travels in bundles, which end where the properties differ or the bytes are too many. Older nodes take none.
+/// A burst travels in bundles, which end where the properties differ or the bytes are too many.
 #[test]
 fn the_follower_has_each_message_of_a_burst() {
-    for follower_level in [FEATURE_LEVEL, 3] {
-        let world = &mut World::start_with(0, &[FEATURE_LEVEL, follower_level], [].into(), Observers::default());
-        world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
-        let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
-        let packet = |number: u16| {
-            let width = if number > 60 { 3_000 } else { 0 };
-            let props = [prop::content_type(if number % 20 < 3 { "rare" } else { "usual" })];
-            wire::publish(Version::V5, "orders", format!("{number:0width$}").as_bytes())
-                .props(&props)
-                .qos(1, number)
-                .build()
-        };
-        publisher.send(&(1..=80).flat_map(packet).collect::<Vec<u8>>());
-        (1..=80).for_each(|_| assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0)));
-        world.cut_power(0);
-        world.run(5 * SECOND);
+    let world = &mut World::start_with(0, 2, [].into(), Observers::default());
+    world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
+    let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+    let packet = |number: u16| {
+        let width = if number > 60 { 3_000 } else { 0 };
+        let props = [prop::content_type(if number % 20 < 3 { "rare" } else { "usual" })];
+        wire::publish(Version::V5, "orders", format!("{number:0width$}").as_bytes())
+            .props(&props)
+            .qos(1, number)
+            .build()
+    };
+    publisher.send(&(1..=80).flat_map(packet).collect::<Vec<u8>>());
+    (1..=80).for_each(|_| assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0)));
+    world.cut_power(0);
+    world.run(5 * SECOND);
 
-        let mut pump = world.connect(1, persistent(PUMP), &[]);
-        for number in 1..=80_u16 {
-            let Packet::Publish(message) = world.until("a message", |_| pump.next()) else { panic!("no message") };
-            let is_rare = message.props.contains(&prop::content_type("rare"));
-            assert_eq!((message.text().parse(), is_rare), (Ok(number), number % 20 < 3));
-            pump.send(&wire::puback(message.pid.unwrap()));
-        }
+    let mut pump = world.connect(1, persistent(PUMP), &[]);
+    for number in 1..=80_u16 {
+        let Packet::Publish(message) = world.until("a message", |_| pump.next()) else { panic!("no message") };
+        let is_rare = message.props.contains(&prop::content_type("rare"));
+        assert_eq!((message.text().parse(), is_rare), (Ok(number), number % 20 < 3));
+        pump.send(&wire::puback(message.pid.unwrap()));
     }
 }

@@ -1,6 +1,5 @@
 //! One node at a time fails under load. Nothing that was acknowledged may be lost, and nothing at QoS 2 comes twice.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire;
 
 use super::{check, simulate};
@@ -27,7 +26,7 @@ fn cut_power(world: &mut World, load: &mut Load, at: usize) {
 /// Each box in turn dies with its disk, and an empty box takes its name. Only the copies keep a message then.
 #[test]
 fn boxes_that_are_replaced_one_after_another_lose_nothing() {
-    simulate(6, FEATURE_LEVEL, |world| {
+    simulate(6, |world| {
         let mut load = Load::begin(world);
         let first = world.any();
         for at in world.all().cycle().skip(first).take(world.machines.len()) {
@@ -49,7 +48,7 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
 /// each comes once.
 #[test]
 fn single_faults_repeat_nothing_at_qos_2() {
-    simulate(6, FEATURE_LEVEL, |world| {
+    simulate(6, |world| {
         let mut load = Load::begin(world);
         for _ in 0..4 {
             let at = world.any();

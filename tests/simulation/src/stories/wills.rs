@@ -1,6 +1,5 @@
 //! A will at QoS 1 arrives like an acknowledged message, although no client would repeat it.
 
-use primer::cluster::FEATURE_LEVEL;
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
 
 use crate::{
@@ -37,7 +36,7 @@ fn send_will_to_dead_member(world: &mut World, expiry_s: u32) {
 #[test]
 fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
     for expiry_s in EXPIRIES_S {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+        let world = &mut World::start(0, 3);
         send_will_to_dead_member(world, expiry_s);
         world.cut_power(0);
         assert!(has_will(world, 2, "member"), "with an expiry of {expiry_s} s");
@@ -48,7 +47,7 @@ fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
 #[test]
 fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
     for expiry_s in EXPIRIES_S {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         send_will_to_dead_member(world, expiry_s);
         world.cut_power_losing_unsynced(0);
         world.boot(0);
@@ -61,7 +60,7 @@ fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
 #[test]
 fn a_will_that_a_hung_disk_has_not_taken_reaches_the_log() {
     for expiry_s in EXPIRIES_S {
-        let world = &mut World::start_with(0, &[FEATURE_LEVEL; 2], [Workload::Log].into(), Observers::default());
+        let world = &mut World::start_with(0, 2, [Workload::Log].into(), Observers::default());
         let device = world.connect(1, pump(expiry_s), &[]);
         world.run(5 * SECOND);
         world.machines[1].set_disk_hangs(true);
@@ -78,7 +77,7 @@ fn a_will_that_a_hung_disk_has_not_taken_reaches_the_log() {
 /// Regression: the CONNACK had left before the will was on the disk.
 #[test]
 fn a_will_outlives_a_power_cut_right_after_its_connack() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL]);
+    let world = &mut World::start(0, 1);
     drop(world.connect(0, persistent("watcher"), &[("n/#", 1)]));
     world.run(10 * SECOND);
     let _device = world.connect(0, pump(0), &[]);
@@ -97,7 +96,7 @@ fn count_wills(world: &mut World, mut watcher: Connection) -> usize {
 #[test]
 fn a_short_silence_between_the_survivors_doubles_no_will() {
     for expiry_s in EXPIRIES_S {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+        let world = &mut World::start(0, 3);
         let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);
         let _device = world.connect(0, pump(expiry_s), &[]);
         world.run(5 * SECOND);
@@ -115,7 +114,7 @@ fn a_short_silence_between_the_survivors_doubles_no_will() {
 #[test]
 fn a_node_that_wakes_up_waits_for_late_news_about_its_wills() {
     for (expiry_s, is_back) in [(0, false), (0, true), (3600, false), (3600, true)] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);
         let device = world.connect(0, pump(expiry_s), &[]);
         world.run(5 * SECOND);

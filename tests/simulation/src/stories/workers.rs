@@ -1,6 +1,6 @@
 //! Workers of a queue that come and leave, or are on two sides of a cut.
 
-use primer::{Definition, cluster::FEATURE_LEVEL};
+use primer::Definition;
 use primer_harness::wire::{self, Packet, Publish, Version};
 
 use super::header;
@@ -28,7 +28,7 @@ fn take_one_job(world: &mut World) -> String {
 /// hung up with job 3 on its way. Job 3 became a dead letter, although no program had seen it.
 #[test]
 fn a_job_that_two_leaving_workers_have_not_taken_is_no_dead_letter() {
-    let mut world = World::start(0, &[FEATURE_LEVEL]);
+    let mut world = World::start(0, 1);
     let strict = Definition { deliveries_max: 1, ..Definition::default() };
     world.with(0, |node| node.create_queue("strict", strict).unwrap());
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -61,7 +61,7 @@ fn work(world: &mut World, at: usize, expected: &[(&str, Option<&str>)]) {
 /// Regression: while one node was dead, a cut between the others marked no job from after that death.
 #[test]
 fn jobs_carry_an_attempt_in_a_cut_after_the_death_of_a_third_node() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 3]);
+    let world = &mut World::start(0, 3);
     push(world, 0, "first");
     work(world, 0, &[("first", None)]);
     world.cut_power(2);
@@ -77,7 +77,7 @@ fn jobs_carry_an_attempt_in_a_cut_after_the_death_of_a_third_node() {
 /// Regression: a job that a worker on the other side of a cut had got as well looked like a first delivery.
 #[test]
 fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
-    let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+    let world = &mut World::start(0, 2);
     push(world, 0, "first");
     work(world, 0, &[("first", None)]);
     push(world, 0, "before");
@@ -98,7 +98,7 @@ fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
 #[test]
 fn a_job_that_a_damaged_disk_has_lost_keeps_its_place() {
     for damaged in [0, 1] {
-        let world = &mut World::start(0, &[FEATURE_LEVEL; 2]);
+        let world = &mut World::start(0, 2);
         world.with(0, |node| node.create_queue("strict", Definition::default()).unwrap());
         let jobs = ["first job", "second job", "third job"];
         for job in jobs {

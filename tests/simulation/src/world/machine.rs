@@ -34,7 +34,6 @@ pub(crate) struct Machine {
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
     pub(crate) clock: WallClock,
-    pub(crate) level: u32,
     /// Policy for too few copies, from the next start on.
     pub(crate) short: UnderReplicated,
     /// Users and their rights, from the next start on; `None` lets everybody do everything.
@@ -60,14 +59,13 @@ pub(crate) struct Process {
 }
 
 impl Machine {
-    pub(crate) fn new(seed: u64, name: String, level: u32, time: &Time) -> Self {
+    pub(crate) fn new(seed: u64, name: String, time: &Time) -> Self {
         let mut machine = Self {
             dice: Dice::new(seed, &name),
             name,
             id: NodeId(0),
             disk: SimDisk::new(),
             clock: WallClock::new(time.clone()),
-            level,
             short: UnderReplicated::Accept,
             access: None,
             is_in_service: true,

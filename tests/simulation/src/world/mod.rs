@@ -90,13 +90,13 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Starts a machine for each feature level, with the workloads of scripts, and waits until the cluster is whole.
-    pub(crate) fn start(seed: u64, levels: &[u32]) -> Self {
-        Self::start_with(seed, levels, USUAL_WORKLOADS.into(), Observers::default())
+    /// Starts the machines with the workloads of scripts, and waits until the cluster is whole.
+    pub(crate) fn start(seed: u64, nodes: usize) -> Self {
+        Self::start_with(seed, nodes, USUAL_WORKLOADS.into(), Observers::default())
     }
 
-    pub(crate) fn start_with(seed: u64, levels: &[u32], workloads: Workloads, observers: Observers) -> Self {
-        let machine = |name, level| Machine::new(seed, name, level, &observers.time);
+    pub(crate) fn start_with(seed: u64, nodes: usize, workloads: Workloads, observers: Observers) -> Self {
+        let machine = |name| Machine::new(seed, name, &observers.time);
         let network = Network::new(Dice::new(seed, "network"), observers.trace.clone());
         let mut world = Self {
             seed,
@@ -104,9 +104,9 @@ impl World {
             steps: 0,
             workloads,
             dice: Dice::new(seed, "script"),
-            machines: levels.iter().enumerate().map(|(at, level)| machine(format!("node{at}"), *level)).collect(),
+            machines: (0..nodes).map(|at| machine(format!("node{at}"))).collect(),
             network: Arc::new(Mutex::new(network)),
-            remote: machine("remote".to_owned(), 0),
+            remote: machine("remote".to_owned()),
             observers,
             story: Vec::new(),
         };
@@ -201,7 +201,6 @@ impl World {
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
                 redundancy: cluster::Redundancy { short: machine.short, ..Default::default() },
-                feature_level: Some(machine.level),
                 ..Default::default()
             },
             workloads: &self.workloads,
@@ -220,7 +219,7 @@ impl World {
     /// Starts one more node, and returns its number.
     pub(crate) fn add_machine(&mut self) -> usize {
         let at = self.machines.len();
-        self.machines.push(Machine::new(self.seed, format!("node{at}"), cluster::FEATURE_LEVEL, &self.observers.time));
+        self.machines.push(Machine::new(self.seed, format!("node{at}"), &self.observers.time));
         self.boot(at);
         at
     }

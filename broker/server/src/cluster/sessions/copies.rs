@@ -53,7 +53,7 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
         // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
         let may_refuse =
             || all.iter().any(|one| one.is_first) || batch.short(burst.first().topic) == UnderReplicated::Reject;
-        let is_bundled = end - start > 1 && !may_refuse() && takes_bundles(&hub, node);
+        let is_bundled = end - start > 1 && !may_refuse();
         let mut index = start;
         while index < end {
             let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
@@ -67,10 +67,6 @@ pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answe
             index += count;
         }
     }
-}
-
-fn takes_bundles(hub: &Hub, node: NodeId) -> bool {
-    hub.replication.membership().members().iter().any(|member| member.candidate.node == node && member.takes_bundles)
 }
 
 /// Returns the number of publications in the bundle that begins with the first of `indexes`, and the further payloads.

@@ -15,7 +15,7 @@ use crate::{
 
 /// Error of a drain that has run out of time.
 pub(crate) const NOT_DRAINED: &str = "the other nodes do not have all messages of this node yet, and it \
-    goes on draining: look for full or old nodes in `primer cluster status`, then run the command again, or \
+    goes on draining: look for full nodes in `primer cluster status`, then run the command again, or \
     `primer cluster resume`";
 
 /// Returns true if another node answers and is not draining.

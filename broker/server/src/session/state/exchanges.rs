@@ -88,7 +88,7 @@ impl SessionState {
     }
 
     /// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
-    /// because the client may hold some from an older build or from a node that has lost its disk.
+    /// because the client may hold some from a node that has lost its disk.
     pub(crate) fn adopt_exchanges(&mut self, hub: &Hub) {
         let own_orphans = self.orphans();
         if let Some(later) = self.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {

@@ -126,7 +126,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns false while all nodes are silent that should hold the queue. They may have messages that nobody here
     /// knows of.
     pub(super) fn reaches_holder(&self, membership: &Membership) -> bool {
-        membership.reaches_holder(&self.name, self.holders.max(self.view.copies))
+        membership.reaches_holder(&self.name, self.holders)
     }
 
     /// Returns true while consumers hold messages that the local node has dispatched, or messages move to another

@@ -87,13 +87,13 @@ async fn get(node: Node, GetLog { name }: GetLog) -> Outcome<LogInfo> {
 }
 
 async fn create(node: Node, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
-    let definition = definition.unwrap_or_default().apply(&LogDefinition::default(), &[])?;
+    let definition = definition.unwrap_or_default().apply(&LogDefinition::default())?;
     node.create_log(&name, definition).await?;
     info(&node, &name).await
 }
 
 async fn update(node: Node, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
-    let definition = definition.apply(&info(&node, &name).await?.definition, &[])?;
+    let definition = definition.apply(&info(&node, &name).await?.definition)?;
     node.log(&name)?.redefine(&definition).await?;
     info(&node, &name).await
 }

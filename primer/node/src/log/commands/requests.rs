@@ -131,7 +131,6 @@ pub struct ReadRecords {
     #[serde(default)]
     pub last: bool,
     /// `earliest`, `latest`, or `provisional` of the page before: the records of the outbox follow the end of the log.
-    #[serde(skip_serializing_if = "Option::is_none")] // older brokers refuse the field
     pub provisional: Option<String>,
 }
 

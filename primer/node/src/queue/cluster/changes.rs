@@ -102,7 +102,7 @@ impl QueueState {
 
     /// Returns the number of nodes that should hold all messages.
     fn holders(&self, inner: &Inner) -> usize {
-        if self.definition.copies == Some(Copies::All) { usize::MAX } else { self.redundancy(inner).copies }
+        if self.definition.copies == Some(Copies::All) { usize::MAX } else { self.redundancy(inner).copies.max(1) }
     }
 
     /// Returns the ID for a message of a local publisher; `None` without a replica.
