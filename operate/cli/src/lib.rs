@@ -4,8 +4,6 @@
 
 mod access;
 mod backup;
-#[cfg(feature = "tools")]
-mod bench;
 mod bridge;
 #[cfg(feature = "tools")]
 mod clients;
@@ -119,9 +117,6 @@ enum Command {
     Acl(Box<access::Acl>),
     /// Add, change and remove users in a password file. Takes the options of mosquitto_passwd.
     Passwd(passwd::Passwd),
-    /// Measure the throughput, latency and resource use of brokers.
-    #[cfg(feature = "tools")]
-    Bench(Box<bench::Bench>),
     /// Print the completion script for a shell.
     #[cfg(feature = "tools")]
     Completions(clients::Completions),
@@ -183,8 +178,6 @@ pub fn run() -> ExitCode {
         Command::User(what) => control::unless_unread(access::user(&what).map(|()| ExitCode::SUCCESS)),
         Command::Acl(what) => control::unless_unread(access::acl(&what).map(|()| ExitCode::SUCCESS)),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
-        #[cfg(feature = "tools")]
-        Command::Bench(arguments) => bench::run(*arguments),
         #[cfg(feature = "tools")]
         Command::Completions(arguments) => clients::complete(&arguments, program()),
         #[cfg(feature = "tools")]

@@ -19,7 +19,20 @@ use anyhow::{Context, Result, bail};
 /// Panics if the program is not found and cannot be built.
 #[must_use]
 pub fn command() -> Command {
-    let mut command = Command::new(primer());
+    without_settings(primer())
+}
+
+/// Returns a command for `primer-bench`, which has to be in the folder of `primer`.
+///
+/// # Panics
+/// Panics if the programs are not found and cannot be built.
+#[must_use]
+pub fn bench() -> Command {
+    without_settings(&primer().with_file_name("primer-bench"))
+}
+
+fn without_settings(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PRIMER_") {
             command.env_remove(name);
@@ -47,7 +60,7 @@ fn find() -> Result<PathBuf> {
     }
     let profile_dir = profile_dir()?;
     let program = profile_dir.join(format!("primer{}", std::env::consts::EXE_SUFFIX));
-    if !is_fresh(&program) {
+    if !is_fresh(&program) || !is_fresh(&program.with_file_name("primer-bench")) {
         build(&profile_dir)?;
     }
     if !program.is_file() {
@@ -110,7 +123,8 @@ fn build(profile_dir: &Path) -> Result<()> {
     }
     let output = command
         .current_dir(workspace())
-        .args(["build", "--workspace", "--bin", "primer", "--test", "program", "--profile", profile, "--target-dir"])
+        .args(["build", "--workspace", "--bin", "primer", "--bin", "primer-bench", "--test", "program"])
+        .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
         .stdin(Stdio::null())
         .output()

@@ -1,4 +1,4 @@
-//! Tests of `primer bench bridge` with a sound bridge, and with bridges that lose and double messages.
+//! Tests of `primer-bench bridge` with a sound bridge, and with bridges that lose and double messages.
 
 use primer_harness::{peers, program};
 

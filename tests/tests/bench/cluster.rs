@@ -1,4 +1,4 @@
-//! `primer bench cluster`.
+//! `primer-bench cluster`.
 
 use primer_harness::program;
 
@@ -7,8 +7,8 @@ use serde_json::Value;
 /// With a copy at every node, five nodes would take 2.5 times the disk of two.
 #[test]
 fn five_nodes_need_little_more_disk_for_their_queues_than_two() {
-    let mut bench = program::command();
-    bench.args(["bench", "cluster", "--nodes", "2,5", "--sessions", "30", "-n", "15000", "--json", "--quiet"]);
+    let mut bench = program::bench();
+    bench.args(["cluster", "--nodes", "2,5", "--sessions", "30", "-n", "15000", "--json", "--quiet"]);
     let output = bench.output().expect("the program runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let result: Value = serde_json::from_slice(&output.stdout).expect("JSON");

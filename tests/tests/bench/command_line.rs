@@ -14,7 +14,7 @@ fn help_is_there_where_one_looks_for_it() {
         assert!(help.stdout.contains(&format!("\n  {kind} ")), "{kind}: {}", help.stdout);
         let help = bench(kind, &["--help"]);
         assert_eq!(help.code, Some(0), "{help:?}");
-        assert!(help.stdout.contains("Usage: primer bench"), "{help:?}");
+        assert!(help.stdout.contains("Usage: primer-bench"), "{help:?}");
     }
     let help = bench("p2p --help", &[]);
     for option in ["-h, --host", "-p, --port", "-c, --count", "-i, --interval", "-I, --interval-of-msg", "-t, --topic"]

@@ -1,4 +1,4 @@
-//! Tests of `primer bench compare` with brokers given by name and by command.
+//! Tests of `primer-bench compare` with brokers given by name and by command.
 
 use primer_harness::{ScratchDir, peers, program};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Tests of `primer bench crash` with brokers that keep acknowledged messages and brokers that lose them.
+//! Tests of `primer-bench crash` with brokers that keep acknowledged messages and brokers that lose them.
 
 use primer_harness::{peers, program};
 use serde_json::Value;

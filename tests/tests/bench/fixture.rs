@@ -1,4 +1,4 @@
-//! Runs `primer bench` as a process with a time limit.
+//! Runs `primer-bench` as a process with a time limit.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Maximum time of a run. Some runs wait 5 s for messages that never arrive.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-/// Running `primer bench` process.
+/// Running `primer-bench` process.
 pub(crate) struct Running {
     child: Child,
     stdout: Option<JoinHandle<String>>,
@@ -28,17 +28,17 @@ pub(crate) struct Ran {
     words: String,
 }
 
-/// Runs `primer bench` with the words of the first argument, followed by the further arguments.
+/// Runs `primer-bench` with the words of the first argument, followed by the further arguments.
 #[track_caller]
 pub(crate) fn bench(words: &str, more: &[&str]) -> Ran {
     start(words, more).end()
 }
 
-/// Starts `primer bench`.
+/// Starts `primer-bench`.
 #[track_caller]
 pub(crate) fn start(words: &str, more: &[&str]) -> Running {
-    let mut command = program::command();
-    command.arg("bench").args(words.split_ascii_whitespace()).args(more);
+    let mut command = program::bench();
+    command.args(words.split_ascii_whitespace()).args(more);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the program starts");
     let stdout = child.stdout.take().map(read_all);
@@ -70,7 +70,7 @@ impl Running {
             if let Some(status) = self.child.try_wait().expect("the state of the program") {
                 break status;
             }
-            assert!(Instant::now() < deadline, "`primer bench {}` still runs after {RUN_MAX:?}", self.words);
+            assert!(Instant::now() < deadline, "`primer-bench {}` still runs after {RUN_MAX:?}", self.words);
             thread::sleep(Duration::from_millis(5));
         };
         let mut text = |pipe: fn(&mut Self) -> &mut Option<JoinHandle<String>>| {

@@ -1,4 +1,4 @@
-//! Tests of `primer bench` against Primer, against faulty brokers, and with two brokers side by side.
+//! Tests of `primer-bench` against Primer, against faulty brokers, and with two brokers side by side.
 //!
 //! The loads are small and short. The tests check only lower bounds of times, because everything takes
 //! longer on a busy machine.

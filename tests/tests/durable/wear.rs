@@ -224,8 +224,8 @@ fn gathering_does_not_slow_down_a_pipelined_publisher() {
 #[test]
 fn the_benchmark_counts_at_the_block_device_and_finds_primer_at_the_floor() {
     let Some(card) = Mount::card() else { return };
-    let mut bench = program::command();
-    bench.args(["bench", "wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);
+    let mut bench = program::bench();
+    bench.args(["wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);
     let output = bench.arg(card.path()).output().expect("the benchmark runs");
     assert!(output.status.success(), "{output:?}");
     let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");

@@ -1,4 +1,4 @@
-//! Load generator for MQTT brokers, and comparison of brokers: the implementation of `primer bench`.
+//! Load generator for MQTT brokers, and comparison of brokers: the implementation of `primer-bench`.
 //!
 //! Loads are closed loops (a window limits the messages in flight) or open loops (messages are due at a fixed rate
 //! regardless of the broker, and latency counts from the due time). Every message has a sequence number. A run reports

@@ -30,7 +30,7 @@ pub struct Contestant {
 }
 
 impl Contestant {
-    /// Returns this program as `primer serve`, with only the listen address changed.
+    /// Returns Primer as `primer serve`, with only the listen address changed.
     #[must_use]
     pub fn primer(program: &Path) -> Self {
         let command = format!("exec '{}' serve --bind 127.0.0.1 -p {{port}}", program.display());
@@ -54,7 +54,7 @@ impl Contestant {
         Self { name: "mosquitto".to_owned(), command }
     }
 
-    /// Returns this program with a data directory.
+    /// Returns Primer with a data directory.
     #[must_use]
     pub fn durable_primer(program: &Path) -> Self {
         let Self { name, command } = Self::primer(program);
@@ -70,7 +70,7 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
-    /// Returns this program as the edge of [`Bridging`](crate::bridge::Bridging). The bridge has its defaults, but
+    /// Returns Primer as the edge of [`Bridging`](crate::bridge::Bridging). The bridge has its defaults, but
     /// tries to connect every second. The log has only warnings, because its lines would count as written bytes.
     #[must_use]
     pub fn bridging_primer(program: &Path) -> Self {

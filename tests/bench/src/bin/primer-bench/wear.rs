@@ -1,4 +1,4 @@
-//! Options of `primer bench wear`.
+//! Options of `primer-bench wear`.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -19,7 +19,7 @@ pub(super) struct WearArguments {
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Broker to test, with the shell command that starts it. The broker listens on {port} and keeps its data in {dir}.
-    /// `primer` (this program) and `mosquitto` (set to save after each change) need no command. Repeatable.
+    /// `primer` and `mosquitto` (set to save after each change) need no command. Repeatable.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,

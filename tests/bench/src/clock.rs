@@ -1,5 +1,5 @@
-//! Clock and timer of a run. The clock counts nanoseconds since the Unix epoch and never goes back, so `bench pub` and
-//! `bench sub` agree on the time on one machine. The timer is finer than the millisecond of `epoll_wait`.
+//! Clock and timer of a run. The clock counts nanoseconds since the Unix epoch and never goes back, so `pub` and
+//! `sub` agree on the time on one machine. The timer is finer than the millisecond of `epoll_wait`.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 

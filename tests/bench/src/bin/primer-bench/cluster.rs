@@ -1,12 +1,11 @@
-//! Options of `primer bench cluster`.
+//! Options of `primer-bench cluster`.
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Args, value_parser};
 use primer_bench::{Stop, cluster::Scaling};
 
-use super::{Telling, run_until_stopped};
+use super::{Telling, find_primer, run_until_stopped};
 
 /// Options of a measurement of clusters. The nodes run on this machine, with their data in the temporary folder.
 #[derive(Debug, Args)]
@@ -27,7 +26,7 @@ pub(super) struct ClusterArguments {
 
 pub(super) fn run(arguments: ClusterArguments) -> anyhow::Result<ExitCode> {
     let ClusterArguments { nodes, sessions, messages, telling } = arguments;
-    let program = std::env::current_exe().context("cannot find this program")?;
+    let program = find_primer()?;
     let sizes = nodes.into_iter().map(usize::from).collect();
     let stop = Stop::default();
     let scaling = Scaling { program, sizes, sessions, messages, progress: !telling.quiet, stop: stop.clone() };

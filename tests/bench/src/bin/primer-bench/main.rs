@@ -1,30 +1,35 @@
-//! `primer bench`: command line of the load generator. Options have the names that other MQTT benchmarks use.
+//! `primer-bench`: command line of the load generator. Options have the names that other MQTT benchmarks use.
 
 mod bridge;
 mod cluster;
 mod crash;
 mod wear;
 
-use std::{fmt::Display, path::Path, process::ExitCode, time::Duration};
+use std::{
+    fmt::Display,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
 use anyhow::{Context, bail};
-use clap::{ArgAction, Args, Subcommand};
+use clap::{ArgAction, Args, Parser, Subcommand};
 use primer_bench::{
     Load, Loop, Scenario, Stop,
     compare::{Comparison, Contestant, ROWS, Row},
 };
 use primer_mqtt::{Version, codec::packet::QoS};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::{
     runtime::Builder,
     signal::unix::{SignalKind, signal},
 };
 
-use crate::machine;
-
-/// Measure the throughput, latency and resource use of any MQTT broker. `primer bench KIND --help` lists the options.
-#[derive(Debug, Args)]
-pub(crate) struct Bench {
+/// Measure the throughput, latency and resource use of any MQTT broker. `primer-bench KIND --help` lists the options.
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Bench {
     #[command(subcommand)]
     kind: Kind,
 }
@@ -177,7 +182,7 @@ impl Telling {
 #[derive(Debug, Args)]
 struct CompareArguments {
     /// Broker to compare, with the shell command that starts it. {port} and {dir} (an empty directory) are replaced in
-    /// the command. `primer` (this program) and `mosquitto` need no command. Repeatable; ratios are relative to the
+    /// the command. `primer` and `mosquitto` need no command. Repeatable; ratios are relative to the
     /// first broker.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
@@ -216,7 +221,9 @@ fn milliseconds(text: &str) -> Result<f64, String> {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    match crate::units::time(text).map_err(|_| "expected seconds, such as 10 or 0.5, or a time such as 1h30m")? {
+    match primer_core::quantity::time(text)
+        .map_err(|_| "expected seconds, such as 10 or 0.5, or a time such as 1h30m")?
+    {
         time if time <= Duration::from_secs(7 * 24 * 3600) => Ok(time),
         _ => Err("expected 0 seconds to 7 days".to_owned()),
     }
@@ -233,12 +240,18 @@ fn named(text: &str, primer: fn(&Path) -> Contestant, mosquitto: fn() -> Contest
             Ok(Contestant { name: name.to_owned(), command: command.to_owned() })
         }
         (None, "mosquitto") => Ok(mosquitto()),
-        (None, "primer") => match std::env::current_exe() {
-            Ok(program) => Ok(primer(&program)),
-            Err(error) => Err(format!("cannot determine the path of this program ({error}): use primer=COMMAND")),
-        },
+        (None, "primer") => find_primer().map(|program| primer(&program)).map_err(|error| error.to_string()),
         _ => Err("expected primer, mosquitto, or NAME=COMMAND with {port} in the command".to_owned()),
     }
+}
+
+/// Returns the program `primer` in the folder of this program, or else the one on the `PATH`.
+fn find_primer() -> anyhow::Result<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("primer"));
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let on_path = std::env::split_paths(&folders).map(|folder| folder.join("primer"));
+    let found = beside.into_iter().chain(on_path).find(|program| program.is_file());
+    found.context("the program `primer` is neither beside primer-bench nor on the PATH: build or install it")
 }
 
 fn row(name: &str) -> Result<Row, String> {
@@ -248,10 +261,19 @@ fn row(name: &str) -> Result<Row, String> {
     })
 }
 
+fn main() -> ExitCode {
+    run(Bench::parse()).unwrap_or_else(|error| {
+        eprintln!("primer-bench: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
 /// Runs a benchmark. The exit code is 0 if the report is clean.
-pub(crate) fn run(bench: Bench) -> anyhow::Result<ExitCode> {
+fn run(bench: Bench) -> anyhow::Result<ExitCode> {
     // Only for the clients; the broker sets its own limit.
-    machine::raise_descriptor_limit().context("cannot raise the limit of file descriptors")?;
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("cannot raise the limit of file descriptors")?;
     let (scenario, arguments) = match bench.kind {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),

@@ -1,4 +1,4 @@
-//! Options of `primer bench crash`.
+//! Options of `primer-bench crash`.
 
 use std::process::ExitCode;
 
@@ -12,7 +12,7 @@ use super::{Telling, named, run_until_stopped, version};
 #[derive(Debug, Args)]
 pub(super) struct CrashArguments {
     /// Broker to test, with the shell command that starts it. {port} and {dir} (a directory that survives the crash)
-    /// are replaced in the command. `primer` (this program with --data) and `mosquitto` (saving after each change) need
+    /// are replaced in the command. `primer` (with --data) and `mosquitto` (saving after each change) need
     /// no command. Repeatable.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]

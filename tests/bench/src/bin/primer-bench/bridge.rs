@@ -1,4 +1,4 @@
-//! Options of `primer bench bridge`.
+//! Options of `primer-bench bridge`.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -15,7 +15,7 @@ use super::{Telling, named, run_until_stopped, seconds};
 #[derive(Debug, Args)]
 pub(super) struct BridgeArguments {
     /// Edge to test, with the shell command that starts it. The edge listens on {port}, bridges `bench/#` at QoS 1 to
-    /// port {remote} of 127.0.0.1, and keeps its data in {dir} if {durable} is `true`. `primer` (this program) and
+    /// port {remote} of 127.0.0.1, and keeps its data in {dir} if {durable} is `true`. `primer` and
     /// `mosquitto` need no command. Repeatable; ratios are relative to the first edge.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
