@@ -14,9 +14,6 @@ use toml::de::{DeArray, DeInteger, DeValue};
 
 use crate::value::{Address, Value, quoted};
 
-/// Largest bound of a time that is shown, in milliseconds. Larger bounds come from the protocol and help no reader.
-const TIME_MS_SHOWN_MAX: u64 = 366 * 86_400_000;
-
 /// File type that must exist at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
@@ -205,23 +202,6 @@ impl Kind {
             Self::Users => "a list of users, each with a name and a password: [\"NAME:PASSWORD\"]".to_owned(),
             Self::Certificates => "a list of certificates: [{ certfile = \"FILE\", keyfile = \"FILE\" }]".to_owned(),
             Self::Mode => "rights as for chmod: \"0660\"".to_owned(),
-        }
-    }
-
-    /// Returns the allowed values in a few words, for a file that already has examples.
-    pub(crate) fn bounds(&self) -> Option<String> {
-        match self {
-            Self::Integer(min, u64::MAX) => Some(format!("{} or more", count_text(*min))),
-            Self::Integer(min, max) => Some(format!("{} to {}", count_text(*min), count_text(*max))),
-            Self::Size(0, _) => None,
-            Self::Size(min, u64::MAX) => Some(format!("{} or more", size_text(*min))),
-            Self::Size(min, max) => Some(format!("{} to {} bytes", count_text(*min), count_text(*max))),
-            Self::Time(min, max, _) if *max <= TIME_MS_SHOWN_MAX => {
-                let [min, max] = [min, max].map(|ms| time_text(Duration::from_millis(*ms)));
-                Some(format!("{min} to {max}"))
-            }
-            Self::Choice(_) => Some(self.allowed()),
-            _ => None,
         }
     }
 

@@ -17,7 +17,8 @@ pub mod mosquitto;
 mod nearest;
 mod problem;
 mod queues;
-pub mod sample;
+#[cfg(test)]
+mod sample_tests;
 pub mod schema;
 mod settings;
 mod value;

@@ -4,7 +4,7 @@ use crate::{draft::Draft, options::Sync, store::Shared};
 
 /// Returns the commits of a group: a single one, unless messages require commits of their own.
 pub(crate) fn commits_of(shared: &Shared, drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
-    let asks = |draft: &Draft| draft.sync.unwrap_or(shared.options.sync) == Sync::Each;
+    let asks = |draft: &Draft| draft.sync.unwrap_or(shared.options.load().sync) == Sync::Each;
     if !drafts.iter().any(asks) {
         return vec![drafts];
     }

@@ -53,7 +53,7 @@ impl Writer {
 
     fn write_to_journal(&mut self, prepared: &mut Prepared, must_sync: bool) -> std::io::Result<()> {
         if !prepared.is_empty() {
-            let interval = self.shared.options.sync_interval;
+            let interval = self.shared.options.load().sync_interval;
             let delay = if prepared.syncs_soon { self.shared.gather_time(Patience::Patient, 0) } else { interval };
             self.journal.append(prepared, self.seal, self.now + delay.min(interval))?;
         }

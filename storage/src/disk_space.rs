@@ -33,7 +33,7 @@ impl Writer {
     pub(crate) fn refuse(&mut self, drafts: &mut [Draft]) -> bool {
         let cost: u64 = drafts.iter().map(Draft::cost).sum();
         let changes_len: usize = drafts.iter().map(|draft| draft.changes_len).sum();
-        if changes_len as u64 > self.shared.options.draft_cost_max() {
+        if changes_len as u64 > self.shared.options.load().draft_cost_max() {
             tracing::error!(changes_len, "changes that no segment has room for are refused");
             drafts.iter_mut().for_each(Draft::refuse);
             return true;
@@ -42,7 +42,7 @@ impl Writer {
         if cost == 0 {
             return false;
         }
-        let is_too_large = cost > self.shared.options.draft_cost_max();
+        let is_too_large = cost > self.shared.options.load().draft_cost_max();
         let needs_next = self.stream_bytes() + cost > self.rotate_at();
         if needs_next {
             self.drop_dead();
@@ -64,11 +64,11 @@ impl Writer {
         let segments = self.shared.segments.read();
         let broken = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
         let slots = |segment: &Arc<Segment>| match segment.len().div_ceil(self.opener.len_max) {
-            _ if self.shared.options.evicts && self.is_oversized(segment) => 0,
+            _ if self.shared.options.load().evicts && self.is_oversized(segment) => 0,
             slots => slots.max(1),
         };
         let used: u64 = segments.values().map(slots).sum();
-        self.shared.options.slots().saturating_sub(used + broken as u64)
+        self.shared.options.load().slots().saturating_sub(used + broken as u64)
     }
 
     /// Returns true if the segment was created under a larger budget.
@@ -85,7 +85,7 @@ impl Writer {
     fn leave_oversized(&mut self) {
         let is_oversized = self.active.as_ref().is_some_and(|active| self.is_oversized(active));
         if is_oversized && self.retry_at.is_none() {
-            let budget_bytes = self.shared.options.budget_bytes;
+            let budget_bytes = self.shared.options.load().budget_bytes;
             match self.begin_next() {
                 Ok(()) => {
                     tracing::warn!(budget_bytes, "the files are of a larger budget: what is in them moves or goes");
@@ -166,7 +166,7 @@ impl Writer {
         self.drop_dead();
         let live = self.ledger.total();
         self.shared.stats.live_bytes.store(live.bytes, Ordering::Relaxed);
-        let usable = self.shared.options.slots().saturating_sub(SEGMENTS_RESERVED + 3) * self.rotate_at();
+        let usable = self.shared.options.load().slots().saturating_sub(SEGMENTS_RESERVED + 3) * self.rotate_at();
         let taken: u64 = self.ledger.segments().map(|number| self.ledger.cost(number)).sum();
         self.shared.stats.room_bytes.store(usable, Ordering::Relaxed);
         self.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
@@ -316,7 +316,7 @@ impl Writer {
         let is_rested = || {
             self.shared.has_freed.load(Ordering::Acquire) && asked.asked_at.is_none_or(|at| self.now >= at + ROOM_REST)
         };
-        if !self.shared.options.evicts || (below <= asked.below && !(is_answered && is_rested())) {
+        if !self.shared.options.load().evicts || (below <= asked.below && !(is_answered && is_rested())) {
             return;
         }
         // The active segment is left out, because its file stays in any case.

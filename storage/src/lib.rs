@@ -30,7 +30,6 @@ mod intervals;
 mod journal;
 mod ledger;
 pub mod limits;
-mod live;
 mod loader;
 mod manifest;
 mod message;
@@ -66,7 +65,6 @@ pub use self::{
     folder::{Disk, Folder},
     image::{Image, ImageHandle},
     intervals::Intervals,
-    live::{Live, TooManyChanges},
     loader::{Loaded, LoadedMessage, Loader, Want},
     options::{Options, Sync},
     packed::PackedMap,

@@ -195,7 +195,3 @@ pub(crate) const ROOM_REST: Duration = Duration::from_secs(1);
 
 /// Maximum number of bytes that are read of a log's label, so that a damaged file cannot use up the memory.
 pub(crate) const LABEL_BYTES_MAX: u64 = 2 << 20;
-
-/// Number of pages of a [`Live`](crate::Live), which has room for `2^pages - 1` versions: one change an hour for seven
-/// years. A version of the broker's options takes about a kilobyte.
-pub(crate) const LIVE_PAGES: usize = 16;

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
+use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
@@ -21,7 +22,6 @@ use crate::{
     intervals::Intervals,
     journal::Tail,
     limits::{GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
-    live::{Live, TooManyChanges},
     loader::{Loader, Requests},
     options::{Options, Sync},
     pending::{Pending, Urgency},
@@ -88,7 +88,7 @@ impl Health {
 /// State shared by the callers of the store and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) options: Live<Options>,
+    pub(crate) options: ArcSwap<Options>,
     pub(crate) pending: Mutex<Pending>,
     pub(crate) requests: Mutex<Requests>,
     /// Errands for the writer, one for each thread that waits. Locked under `pending`.
@@ -136,13 +136,13 @@ impl std::fmt::Debug for Companion {
 impl Shared {
     /// Returns the durability of a draft: the stricter of its own request and the store's option.
     pub(crate) fn sync_of(&self, draft: &Draft) -> Sync {
-        let usual = self.options.sync;
+        let usual = self.options.load().sync;
         draft.sync.map_or(usual, |asked| asked.max(usual))
     }
 
     pub(crate) fn new(options: Options, stats: Arc<Stats>, next_queue: u32) -> Self {
         Self {
-            options: Live::new(options),
+            options: ArcSwap::from_pointee(options),
             pending: Mutex::default(),
             requests: Mutex::default(),
             errands: Mutex::default(),
@@ -172,7 +172,7 @@ impl Shared {
     /// Returns the time for which the sync of so many messages may wait for more.
     pub(crate) fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
         let is_asked_for = patience >= Patience::Unknown && messages < GATHER_BELOW;
-        let asked = if is_asked_for { self.options.gather } else { Duration::ZERO };
+        let asked = if is_asked_for { self.options.load().gather } else { Duration::ZERO };
         let spares_budget = patience == Patience::Patient && *self.stats.wear.lock() >= Wear::Gathering;
         if spares_budget { asked.max(GATHER_WINDOW) } else { asked }
     }
@@ -377,7 +377,7 @@ impl Store {
     /// Returns true if publishers should be read more slowly.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        let soft = (PENDING_BYTES_SOFT as u64).min(self.shared.options.segment_bytes() / 2);
+        let soft = (PENDING_BYTES_SOFT as u64).min(self.shared.options.load().segment_bytes() / 2);
         self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_making_room.load(Ordering::Acquire)
     }
 
@@ -386,7 +386,7 @@ impl Store {
     #[must_use]
     pub fn draft_bytes_max(&self) -> usize {
         // A row may take twice its length in a file.
-        usize::try_from(self.shared.options.draft_cost_max() / 9 * 4).unwrap_or(usize::MAX)
+        usize::try_from(self.shared.options.load().draft_cost_max() / 9 * 4).unwrap_or(usize::MAX)
     }
 
     /// Registers a change to write along with other commits, at most once per second. Suitable for data that does not
@@ -469,23 +469,21 @@ impl Store {
 
     /// Returns the options in effect.
     #[must_use]
-    pub fn options(&self) -> &Options {
-        &self.shared.options
+    pub fn options(&self) -> Arc<Options> {
+        self.shared.options.load_full()
     }
 
     /// Changes the options for further drafts. [`Options::budget_bytes`] stays, because the lengths of the files follow
     /// from the budget.
-    ///
-    /// # Errors
-    /// The options have changed too often, and stay as they are.
-    pub fn set_options(&self, options: &Options) -> Result<(), TooManyChanges> {
-        self.shared.options.set(Options { budget_bytes: self.shared.options.budget_bytes, ..options.clone() })
+    pub fn set_options(&self, options: &Options) {
+        let budget_bytes = self.shared.options.load().budget_bytes;
+        self.shared.options.store(Arc::new(Options { budget_bytes, ..options.clone() }));
     }
 
     /// Returns [`Options::delivery_wait`].
     #[must_use]
     pub fn delivery_wait(&self) -> Duration {
-        self.shared.options.delivery_wait
+        self.shared.options.load().delivery_wait
     }
 
     /// Returns the next commit to end. A caller that waits for another publisher's message checks again after each
@@ -574,7 +572,7 @@ impl Store {
         let segments = self.shared.segments.read();
         Figures {
             file_bytes: segments.values().map(|segment| segment.len()).sum(),
-            budget_bytes: self.shared.options.budget_bytes,
+            budget_bytes: self.shared.options.load().budget_bytes,
             segments: segments.len() as u64,
             ..self.shared.stats.figures(day)
         }

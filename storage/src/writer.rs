@@ -170,7 +170,8 @@ impl Writer {
         let reserve = Reserve::open(&*opener.disk, now);
         let journal = Journal::open(&opener, tail, now);
         *shared.tail.lock() = Arc::clone(&journal.tail);
-        let wear_meter = WearMeter::new(shared.options.daily_write_budget_bytes, shared.stats.written_bytes(), now);
+        let wear_meter =
+            WearMeter::new(shared.options.load().daily_write_budget_bytes, shared.stats.written_bytes(), now);
         let mut writer = Self {
             now,
             journal,
@@ -232,7 +233,7 @@ impl Writer {
             self.shared.stats.time_commit(self.last_commit);
         }
         let stats = &self.shared.stats;
-        self.wear_meter.set_budget(self.shared.options.daily_write_budget_bytes, now);
+        self.wear_meter.set_budget(self.shared.options.load().daily_write_budget_bytes, now);
         *stats.wear.lock() = self.wear_meter.update(stats.written_bytes(), now);
         stats.set_cause(Cause::Checkpoints);
         self.limit_images();
@@ -317,7 +318,7 @@ impl Writer {
         let was_delayed = self.delayed_until.take().is_some();
         pending.wake_at = 0;
         let gather = |patience, messages| self.shared.gather_time(patience, messages);
-        let plan = pending.plan(self.now, waker, self.shared.options.delivery_wait, gather)?;
+        let plan = pending.plan(self.now, waker, self.shared.options.load().delivery_wait, gather)?;
         if was_delayed || !matches!(plan, Plan::Sync(_)) {
             return Some(plan);
         }

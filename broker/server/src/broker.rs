@@ -145,14 +145,14 @@ impl Broker {
         primer::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
-        for (pattern, definition) in &hub.options.queues {
+        for (pattern, definition) in &hub.options.load().queues {
             hub.plane.node.define(pattern, definition.clone())?;
         }
         let wills = open_journal(&hub)?;
         hub.loops.restore(&hub.plane.node);
         hub.audit.start(&hub.plane.node);
         hub.plane.node.backend().run()?;
-        for (name, definition) in &hub.options.logs {
+        for (name, definition) in &hub.options.load().logs {
             hub.plane.node.backend().define_log(name, definition.clone())?;
         }
         hub.plane.node.backend().set_frontend(Arc::new(Programs(Arc::downgrade(&hub))));
@@ -175,7 +175,7 @@ impl Broker {
             None => publish_last_wills(&hub, wills),
         }
         let front = Arc::new(Front::new(Arc::clone(&hub)));
-        set::open_first(&front, &hub.options.listeners)?;
+        set::open_first(&front, &hub.options.load().listeners)?;
         hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let watched = Arc::clone(&front);
         let tasks = vec![
@@ -418,11 +418,11 @@ impl Broker {
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
 fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
-    let Some(DataOptions { directory, store }) = &hub.options.data else {
+    let Some(DataOptions { directory, store }) = &hub.options.load().data else {
         return join(hub).map(|()| Vec::new());
     };
     let folder = || Folder::take_as_it_is(directory);
-    let disk = hub.options.ports.disk.clone().map_or_else(folder, Ok)?;
+    let disk = hub.options.load().ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
     let mut found = Found::default();
     let mut queues = FoundQueues::default();
@@ -460,7 +460,7 @@ fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
 
 /// Prepares the node for its cluster, if it has one.
 fn join(hub: &Hub) -> Result<(), StartError> {
-    cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.options.cluster.bind, source })
+    cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.options.load().cluster.bind, source })
 }
 
 /// Delivers the messages of the host program and of other nodes to MQTT subscribers.

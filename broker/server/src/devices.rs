@@ -42,8 +42,8 @@ impl DeviceHost {
 
     /// Returns the options of the broker.
     #[must_use]
-    pub fn options(&self) -> &Options {
-        &self.0.options
+    pub fn options(&self) -> Arc<Options> {
+        self.0.options.load_full()
     }
 
     /// Sets the service, with the prefixes of the topics that the service handles. Further calls have no effect.

@@ -1,7 +1,6 @@
 //! State that all connections of a broker share.
 
 use std::{
-    borrow::Cow,
     collections::BTreeMap,
     net::IpAddr,
     sync::{
@@ -12,11 +11,12 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use primer::{
     cluster::NodeId,
     frontend::{DataPlane, name},
-    journal::{Live, Report, StoredMessage, Sync},
+    journal::{Report, StoredMessage, Sync},
 };
 use primer_core::{
     address::FilterAddress,
@@ -90,11 +90,11 @@ pub(crate) enum Timer {
 /// State that all connections of a broker share.
 pub(crate) struct Hub {
     /// Options in effect, which a reload replaces. The path of a publish reads those of its `Batch`.
-    pub(crate) options: Live<Options>,
+    pub(crate) options: ArcSwap<Options>,
     /// True if the node only votes. Each publish asks, so the options are not read for it.
     pub(crate) is_witness: bool,
     /// Limits of each session's queue.
-    pub(crate) queue_bounds: Live<Arc<Bounds>>,
+    pub(crate) queue_bounds: ArcSwap<Bounds>,
     pub(crate) plane: DataPlane<Subscription, Later>,
     pub(crate) registry: Registry,
     pub(crate) counters: Counters,
@@ -166,13 +166,13 @@ impl Hub {
         secret: [u8; 32],
     ) -> Self {
         let node = DataPlane::new(&options.node);
-        let queue_bounds = Live::new(Arc::new(options.queue));
+        let queue_bounds = ArcSwap::from_pointee(options.queue);
         Self {
             loops: Arc::new(Loops::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
             replication: Replication::new(&options.cluster),
             unread_bytes_max: AtomicUsize::new(unread_bytes_max(&options)),
             is_witness: options.cluster.node.is_witness,
-            options: Live::new(options),
+            options: ArcSwap::from_pointee(options),
             queue_bounds,
             plane: node,
             registry: Registry::default(),
@@ -225,10 +225,10 @@ impl Hub {
     }
 
     /// Returns the name of this node in topics. Nodes of a cluster have the names of their machines by default.
-    pub(crate) fn node_name(&self) -> Cow<'_, str> {
+    pub(crate) fn node_name(&self) -> String {
         match self.plane.node.cluster() {
-            Some(cluster) => Cow::Owned(cluster.name().replace(['/', '+', '#'], "_")),
-            None => Cow::Borrowed(&self.options.node_name),
+            Some(cluster) => cluster.name().replace(['/', '+', '#'], "_"),
+            None => self.options.load().node_name.clone(),
         }
     }
 
@@ -320,7 +320,8 @@ impl Hub {
 
     /// Returns the durability that the options set for a topic, if any.
     pub(crate) fn sync_of(&self, topic: &str) -> Option<Sync> {
-        let rules = self.options.durability.iter();
+        let options = self.options.load();
+        let rules = options.durability.iter();
         rules.filter(|(filter, _)| primer_core::topic::matches(filter, topic)).map(|(_, sync)| *sync).max()
     }
 
@@ -357,7 +358,7 @@ impl Hub {
 
     /// Counts a change of limits or listeners that is in effect, and wakes the connections, which then follow it.
     pub(crate) fn note_reload(&self) {
-        self.unread_bytes_max.fetch_max(unread_bytes_max(&self.options), Ordering::Relaxed);
+        self.unread_bytes_max.fetch_max(unread_bytes_max(&self.options.load()), Ordering::Relaxed);
         self.reloads.fetch_add(1, Ordering::SeqCst);
         for session in self.registry.all().iter().filter(|session| session.is_online()) {
             session.lock().wake();
@@ -372,19 +373,19 @@ impl Hub {
 
     /// Returns the reason code for a client that is not authorised.
     pub(crate) fn denial(&self) -> ReasonCode {
-        if self.options.reveals_denials { ReasonCode::NOT_AUTHORIZED } else { ReasonCode::UNSPECIFIED_ERROR }
+        if self.options.load().reveals_denials { ReasonCode::NOT_AUTHORIZED } else { ReasonCode::UNSPECIFIED_ERROR }
     }
 
     /// Returns true if a denied publish to the topic is dropped for clients whose protocol has no reason code for a
     /// refusal. The state messages of bridges are always dropped, as in mosquitto: few ACL files have a rule for these
     /// messages, and the bridge carries everything else.
     pub(crate) fn drops_denied(&self, topic: &str) -> bool {
-        self.options.drops_denied || access::is_of_bridges(topic)
+        self.options.load().drops_denied || access::is_of_bridges(topic)
     }
 
     /// Returns the queue or the log that a filter names; `None` for a filter of topics.
     pub(crate) fn address_of<'f>(&self, filter: &'f str) -> Option<FilterAddress<'f>> {
-        FilterAddress::of(filter, self.options.dialect)
+        FilterAddress::of(filter, self.options.load().dialect)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use primer::journal::TooManyChanges;
-
 use crate::{
     cluster::ClusterOptions,
     front::Front,
@@ -28,9 +26,6 @@ pub enum LimitsError {
         /// The refused limit.
         limit_bytes: usize,
     },
-    /// The limits have changed too often.
-    #[error(transparent)]
-    Changes(#[from] TooManyChanges),
 }
 
 /// Returns the lowest limit under which the budget is not short, so that no party has to give up messages.
@@ -46,12 +41,11 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
     if limit_bytes < hub.plane.budget.limit() && limit_bytes < least_limit(used_bytes) {
         return Err(LimitsError::Memory { used_bytes, limit_bytes });
     }
-    hub.options.set(with_limits_of(&hub.options, wanted))?;
-    // The other values have no more versions than the options, so they have room as well.
-    let options = &*hub.options;
-    hub.queue_bounds.set(Arc::new(options.queue))?;
+    let options = Arc::new(with_limits_of(&hub.options.load(), wanted));
+    hub.options.store(Arc::clone(&options));
+    hub.queue_bounds.store(Arc::new(options.queue));
     if let Some((journal, data)) = hub.plane.journal().zip(options.data.as_ref()) {
-        journal.store().set_options(&data.store)?;
+        journal.store().set_options(&data.store);
     }
     hub.plane.budget.set_limit(limit_bytes);
     front.follow_options();
@@ -77,7 +71,7 @@ fn with_limits_of(present: &Options, wanted: Options) -> Options {
             synced_topics: wanted.cluster.synced_topics,
             ..present.cluster.clone()
         },
-        // Only the start reads these lists, and each version of the options stays in memory.
+        // Only the start reads these lists.
         listeners: Vec::new(),
         queues: Vec::new(),
         logs: Vec::new(),

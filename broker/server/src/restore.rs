@@ -20,7 +20,6 @@ use primer::{
 use primer_core::{
     backlog::{Position, Stub},
     message::Message,
-    text,
 };
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
@@ -125,11 +124,11 @@ impl Found {
             if newest.get(&known.name) != Some(&queue) {
                 // The client had begun a new session while the messages of this session were being handed on. The
                 // handover continues.
-                let session = hub.registry.create(&hub.queue_bounds, &Arc::from(client_id));
+                let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
                 leftovers.push((Durable::new(queue, &session), stubs));
                 continue;
             }
-            let session = hub.registry.create(&hub.queue_bounds, &Arc::from(client_id));
+            let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
             let is_over = self.restore_session(hub, journal, &session, queue, known, &stubs);
             if is_over {
                 ended.push(session);

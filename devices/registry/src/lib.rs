@@ -64,11 +64,8 @@ impl DeviceRegistry {
 
     /// Changes [`RegistryOptions::remembered_max`] and [`RegistryOptions::grace`]. The other options are fixed at the
     /// start.
-    ///
-    /// # Errors
-    /// The options have changed too often, and stay as they are.
-    pub fn set_options(&self, options: &RegistryOptions) -> Result<(), primer::journal::TooManyChanges> {
-        self.service.presences.options.set(options.clone())
+    pub fn set_options(&self, options: &RegistryOptions) {
+        self.service.presences.options.store(Arc::new(options.clone()));
     }
 
     /// Saves all changes. Call this after the last client has gone.

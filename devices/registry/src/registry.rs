@@ -113,7 +113,7 @@ impl Registry {
 
     /// Checks that the memory and the disk have room for another device.
     pub(crate) fn check_room(&self) -> Result<(), String> {
-        if self.table.bytes() >= share(self.host.options(), 4) {
+        if self.table.bytes() >= share(&self.host.options(), 4) {
             return Err("the registry has a quarter of the memory limit or the disk limit: raise the limit".to_owned());
         }
         check_disk(&self.host)

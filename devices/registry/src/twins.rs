@@ -145,7 +145,7 @@ impl Twins {
 
     /// Returns the bytes by which the twins may grow.
     pub(crate) fn room(&self) -> usize {
-        share(self.host.options(), 4).saturating_sub(self.table.bytes())
+        share(&self.host.options(), 4).saturating_sub(self.table.bytes())
     }
 
     /// Merges what other nodes have replaced without knowing it.

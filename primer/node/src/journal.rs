@@ -14,9 +14,9 @@ use primer_mesh::stall::StallDetector;
 pub use primer_storage::Disk;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Cause, Change, CommitId, Draft, Figures, Folder, Image, ImageHandle, Intervals, Live, Loaded, Move, OpenError,
-    Options, PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync,
-    Ticket, TooManyChanges, Want, Wear, Whereabouts,
+    Cause, Change, CommitId, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, Move, OpenError, Options,
+    PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync, Ticket, Want,
+    Wear, Whereabouts,
     draft::Destinations,
     folder::FolderError,
     limits::BUDGET_BYTES_MIN,

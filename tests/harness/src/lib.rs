@@ -29,6 +29,7 @@ pub mod port;
 pub mod program;
 pub mod ran;
 pub mod raw;
+pub mod scram;
 pub mod sys;
 pub mod tutorial;
 mod twin;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use primer_harness::scram::{METHOD, ScramClient};
 use primer_harness::wire::{self, Packet, auth, frame, prop};
 use primer_harness::{Broker, Client, Prop, Raw, Version};
-use primer_mqtt::auth::scram::{ClientStep, METHOD, NONCE_BYTES, ScramClient};
 
 use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, Shared, assert_closed_with, broker, unique};
 
@@ -20,10 +20,7 @@ fn guarded() -> Arc<Broker> {
 }
 
 fn scram(user: &str, password: &str) -> ScramClient {
-    let mut nonce = [7; NONCE_BYTES];
-    let number = unique("");
-    nonce[..number.len()].copy_from_slice(number.as_bytes());
-    ScramClient::new(user, password.as_bytes(), nonce)
+    ScramClient::new(user, password.as_bytes(), &unique("nonce"))
 }
 
 fn method_and(data: &[u8]) -> [Prop; 2] {
@@ -43,7 +40,7 @@ fn method(packet: &Packet) -> Option<&str> {
 
 /// Sends a CONNECT and reads the server's first AUTH, which continues the exchange.
 #[track_caller]
-fn begin(broker: &Broker, id: &str, scram: &mut ScramClient) -> (Raw, Packet) {
+fn begin(broker: &Broker, id: &str, scram: &ScramClient) -> (Raw, Packet) {
     let mut raw = Raw::connect(broker.addr());
     raw.send(&wire::connect(Version::V5, id).props(&method_and(&scram.first())).build());
     let packet = raw.recv(true);
@@ -51,23 +48,15 @@ fn begin(broker: &Broker, id: &str, scram: &mut ScramClient) -> (Raw, Packet) {
     (raw, packet)
 }
 
-#[track_caller]
-fn proof(scram: &mut ScramClient, server_first: &[u8]) -> Vec<u8> {
-    match scram.step(server_first) {
-        Ok(ClientStep::Continue(data)) => data,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// Completes the whole exchange; returns the connection and its CONNACK.
 #[track_caller]
 fn log_in(broker: &Broker, id: &str) -> (Raw, Packet) {
     let mut scram = scram("user", "pencil");
-    let (mut raw, first) = begin(broker, id, &mut scram);
-    raw.send(&auth(CONTINUE, Some(&method_and(&proof(&mut scram, &data(&first))))));
+    let (mut raw, first) = begin(broker, id, &scram);
+    raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
     let connack = raw.recv(true);
     assert!(matches!(connack, Packet::Connack { code: 0, .. }), "{connack:02x?}");
-    assert_eq!(scram.step(&data(&connack)), Ok(ClientStep::Done), "the server knows the password too");
+    assert!(scram.trusts(&data(&connack)), "the server knows the password too");
     (raw, connack)
 }
 
@@ -83,12 +72,12 @@ fn assert_ended(raw: &mut Raw, codes: &[u8]) {
 fn a_client_proves_its_password_by_scram() {
     let broker = guarded();
     let mut scram = scram("user", "pencil");
-    let (mut raw, first) = begin(&broker, &unique("scram"), &mut scram);
+    let (mut raw, first) = begin(&broker, &unique("scram"), &scram);
     assert_eq!((first.reason(), method(&first)), (Some(CONTINUE), Some(METHOD)));
-    raw.send(&auth(CONTINUE, Some(&method_and(&proof(&mut scram, &data(&first))))));
+    raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
     let connack = raw.recv(true);
     assert_eq!((connack.reason(), method(&connack)), (Some(0), Some(METHOD)));
-    assert_eq!(scram.step(&data(&connack)), Ok(ClientStep::Done));
+    assert!(scram.trusts(&data(&connack)));
     raw.expect_alive();
 }
 
@@ -112,8 +101,8 @@ fn a_failed_exchange_is_refused_in_connack() {
     let broker = guarded();
     for (user, password) in [("user", "wrong"), ("nobody", "pencil"), ("other", "pencil")] {
         let mut scram = scram(user, password);
-        let (mut raw, first) = begin(&broker, &unique("wrong"), &mut scram);
-        raw.send(&auth(CONTINUE, Some(&method_and(&proof(&mut scram, &data(&first))))));
+        let (mut raw, first) = begin(&broker, &unique("wrong"), &scram);
+        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
         let answer = raw.recv(true);
         assert!(matches!(answer, Packet::Connack { code: NOT_AUTHORIZED, .. }), "{answer:02x?}");
         raw.expect_closed();
@@ -135,14 +124,14 @@ fn another_packet_in_the_middle_of_an_exchange_is_refused() {
         |_: &[u8]| wire::publish(Version::V5, "auth/early", b"x").build(),
     ] {
         let mut scram = scram("user", "pencil");
-        let (mut raw, first) = begin(&broker, &unique("middle"), &mut scram);
-        raw.send(&make(&proof(&mut scram, &data(&first))));
+        let (mut raw, first) = begin(&broker, &unique("middle"), &scram);
+        raw.send(&make(&scram.proof(&data(&first))));
         assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80));
     }
-    let (mut raw, _) = begin(&broker, &unique("middle"), &mut scram("user", "pencil"));
+    let (mut raw, _) = begin(&broker, &unique("middle"), &scram("user", "pencil"));
     raw.send(&auth(CONTINUE, Some(&other_method)));
     assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80));
-    let (mut raw, _) = begin(&broker, &unique("middle"), &mut scram("user", "pencil"));
+    let (mut raw, _) = begin(&broker, &unique("middle"), &scram("user", "pencil"));
     raw.send(&wire::disconnect());
     assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80), "a client may leave");
 }
@@ -236,11 +225,11 @@ fn a_client_authenticates_again_while_messages_go_on() {
         assert_eq!((first.reason(), method(&first)), (Some(CONTINUE), Some(METHOD)));
         raw.send(&wire::publish(Version::V5, "auth/meanwhile", b"x").qos(1, 1).build());
         assert!(matches!(raw.recv(true), Packet::Ack { pid: 1, reason: 0x10, .. }));
-        raw.send(&auth(CONTINUE, Some(&method_and(&proof(&mut scram, &data(&first))))));
+        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
         let last = raw.recv(true);
         assert!(matches!(last, Packet::Auth { reason: 0, .. }), "{last:02x?}");
         assert_eq!(method(&last), Some(METHOD));
-        assert_eq!(scram.step(&data(&last)), Ok(ClientStep::Done));
+        assert!(scram.trusts(&data(&last)));
         raw.expect_alive();
     }
 }
@@ -264,7 +253,7 @@ fn authenticating_again_in_vain_closes_the_connection() {
         let mut scram = scram(user, password);
         raw.send(&auth(RE_AUTHENTICATE, Some(&method_and(&scram.first()))));
         let first = raw.recv(true);
-        raw.send(&auth(CONTINUE, Some(&method_and(&proof(&mut scram, &data(&first))))));
+        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
         assert_ended(&mut raw, &[NOT_AUTHORIZED]);
     }
 }

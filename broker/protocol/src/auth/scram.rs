@@ -1,6 +1,6 @@
 //! SCRAM-SHA-256 (RFC 5802, RFC 7677): authentication by proof of a password, without sending the password.
 //!
-//! The client and the server are state machines that turn a message into the next message; the constructors take the
+//! The server is a state machine that turns a message of the client into its answer; the constructor takes the
 //! random bytes. Transport of the messages (AUTH packets in MQTT 5.0, 4.12), storage of credentials and rate
 //! limiting are outside this module.
 //!
@@ -8,14 +8,12 @@
 //! User names and passwords are used as their UTF-8 bytes, which equals the result of SASLprep for ASCII. Text with
 //! several Unicode representations must have the same representation when a password is set and when it is used.
 
-mod client;
 mod credentials;
 mod message;
 mod server;
 #[cfg(test)]
 mod tests;
 
-pub use self::client::{ClientStep, ScramClient};
 pub use self::credentials::{Credentials, Decoy};
 pub use self::server::{ScramServer, ServerStep};
 
@@ -81,12 +79,6 @@ pub enum ScramError {
     /// The user does not exist, or the password is wrong; the error is the same for both.
     #[error("the proof is wrong")]
     Proof,
-    /// The server has not proven the password.
-    #[error("the server's signature is wrong")]
-    ServerSignature,
-    /// The server ended the exchange with an error (`e=`).
-    #[error("the server refused")]
-    Refused,
     /// The exchange is over, or has not started.
     #[error("a message out of order")]
     Order,

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -34,7 +34,7 @@ pub(super) async fn saved(hub: &Arc<Hub>) {
 pub(super) fn save(hub: &Hub, table: &Table) {
     let Some(directory) = directory(hub) else { return };
     for (key, name) in MARKERS {
-        if let Err(error) = set(directory, name, table.get(key).is_some()) {
+        if let Err(error) = set(&directory, name, table.get(key).is_some()) {
             tracing::warn!(%error, "cannot change the file {name} in the data directory");
         }
     }
@@ -58,9 +58,10 @@ pub(super) fn restore(hub: &Hub, table_name: &str) {
 }
 
 /// Returns the data directory, unless the host program has a disk of its own.
-fn directory(hub: &Hub) -> Option<&Path> {
-    let data = hub.options.data.as_ref().filter(|_| hub.options.ports.disk.is_none())?;
-    Some(&data.directory)
+fn directory(hub: &Hub) -> Option<PathBuf> {
+    let options = hub.options.load();
+    let data = options.data.as_ref().filter(|_| options.ports.disk.is_none())?;
+    Some(data.directory.clone())
 }
 
 fn set(directory: &Path, name: &str, is_on: bool) -> io::Result<()> {

@@ -19,7 +19,7 @@ const REFUSAL: &str = "this node has never reached the cluster that it joins, wh
 
 /// Restricts the commands, unless the operator has said otherwise.
 pub(super) fn start(hub: &Hub) {
-    if hub.options.cluster.waits_for_accounts != Some(false) {
+    if hub.options.load().cluster.waits_for_accounts != Some(false) {
         hub.plane.node.backend().restrict_commands_while_new();
     }
 }
@@ -49,7 +49,7 @@ pub(crate) async fn catch_up(hub: &Arc<Hub>) -> bool {
 /// Returns true while the node refuses clients that the accounts could refuse.
 pub(crate) fn is_waiting(hub: &Hub) -> bool {
     // A node without a data directory is new at each start, and would be of no use while the other nodes are down.
-    let waits = hub.options.cluster.waits_for_accounts.unwrap_or(hub.options.data.is_some());
+    let waits = hub.options.load().cluster.waits_for_accounts.unwrap_or(hub.options.load().data.is_some());
     hub.authenticator.guard().is_some() && hub.plane.node.backend().has_met_nobody() && waits
 }
 

@@ -64,8 +64,8 @@ impl Bridging {
 
     /// Returns the options of the broker.
     #[must_use]
-    pub fn options(&self) -> &Options {
-        &self.0.options
+    pub fn options(&self) -> Arc<Options> {
+        self.0.options.load_full()
     }
 
     /// Returns the name of this broker in marks.

@@ -54,7 +54,7 @@ fn cluster(hub: &Hub) -> Result<&Cluster, &'static str> {
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
     super::leave(&hub, cluster(&hub)?).await?;
-    Ok(Left { is_configured: hub.options.cluster.secret.is_some() })
+    Ok(Left { is_configured: hub.options.load().cluster.secret.is_some() })
 }
 
 async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError> {
@@ -129,7 +129,7 @@ async fn join(hub: Arc<Hub>, Join { join: line, with_messages }: Join) -> Result
         return Err(WOULD_REPEAT.into());
     }
     let invitation = match line {
-        Some(_) if hub.plane.node.cluster().is_none() && hub.options.cluster.secret.is_some() => {
+        Some(_) if hub.plane.node.cluster().is_none() && hub.options.load().cluster.secret.is_some() => {
             return Err(CONFIGURED.into());
         }
         Some(line) => {

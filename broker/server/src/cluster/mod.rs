@@ -54,7 +54,7 @@ pub fn is_membership_table(name: &str) -> bool {
 
 /// Returns the invitation from the options, or from an earlier command.
 pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
-    let options = &hub.options.cluster;
+    let options = &hub.options.load().cluster;
     if let Some(secret) = &options.secret {
         let seeds = if options.node.seeds.is_empty() { vec![own_address(hub)] } else { options.node.seeds.clone() };
         return Some(Invitation { secret: secret.clone(), seeds });
@@ -64,13 +64,13 @@ pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
 }
 
 fn own_address(hub: &Hub) -> String {
-    let advertised = hub.options.cluster.node.addresses.first().cloned();
-    advertised.unwrap_or_else(|| tls::own_address(hub.options.cluster.bind))
+    let advertised = hub.options.load().cluster.node.addresses.first().cloned();
+    advertised.unwrap_or_else(|| tls::own_address(hub.options.load().cluster.bind))
 }
 
 /// Returns true if the broker is in the cluster after its next start as well.
 fn is_kept(hub: &Hub) -> bool {
-    hub.options.cluster.secret.is_some() || hub.plane.journal().is_some()
+    hub.options.load().cluster.secret.is_some() || hub.plane.journal().is_some()
 }
 
 /// Sets the handlers for the requests of other brokers.
@@ -115,7 +115,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
         tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
         return Ok(());
     }
-    let transport = match &hub.options.ports.transport {
+    let transport = match &hub.options.load().ports.transport {
         Some(transport) => Arc::clone(transport),
         None => announced(listen(hub, &invitation)?),
     };
@@ -123,7 +123,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     if tls::newest_secret(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
         tracing::warn!("The secret of this cluster is a published example: run `primer cluster rotate`");
     }
-    if hub.options.cluster.is_remembered {
+    if hub.options.load().cluster.is_remembered {
         let text = invitation.to_string();
         // The next commit makes the row durable.
         let _ = hub.plane.node.table(OWN_TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
@@ -150,7 +150,7 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
             hub.audit_node(AuditKind::Refusal, node, from, "does not know the secret of the cluster");
         }
     };
-    TlsTransport::listen(&hub.plane.node, hub.options.cluster.bind, invitation.secret.clone(), Box::new(audit))
+    TlsTransport::listen(&hub.plane.node, hub.options.load().cluster.bind, invitation.secret.clone(), Box::new(audit))
 }
 
 /// Logs the address of a transport that the node is going to use.
@@ -160,7 +160,7 @@ fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
 }
 
 fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) -> Cluster {
-    let options = &hub.options.cluster;
+    let options = &hub.options.load().cluster;
     let mut node = options.node.clone();
     if node.is_witness {
         tracing::info!("This node is a witness: it votes about logs, and takes no messages");
@@ -207,9 +207,8 @@ fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String
             Err("this broker has left a cluster since its start: restart it, and try again".to_owned())
         }
         Some(_) => Err("this broker is in a cluster already: run `primer cluster leave` first".to_owned()),
-        None => {
-            listen(hub, invitation).map_err(|error| format!("cannot listen on {}: {error}", hub.options.cluster.bind))
-        }
+        None => listen(hub, invitation)
+            .map_err(|error| format!("cannot listen on {}: {error}", hub.options.load().cluster.bind)),
     }
 }
 
@@ -225,7 +224,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
-    let saved = Some(invitation.to_string()).filter(|_| hub.options.cluster.secret.is_none());
+    let saved = Some(invitation.to_string()).filter(|_| hub.options.load().cluster.secret.is_none());
     let table = hub.plane.node.table(OWN_TABLE);
     let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
     let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";

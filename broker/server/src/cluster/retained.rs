@@ -180,7 +180,7 @@ fn live_recipients(hub: &Hub, cluster: &Cluster, topic: &str) -> Vec<Recipient> 
         routes.matching(topic, |node| has_any |= node.direct().any(|(_, one)| is_among(recipient, one, qos)));
         has_any
     };
-    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.options.queue_qos0;
+    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.options.load().queue_qos0;
     Recipient::LIVE.iter().filter(|recipient| !is_queued(recipient)).filter(has_subscriber).cloned().collect()
 }
 

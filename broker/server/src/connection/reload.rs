@@ -10,7 +10,7 @@ impl<S> Connection<S> {
     pub(super) fn follow_reload(&mut self) {
         let hub = &*self.hub;
         self.reloads = hub.reloads(); // first, so that a further reload is not missed
-        let permit = hub.quotas.keep(&hub.options, &self.identity);
+        let permit = hub.quotas.keep(&hub.options.load(), &self.identity);
         let has_other_rules = self.counted.listener().has_other_rules(hub, &self.identity);
         if self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused) {
             self.session.set_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent

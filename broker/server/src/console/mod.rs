@@ -97,13 +97,13 @@ impl Console {
     /// Returns the name of the node.
     #[must_use]
     pub fn node_name(&self) -> String {
-        self.hub.node_name().into_owned()
+        self.hub.node_name()
     }
 
     /// Returns the options in effect. [`listeners`](Self::listeners) has the present listeners.
     #[must_use]
-    pub fn options(&self) -> &Options {
-        &self.hub.options
+    pub fn options(&self) -> Arc<Options> {
+        self.hub.options.load_full()
     }
 
     /// Returns true if timers have run within 30 seconds, or the broker is stopping.

@@ -83,7 +83,7 @@ impl Console {
         let session = Arc::new(SharedSession::new(
             SubscriberKey(u64::MAX),
             Arc::clone(&identity.client_id),
-            Backlog::new(Arc::clone(&hub.queue_bounds)),
+            Backlog::new(hub.queue_bounds.load_full()),
         ));
         let from =
             Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping(), bridge: None };
@@ -129,7 +129,7 @@ impl Console {
     /// Makes the checks that the codec and the session make for a client.
     fn check(&self, identity: &Identity, message: &Outgoing) -> Result<(), PublishError> {
         let Outgoing { topic, payload, qos, retain, properties, .. } = message;
-        let limits = &self.hub.options.protocol;
+        let limits = &self.hub.options.load().protocol;
         let plain = targets::undelayed(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
             (ReasonCode::TOPIC_NAME_INVALID, format!("the topic {error}"))

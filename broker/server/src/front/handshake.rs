@@ -174,7 +174,7 @@ fn judge(
         let why = "the sessions of this user, or of this address, have their share of the memory";
         return Err((ReasonCode::QUOTA_EXCEEDED, why));
     }
-    let permit = hub.quotas.admit(&hub.options, &identity);
+    let permit = hub.quotas.admit(&hub.options.load(), &identity);
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
 }
 

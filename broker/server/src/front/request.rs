@@ -116,7 +116,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
     }
     let reloads = hub.reloads();
-    let limits = hub.options.protocol.clone();
+    let limits = hub.options.load().protocol.clone();
     let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
     let client_id = match connect.client_id {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,

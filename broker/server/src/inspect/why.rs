@@ -60,7 +60,7 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
     let drops = hub.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
     Why {
         arrives,
-        node: hub.node_name().into_owned(),
+        node: hub.node_name(),
         missing: Vec::new(),
         steps: inquiry.steps,
         drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
@@ -70,7 +70,7 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
 
 /// Returns an incident with the rule behind its denial, as the rules are now.
 fn explained(hub: &Hub, entry: &Entry) -> Incident {
-    let mut incident = Incident { node: hub.node_name().into_owned(), ..entry.incident.clone() };
+    let mut incident = Incident { node: hub.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| {
             let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());

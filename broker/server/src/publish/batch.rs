@@ -9,6 +9,7 @@ mod frames;
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc, task::Waker};
 
+use arc_swap::Guard;
 use primer::{
     cluster::{
         Cluster, Confirmation, Forwarded, LinkShare, NodeId, Reach, Receivers, UnderReplicated,
@@ -51,7 +52,7 @@ pub(crate) enum RetainedChange {
 pub(crate) struct Batch<'b> {
     pub(crate) now_ms: u64,
     /// Options in effect when the batch began.
-    pub(crate) options: &'b Options,
+    pub(crate) options: Guard<Arc<Options>>,
     pub(crate) wakers: Vec<Waker>,
     pub(crate) frames: Frames,
     /// True if several subscribers get the current burst, so that encoded frames are worth keeping.
@@ -149,7 +150,7 @@ impl<'b> Batch<'b> {
     pub(crate) fn of_read(hub: &'b Hub, bytes: &'b [u8]) -> Self {
         Self {
             now_ms: hub.plane.clock.now_ms(),
-            options: &hub.options,
+            options: hub.options.load(),
             wakers: Vec::new(),
             frames: Frames::default(),
             is_shared: false,

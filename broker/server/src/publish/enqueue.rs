@@ -156,7 +156,7 @@ pub(crate) fn enqueue_delayed(
         .backend()
         .delayed_queue()
         .ok()
-        .filter(|_| hub.delayed() < hub.options.node.delayed_max)
+        .filter(|_| hub.delayed() < hub.options.load().node.delayed_max)
         .ok_or(Refused::StoreFull)?;
     let burst = Burst::one(publication);
     let given = give(

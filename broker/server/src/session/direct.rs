@@ -48,7 +48,7 @@ impl Direct {
         let state = self.session.lock();
         let is_held = state.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
         let is_there = state.is_connected() && !state.has_ended() && state.connection == self.connection;
-        is_there.then(|| !is_held && state.backlog() < self.hub.options.outbox_bytes_max / 4)
+        is_there.then(|| !is_held && state.backlog() < self.hub.options.load().outbox_bytes_max / 4)
     }
 
     /// Says whether the connection has to stay open for the answer to a change of the accounts. A connection whose end

@@ -34,7 +34,7 @@ pub(crate) fn let_go(
     let state = &mut *guard;
     session.set_online(false);
     if let Some(seconds) = session_expiry_s {
-        state.session_expiry_s = seconds.min(hub.options.protocol.session_expiry_max_s);
+        state.session_expiry_s = seconds.min(hub.options.load().protocol.session_expiry_max_s);
     }
     let leaving = match farewell {
         _ if hub.is_stopping() => Leaving::Dismissed,

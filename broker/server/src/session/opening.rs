@@ -152,7 +152,7 @@ impl Entering<'_> {
     pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, NotOpened> {
         let deadline = tokio::time::Instant::now() + LET_GO;
         loop {
-            let session = self.hub.registry.get_or_create(&self.hub.queue_bounds, &self.identity.client_id);
+            let session = self.hub.registry.get_or_create(&self.hub.queue_bounds.load(), &self.identity.client_id);
             if self.open_this(&session, deadline).await? {
                 return Ok(session);
             }

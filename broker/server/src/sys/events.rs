@@ -206,7 +206,7 @@ pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
 
 /// Returns the topic of an event; `None` if there are no events about this client.
 fn topic_of(hub: &Hub, client_id: &str, what: &str) -> Option<String> {
-    if hub.options.sys_interval.is_zero() {
+    if hub.options.load().sys_interval.is_zero() {
         return None;
     }
     // A client identifier may contain characters that a topic may not.

@@ -62,7 +62,8 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     }
     let left_aside = report.map_or(0, |report| report.left_aside);
     if left_aside > 0 {
-        let directory = hub.options.data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
+        let directory =
+            hub.options.load().data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
         alarms.push(format!(
             "{left_aside} files of an earlier start are set aside in {directory}: what is missing may have been \
              acknowledged; move or remove them when that is dealt with"
@@ -91,7 +92,7 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
 
 /// Returns the place of the store, and a remedy.
 fn figures_of(hub: &Hub, refusal: Refused) -> String {
-    let Some(data) = &hub.options.data else { return String::new() };
+    let Some(data) = &hub.options.load().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
         Refused::DiskLimit => {
@@ -106,7 +107,7 @@ fn figures_of(hub: &Hub, refusal: Refused) -> String {
 }
 
 pub(crate) fn daily_budget(hub: &Hub) -> u64 {
-    hub.options.data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
+    hub.options.load().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 
 fn is_over_budget(hub: &Hub, figures: &Figures) -> bool {

@@ -45,7 +45,7 @@ impl Sys {
     /// Returns the time of the next turn. A new interval begins with a turn.
     pub(crate) fn next(&self, hub: &Hub) -> Instant {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-        match self.last.filter(|(_, interval)| *interval == hub.options.sys_interval) {
+        match self.last.filter(|(_, interval)| *interval == hub.options.load().sys_interval) {
             Some((at, Duration::ZERO)) => at + YEAR,
             Some((at, interval)) => at + interval,
             None => self.started,
@@ -54,7 +54,7 @@ impl Sys {
 
     /// Publishes the values that have changed. If `$SYS` is turned off, removes the values, which would become stale.
     pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut Batch) {
-        let interval = hub.options.sys_interval;
+        let interval = hub.options.load().sys_interval;
         self.last = Some((Instant::now(), interval));
         if interval.is_zero() {
             for topic in std::mem::take(&mut self.published).into_keys() {
@@ -161,7 +161,7 @@ fn emqx(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
     let node = hub.node_name();
     let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
-    let mut names: Vec<String> = others.chain([node.clone().into_owned()]).collect();
+    let mut names: Vec<String> = others.chain([node.clone()]).collect();
     names.sort_unstable();
     vec![
         ("brokers".to_owned(), names.join(",")),

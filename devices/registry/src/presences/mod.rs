@@ -16,9 +16,9 @@ use std::{
     },
 };
 
+use arc_swap::ArcSwap;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::journal::Live;
 use primer::{
     Transaction,
     frontend::{KeyedTable, RetainedPage, Saving},
@@ -85,7 +85,7 @@ impl State {
 pub(crate) struct Presences {
     host: DeviceHost,
     saver: Arc<Saver>,
-    pub(crate) options: Live<RegistryOptions>,
+    pub(crate) options: ArcSwap<RegistryOptions>,
     pub(crate) table: KeyedTable,
     state: Mutex<State>,
     foreign: Arc<Mutex<Vec<Foreign>>>,
@@ -132,7 +132,7 @@ impl Presences {
         let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0, greedy: None });
         let host = host.clone();
         let saver = Arc::clone(saver);
-        let options = Live::new(options.clone());
+        let options = ArcSwap::from_pointee(options.clone());
         let has_readers = false.into();
         let presences = Self { host, saver, options, table, state, foreign, online, has_readers };
         presences.doubt_own();

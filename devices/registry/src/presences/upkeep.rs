@@ -35,8 +35,11 @@ impl Presences {
     }
 
     pub(super) fn doubt(&self, state: &mut State, id: &str, doubt: Doubt) {
-        let wait_ms =
-            if matches!(doubt, Doubt::Gone { .. }) { self.options.grace.as_millis() as u64 } else { DISPLACED_MS };
+        let wait_ms = if matches!(doubt, Doubt::Gone { .. }) {
+            self.options.load().grace.as_millis() as u64
+        } else {
+            DISPLACED_MS
+        };
         state.doubts.insert(id.into(), (self.host.node().backend().clock().now_ms() + wait_ms, doubt));
     }
 
@@ -163,7 +166,7 @@ impl Presences {
 
     /// Returns true if the rows have their share of the memory or the disk.
     fn is_full(&self) -> bool {
-        self.table.bytes() > share(self.host.options(), 8)
+        self.table.bytes() > share(&self.host.options(), 8)
     }
 
     /// Returns true if a client may add a row that no connection stands for. While one user has most of the rows, a
@@ -175,7 +178,7 @@ impl Presences {
     /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
     pub(crate) fn forget(&self, registry: &Registry) {
         let rows = self.table.len();
-        let remembered = self.options.remembered_max;
+        let remembered = self.options.load().remembered_max;
         let mut state = self.state.lock();
         state.rows_kept = state.rows_kept.min(rows);
         // A search visits all rows, so the next one waits until there are a twentieth more.
@@ -186,7 +189,7 @@ impl Presences {
         let offline = self.in_order_of_forgetting(registry);
         let excess = offline.len().saturating_sub(remembered);
         let row_bytes = self.table.bytes() / (rows + self.table.deletions());
-        let over_share = rows.saturating_sub(share(self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
+        let over_share = rows.saturating_sub(share(&self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
         for id in offline.iter().take(excess.max(over_share)) {
             let mut state = self.state.lock();
             if !state.is_connected(id) {

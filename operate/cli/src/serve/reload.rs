@@ -193,7 +193,7 @@ impl Running<'_> {
             ));
         }
         if let Some((registry, devices)) = self.services.registry.as_ref().zip(new.devices.as_ref()) {
-            registry.set_options(&devices.options)?;
+            registry.set_options(&devices.options);
         }
         Ok(())
     }

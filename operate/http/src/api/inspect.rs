@@ -275,7 +275,8 @@ async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
 
 fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {
     let journal = app.console.node().backend().journal()?;
-    let data = app.console.options().data.as_ref()?;
+    let options = app.console.options();
+    let data = options.data.as_ref()?;
     let all = journal.store().figures();
     let Figures {
         written_bytes,

@@ -224,7 +224,8 @@ fn table<const N: usize>(
 }
 
 fn store(all: &mut Scrape, app: &App, now: &Snapshot) {
-    let Some((store, data)) = now.store.zip(app.console.options().data.as_ref()) else { return };
+    let options = app.console.options();
+    let Some((store, data)) = now.store.zip(options.data.as_ref()) else { return };
     all.family("primer_store_commits_total", "Commits.")
         .by("outcome", [("ok", store.commits.saturating_sub(store.failed_commits)), ("failed", store.failed_commits)]);
     all.family("primer_store_commit_seconds", "Duration of commits.")

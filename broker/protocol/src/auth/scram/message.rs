@@ -1,6 +1,6 @@
-//! Grammar of the messages (RFC 5802, 7): attributes in a fixed order, escaped names, base64 and numbers.
+//! Grammar of the messages (RFC 5802, 7): attributes in a fixed order, escaped names and base64.
 //!
-//! The module only parses and formats text; the client and the server check the values.
+//! The module only parses and formats text; the server checks the values.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -42,27 +42,6 @@ impl<'m> ClientFirst<'m> {
     }
 }
 
-/// A server's first message.
-#[derive(Debug)]
-pub(super) struct ServerFirst<'m> {
-    pub(super) text: &'m str,
-    pub(super) nonce: &'m str,
-    pub(super) salt: Vec<u8>,
-    pub(super) iterations: u32,
-}
-
-impl<'m> ServerFirst<'m> {
-    pub(super) fn read(input: &'m [u8]) -> Result<Self, ScramError> {
-        let text = text(input)?;
-        let mut attributes = Attributes::of(text);
-        let nonce = check_nonce(attributes.value("r=")?)?;
-        let salt = decode(attributes.value("s=")?)?;
-        let iterations = number(attributes.value("i=")?)?;
-        attributes.skip_optional()?;
-        Ok(Self { text, nonce, salt, iterations })
-    }
-}
-
 /// A client's final message.
 #[derive(Debug)]
 pub(super) struct ClientFinal<'m> {
@@ -83,26 +62,9 @@ impl<'m> ClientFinal<'m> {
     }
 }
 
-/// Returns the signature in a server's final message.
-pub(super) fn read_server_final(input: &[u8]) -> Result<Vec<u8>, ScramError> {
-    let message = text(input)?;
-    if message.starts_with("e=") {
-        return Err(ScramError::Refused);
-    }
-    let mut attributes = Attributes::of(message);
-    let signature = decode(attributes.value("v=")?)?;
-    attributes.skip_optional()?;
-    Ok(signature)
-}
-
 /// Returns the base64 form used in messages, with padding.
 pub(super) fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
-}
-
-/// Returns the escaped form of a name.
-pub(super) fn escape(name: &str) -> String {
-    name.replace('=', "=3D").replace(',', "=2C")
 }
 
 /// Iterator over the attributes of a message.
@@ -173,12 +135,4 @@ fn check_nonce(nonce: &str) -> Result<&str, ScramError> {
 
 fn decode(text: &str) -> Result<Vec<u8>, ScramError> {
     STANDARD.decode(text).map_err(|_| ScramError::Malformed)
-}
-
-/// Parses a positive number without sign and leading zeros. A number over 32 bits is an error of the iteration count.
-fn number(digits: &str) -> Result<u32, ScramError> {
-    if digits.is_empty() || digits.starts_with('0') || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
-        return Err(ScramError::Malformed);
-    }
-    digits.parse().map_err(|_| ScramError::Iterations)
 }

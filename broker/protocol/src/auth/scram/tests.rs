@@ -2,9 +2,9 @@
 
 use core::cell::Cell;
 
+use primer_harness::scram::ScramClient;
 use proptest::prelude::*;
 
-use super::message::{encode, escape};
 use super::*;
 
 const SALT: &[u8] = b"sixteen bytes ok";
@@ -28,7 +28,7 @@ fn example_server() -> ScramServer {
 }
 
 fn example_client() -> ScramClient {
-    ScramClient::with_nonce("user", b"pencil", example::CLIENT_NONCE.to_owned())
+    ScramClient::new("user", b"pencil", example::CLIENT_NONCE)
 }
 
 fn pencil(username: &str) -> Option<Credentials> {
@@ -57,25 +57,23 @@ fn the_example_of_rfc_7677() {
     assert_eq!(server.username(), None);
     assert_eq!(text(server.step(example::CLIENT_FIRST.as_bytes(), pencil).unwrap()), example::SERVER_FIRST);
     assert_eq!(server.username(), Some("user"));
-    let last = client.step(example::SERVER_FIRST.as_bytes()).unwrap();
-    assert_eq!(last, ClientStep::Continue(example::CLIENT_FINAL.into()));
+    assert_eq!(client.proof(example::SERVER_FIRST.as_bytes()), example::CLIENT_FINAL.as_bytes());
     let done = server.step(example::CLIENT_FINAL.as_bytes(), |_| panic!("looks up once")).unwrap();
     assert_eq!(done, ServerStep::Done { username: "user".to_owned(), server_final: example::SERVER_FINAL.into() });
-    assert_eq!(client.step(example::SERVER_FINAL.as_bytes()), Ok(ClientStep::Done));
+    assert!(client.trusts(example::SERVER_FINAL.as_bytes()));
     assert_eq!(server.step(example::CLIENT_FINAL.as_bytes(), pencil), Err(ScramError::Order));
-    assert_eq!(client.step(example::SERVER_FINAL.as_bytes()), Err(ScramError::Order));
 }
 
 /// Runs an exchange between a client and a server with a single user. Returns the result of the
 /// server and of the client.
-fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, Result<ClientStep, ScramError>), ScramError> {
+fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, bool), ScramError> {
     let credentials = Credentials::derive(user.1, SALT, ITERATIONS_MIN).unwrap();
-    let mut client = ScramClient::new(login.0, login.1, [1; NONCE_BYTES]);
+    let mut client = ScramClient::new(login.0, login.1, example::CLIENT_NONCE);
     let mut server = ScramServer::new([2; NONCE_BYTES], DECOY);
     let ask = text(server.step(&client.first(), |name| (name == user.0).then(|| credentials.clone()))?);
-    let ClientStep::Continue(proof) = client.step(ask.as_bytes())? else { panic!("done early") };
+    let proof = client.proof(ask.as_bytes());
     match server.step(&proof, |_| None)? {
-        ServerStep::Done { username, server_final } => Ok((username, client.step(&server_final))),
+        ServerStep::Done { username, server_final } => Ok((username, client.trusts(&server_final))),
         ServerStep::Continue(_) => panic!("goes on"),
     }
 }
@@ -85,7 +83,7 @@ fn names_and_passwords_of_any_text_agree() {
     for name in ["user", "a,b=c", "=2C", "=", ",", "é", "名前", "x y"] {
         for password in ["", "pencil", "пароль", ",=,"] {
             let user = (name, password.as_bytes());
-            assert_eq!(exchange(user, user), Ok((name.to_owned(), Ok(ClientStep::Done))), "{name}");
+            assert_eq!(exchange(user, user), Ok((name.to_owned(), true)), "{name}");
         }
     }
 }
@@ -204,45 +202,6 @@ fn the_header_is_bound() {
 }
 
 #[test]
-fn a_client_checks_the_server() {
-    use ScramError::{Extension, Iterations, Malformed, Nonce, Refused, Salt, ServerSignature};
-    let first = example::SERVER_FIRST;
-    for (message, error) in [
-        (first.replace(example::CLIENT_NONCE, "other"), Nonce),
-        (first.replace(example::SERVER_NONCE, ""), Nonce),
-        (first.replace("i=4096", "i=4095"), Iterations),
-        (first.replace("i=4096", "i=2000001"), Iterations),
-        (first.replace("i=4096", "i=99999999999"), Iterations),
-        (first.replace("i=4096", "i=+4096"), Malformed),
-        (first.replace("i=4096", "i=04096"), Malformed),
-        (first.replace("i=4096", "i="), Malformed),
-        (first.replace("W22ZaJ0SNY7soEsUEjb6gQ==", "W22Z"), Salt),
-        (first.replace("W22ZaJ0SNY7soEsUEjb6gQ==", &encode(&[0; SALT_BYTES_MAX + 1])), Salt),
-        (first.replace("gQ==", "gQ"), Malformed),
-        (format!("m=x,{first}"), Extension),
-        ("e=unknown-user".to_owned(), Malformed),
-    ] {
-        let mut client = example_client();
-        client.first();
-        assert_eq!(client.step(message.as_bytes()), Err(error), "{message}");
-    }
-    for (message, error) in [
-        (example::SERVER_FINAL.replace("v=6", "v=7"), ServerSignature),
-        ("v=".to_owned(), ServerSignature),
-        ("v=AAAA".to_owned(), ServerSignature),
-        ("e=invalid-proof".to_owned(), Refused),
-        ("x=1".to_owned(), Malformed),
-    ] {
-        let mut client = example_client();
-        client.first();
-        client.step(first.as_bytes()).unwrap();
-        assert_eq!(client.step(message.as_bytes()), Err(error), "{message}");
-        assert_eq!(client.step(example::SERVER_FINAL.as_bytes()), Err(ScramError::Order));
-    }
-    assert_eq!(example_client().step(first.as_bytes()), Err(ScramError::Order));
-}
-
-#[test]
 fn credentials_are_bounded_and_verify() {
     let derive = |salt: usize, iterations| Credentials::derive(b"x", &vec![0; salt], iterations).map(|_| ());
     assert_eq!(derive(SALT_BYTES_MIN, ITERATIONS_MIN), Ok(()));
@@ -257,13 +216,11 @@ fn credentials_are_bounded_and_verify() {
 
 #[test]
 fn secrets_are_not_shown() {
-    let mut client = example_client();
-    client.first();
-    let shown = format!("{:?} {:?} {:?} {client:?}", pencil("user").unwrap(), DECOY, asked());
+    let shown = format!("{:?} {:?} {:?}", pencil("user").unwrap(), DECOY, asked());
     assert_eq!(
         shown,
         "Credentials { iterations: 4096, .. } Decoy { iterations: 4096, .. } \
-         ScramServer { username: Some(\"user\"), .. } ScramClient { username: \"user\", .. }"
+         ScramServer { username: Some(\"user\"), .. }"
     );
 }
 
@@ -307,10 +264,6 @@ proptest! {
         let mut server = example_server();
         server.step(example::CLIENT_FIRST.as_bytes(), cached).unwrap();
         prop_assert!(server.step(&last, cached).is_err());
-        let mut client = example_client();
-        client.first();
-        let _ = client.step(&first);
-        prop_assert!(client.step(&last).is_err());
     }
 
     #[test]
@@ -333,7 +286,7 @@ proptest! {
     #[test]
     fn names_come_back(name in "[=,2C3Da-cé]{1,12}") {
         let mut server = example_server();
-        server.step(format!("n,,n={},r=x", escape(&name)).as_bytes(), |_| None).unwrap();
+        server.step(&ScramClient::new(&name, b"", "x").first(), |_| None).unwrap();
         prop_assert_eq!(server.username(), Some(&*name));
     }
 }

@@ -90,7 +90,7 @@ fn a_smaller_window_holds_for_what_is_repeated() {
         rig.handle(Packet::PubAck(ack(2, SUCCESS))).unwrap();
         assert_eq!(rig.send_again(QoS::AtLeastOnce), [2]);
         rig.handle(Packet::PubAck(ack(5, SUCCESS))).unwrap(); // late answer: not sent on this connection
-        assert_eq!(rig.send_again(QoS::AtLeastOnce), [], "its place was not taken here");
+        assert!(rig.send_again(QoS::AtLeastOnce).is_empty(), "its place was not taken here");
         rig.reconnect_with_window(3);
         assert_eq!(rig.send_again(QoS::AtLeastOnce), [0, 2, 3]);
         rig.handle(Packet::PubAck(ack(1, SUCCESS))).unwrap();

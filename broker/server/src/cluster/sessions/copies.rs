@@ -285,7 +285,7 @@ impl BundleIntake<'_> {
         let supply = if is_stale { Supply::Stale } else { supply };
         state.ensure_buffer();
         if one.needs_copy() {
-            let needs_sync = is_first || hub.options.cluster.syncs_copies(topic);
+            let needs_sync = is_first || hub.options.load().cluster.syncs_copies(topic);
             for index in 0..burst.len() {
                 match state.hold(
                     hub,

@@ -103,7 +103,7 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
         hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
     }
     if let Some((row, stamp)) = row.filter(|row| row.is_persistent).zip(stamp) {
-        follow(rows, &hub.registry.get_or_create(&hub.queue_bounds, &client_id.into()), &row, stamp);
+        follow(rows, &hub.registry.get_or_create(&hub.queue_bounds.load(), &client_id.into()), &row, stamp);
     }
 }
 

@@ -83,7 +83,7 @@ where
         admit(front, stream, origin);
         return;
     }
-    let deadline = Instant::now() + front.hub.options.connect_timeout; // for everything before the session
+    let deadline = Instant::now() + front.hub.options.load().connect_timeout; // for everything before the session
     let Some(counted) = count(&front.hub, &origin.listener) else { return };
     let front = Arc::clone(front);
     let heard = Heard::default();
@@ -111,7 +111,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     if let Some(counted) = count(&front.hub, &origin.listener) {
-        let deadline = Instant::now() + front.hub.options.connect_timeout;
+        let deadline = Instant::now() + front.hub.options.load().connect_timeout;
         serve(Arc::clone(front), stream, origin, counted, deadline);
     }
 }

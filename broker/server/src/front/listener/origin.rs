@@ -274,7 +274,8 @@ impl Counted {
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.connections.up();
         let counted = Self(Arc::clone(hub), Arc::clone(listener)); // dropping it reverts the count
-        let fits = of_all <= hub.options.connections_max as u64 && of_listener <= listener.options.connections_max;
+        let fits =
+            of_all <= hub.options.load().connections_max as u64 && of_listener <= listener.options.connections_max;
         fits.then_some(counted)
     }
 

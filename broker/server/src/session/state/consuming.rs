@@ -113,7 +113,8 @@ pub(crate) struct NewFeed<'a> {
 
 /// Returns true if `reader` may consume from the queue of a subscription.
 fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
-    reader.is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, hub.options.dialect, reader, whole))
+    reader
+        .is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, hub.options.load().dialect, reader, whole))
 }
 
 /// Logs why a subscription gets no messages.
@@ -145,7 +146,7 @@ impl SessionState {
             clock: &hub.plane.clock,
             decider: &*hub.decider,
             denials: &hub.denials,
-            dialect: hub.options.dialect,
+            dialect: hub.options.load().dialect,
             is_stopping: hub.is_stopping(),
             membership: &self.membership,
             restricted: self.reader.as_deref().filter(|reader| hub.decider.restricts(reader)),

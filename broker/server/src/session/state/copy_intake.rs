@@ -60,8 +60,8 @@ impl SessionState {
         let first = burst.first();
         let is_leader = self.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader());
         let options = DeliveryOptions { qos: options.qos.min(first.qos), ..*options };
-        let server_options = batch.options;
-        let is_kept = |qos| qos != QoS::AtMostOnce || server_options.queue_qos0;
+        let queues_qos0 = batch.options.queue_qos0;
+        let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
         let is_addressed = is_kept(first.qos) && !options.is_direct && !access::is_of_one_node(first.topic);
         // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
         let is_elsewhere = if is_addressed { batch.is_foreign && options.share.is_none() } else { !is_leader };
@@ -86,7 +86,7 @@ impl SessionState {
                 let is_under_replicated = self
                     .replica
                     .as_ref()
-                    .is_some_and(|one| one.messages.holders().len() < server_options.cluster.node.redundancy.copies);
+                    .is_some_and(|one| one.messages.holders().len() < batch.options.cluster.node.redundancy.copies);
                 if is_under_replicated
                     && !matches!(delivered, Delivered::Queued(Err(_)))
                     && first.qos != QoS::AtMostOnce
@@ -164,7 +164,7 @@ impl SessionState {
     pub(crate) fn hold(&mut self, hub: &Hub, batch: &mut Batch<'_>, held: &Held<'_>) -> Delivered {
         self.ensure_stored(hub);
         let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
-        let short = || hub.options.cluster.short(held.burst.first().topic);
+        let short = || hub.options.load().cluster.short(held.burst.first().topic);
         let storage = arrival.storage(self.disk_health(hub), self.is_connected(), short);
         let room = self.check_room(hub, held).and_then(|()| match storage {
             Storage::Disk => self.check_disk(hub, held),

@@ -79,7 +79,7 @@ impl SessionState {
         let is_left = (has_changed || self.is_restricted) && !self.queue.is_empty();
         self.is_restricted =
             self.reader.as_ref().filter(|reader| hub.decider.restricts(reader)).is_some_and(|reader| {
-                let is_readable = |whole: &str| is_readable(&*hub.decider, hub.options.dialect, reader, whole);
+                let is_readable = |whole: &str| is_readable(&*hub.decider, hub.options.load().dialect, reader, whole);
                 is_left || self.subscriptions.any(|whole| !is_readable(whole))
             });
         if has_changed {

@@ -1,13 +1,20 @@
 //! Generates config/primer.toml from the table of keys: purpose, allowed values and default of each key.
 
-use std::{collections::BTreeSet, fmt::Write};
+use std::{collections::BTreeSet, fmt::Write, fs, path::Path, time::Duration};
+
+use primer_core::quantity::{count_text, size_text, time_text};
 
 use crate::{
-    kind::Given,
+    Flags, Origin, explain,
+    kind::{Given, Kind},
     schema::{Default, Key, LISTENER_KEYS, SECTIONS, Transport},
+    testing::Imagined,
 };
 
 const LINE_CHARS_MAX: usize = 118;
+
+/// Largest bound of a time that is shown, in milliseconds. Larger bounds come from the protocol and help no reader.
+const TIME_MS_SHOWN_MAX: u64 = 366 * 86_400_000;
 
 const HEAD: &str = "\
 # The configuration of a Primer broker: primer serve --config primer.toml
@@ -52,8 +59,7 @@ const QUEUES: &str = "
 ";
 
 /// Returns the text of the file.
-#[must_use]
-pub fn text() -> String {
+fn text() -> String {
     let mut text = HEAD.to_owned();
     for section in SECTIONS {
         let _ = writeln!(text, "\n# {}\n[{}]", section.doc, section.name);
@@ -85,7 +91,7 @@ pub fn text() -> String {
 
 fn write_key(text: &mut String, key: &Key) {
     let mark = if key.is_live { "" } else { " (restart)" };
-    let bounds = key.kind.bounds().map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
+    let bounds = bounds(&key.kind).map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
     let absent = match key.default {
         Default::Nothing { means, .. } => format!(" Not set: {means}."),
         Default::Value(_) => String::new(),
@@ -120,58 +126,67 @@ fn wrapped(text: &str) -> Vec<String> {
     lines
 }
 
-#[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    use super::*;
-    use crate::{Flags, Origin, explain, testing::Imagined};
-
-    #[test]
-    fn the_file_in_the_repository_is_the_one_of_the_table() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("primer.toml");
-        if std::env::var_os("UPDATE").is_some() {
-            fs::write(&path, text()).unwrap();
+/// Returns the allowed values in a few words, for a file that already has examples.
+fn bounds(kind: &Kind) -> Option<String> {
+    match kind {
+        Kind::Integer(min, u64::MAX) => Some(format!("{} or more", count_text(*min))),
+        Kind::Integer(min, max) => Some(format!("{} to {}", count_text(*min), count_text(*max))),
+        Kind::Size(0, _) => None,
+        Kind::Size(min, u64::MAX) => Some(format!("{} or more", size_text(*min))),
+        Kind::Size(min, max) => Some(format!("{} to {} bytes", count_text(*min), count_text(*max))),
+        Kind::Time(min, max, _) if *max <= TIME_MS_SHOWN_MAX => {
+            let [min, max] = [min, max].map(|ms| time_text(Duration::from_millis(*ms)));
+            Some(format!("{min} to {max}"))
         }
-        let there = fs::read_to_string(&path).unwrap_or_default();
-        assert!(there == text(), "config/primer.toml is not what the table says: UPDATE=1 cargo test -p primer-config");
-        assert!(text().lines().all(|line| line.chars().count() <= 120));
+        Kind::Choice(_) => Some(kind.allowed()),
+        _ => None,
     }
+}
 
-    #[test]
-    fn as_it_is_it_changes_nothing_and_says_everything() {
-        let machine = Imagined::default().file("primer.toml", &text());
-        let settings = machine.load(&Flags::default()).unwrap();
-        assert_eq!(explain::overview(&settings, false), "");
-        // Without the comment marks, each line sets a key.
-        let uncommented: String = text()
-            .lines()
-            .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line))
-            .map(|line| format!("{line}\n"))
-            .collect();
-        let names = [
-            "passwords",
-            "acl",
-            "dynamic-security.json",
-            "api-keys",
-            "issuer.pem",
-            "jwks.json",
-            "server.crt",
-            "server.key",
-            "ca.crt",
-            "revoked.crl",
-            "other.crt",
-            "other.key",
-            "devices-ca.crt",
-            "devices-ca.key",
-        ];
-        let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
-        // The broker refuses the secret that the sample shows.
-        let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
-        let settings = machine.load(&Flags::default()).unwrap();
-        assert_eq!(settings.effective.listeners().count(), Transport::ALL.len());
-        for (name, entry) in settings.effective.entries() {
-            assert!(entry.value.is_some() && entry.origin != Origin::Default, "the sample does not show {name}");
-        }
+#[test]
+fn the_file_in_the_repository_is_the_one_of_the_table() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("primer.toml");
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&path, text()).unwrap();
+    }
+    let there = fs::read_to_string(&path).unwrap_or_default();
+    assert!(there == text(), "config/primer.toml is not what the table says: UPDATE=1 cargo test -p primer-config");
+    assert!(text().lines().all(|line| line.chars().count() <= 120));
+}
+
+#[test]
+fn as_it_is_it_changes_nothing_and_says_everything() {
+    let machine = Imagined::default().file("primer.toml", &text());
+    let settings = machine.load(&Flags::default()).unwrap();
+    assert_eq!(explain::overview(&settings, false), "");
+    // Without the comment marks, each line sets a key.
+    let uncommented: String = text()
+        .lines()
+        .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line))
+        .map(|line| format!("{line}\n"))
+        .collect();
+    let names = [
+        "passwords",
+        "acl",
+        "dynamic-security.json",
+        "api-keys",
+        "issuer.pem",
+        "jwks.json",
+        "server.crt",
+        "server.key",
+        "ca.crt",
+        "revoked.crl",
+        "other.crt",
+        "other.key",
+        "devices-ca.crt",
+        "devices-ca.key",
+    ];
+    let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
+    // The broker refuses the secret that the sample shows.
+    let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
+    let settings = machine.load(&Flags::default()).unwrap();
+    assert_eq!(settings.effective.listeners().count(), Transport::ALL.len());
+    for (name, entry) in settings.effective.entries() {
+        assert!(entry.value.is_some() && entry.origin != Origin::Default, "the sample does not show {name}");
     }
 }
