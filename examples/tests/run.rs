@@ -105,12 +105,14 @@ fn a_gateway_handles_what_devices_send() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_processes_finish_all_jobs_although_one_is_killed() {
     let says = output(env!("CARGO_BIN_EXE_cluster"));
     assert_eq!(says, "killed a worker after 50 jobs\nall 100 jobs are done\n");
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_embedding_tutorial_works_as_written() {
     primer_harness::tutorial::follow("docs/tutorials/embedding.md", env!("CARGO_BIN_EXE_spooler"));
 }

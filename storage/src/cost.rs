@@ -53,6 +53,7 @@ mod tests {
     /// Regression: rows of 2,030 bytes, of which a page holds two, were counted as one page each. Half of every file,
     /// and so half of the budget, stayed unused.
     #[test]
+    #[ignore = "slow"]
     fn rows_cost_what_redb_takes_for_them() {
         const ROWS: u64 = 600;
         for len in [100, 1011, 1012, 1352, 1353, 2028, 2030, 2034, 2035, 4080, 4081, 8176, 8177, 16_368] {

@@ -72,6 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn it_is_a_set() {
         let mut intervals = Intervals::default();
         let mut model = BTreeSet::new();

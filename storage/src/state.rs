@@ -270,6 +270,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn a_picture_makes_the_same_state_out_of_nothing(acts in proptest::collection::vec(act(), 0..120)) {
             let mut state = StoreState::default();
             acts.iter().for_each(|act| apply(&mut state, act));
@@ -284,6 +285,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "slow"]
         fn what_is_gone_is_neither_held_nor_leased(acts in proptest::collection::vec(act(), 0..120)) {
             let mut state = StoreState::default();
             acts.iter().for_each(|act| apply(&mut state, act));

@@ -18,8 +18,24 @@ fn record(from: u64, steps: usize, profile: &Profile) -> (Vec<Op>, Driver) {
     (disk.log(), driver)
 }
 
+/// The quick form of the tests below: each power cut loses all that was not synced.
+#[test]
+fn a_power_cut_right_after_each_acknowledgement_keeps_what_was_durable() {
+    let profile = Profile { messages: 3, bytes: 300, long_in: 8, long_bytes: 140_000, backlog: 4 };
+    let (log, driver) = record(seed(1), 10, &profile);
+    let mut crashes = Crashes::default();
+    for (at, op) in log.iter().enumerate() {
+        crashes.pass(op);
+        if matches!(op, Op::Durable(_)) {
+            let says = format!("after operation {at} of {}", log.len());
+            check_crash(crashes.cut(0), &driver.models, crashes.durable, crashes.submitted, &says);
+        }
+    }
+}
+
 /// Tests every operation of a short workload, with several outcomes for the operations that are not synced.
 #[test]
+#[ignore = "slow"]
 fn every_crash_point_of_a_short_workload_keeps_what_was_durable() {
     let profile = Profile { messages: 3, bytes: 300, long_in: 8, long_bytes: 140_000, backlog: 4 };
     let (log, driver) = record(seed(1), 20, &profile);
@@ -35,6 +51,7 @@ fn every_crash_point_of_a_short_workload_keeps_what_was_durable() {
 
 /// Tests a workload with rotation and cleaning. Crashes at every change of a name or a file length, and at random.
 #[test]
+#[ignore = "slow"]
 fn crash_points_of_a_long_workload_keep_what_was_durable() {
     let profile = Profile { messages: 60, bytes: 4_000, long_in: 40, long_bytes: 200_000, backlog: 60 };
     let (log, driver) = record(seed(7), 150, &profile);

@@ -45,6 +45,7 @@ fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_costs_one_message_at_most() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
@@ -82,6 +83,7 @@ fn a_flipped_bit_costs_one_message_at_most() {
 
 /// redb's header says how large the file and its regions are, and no checksum covers these numbers.
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_in_the_header_costs_no_message() {
     const UNCHECKED_BITS: u64 = 32 * 8;
     const HEADER_BITS: u64 = 320 * 8;
@@ -97,6 +99,7 @@ fn a_flipped_bit_in_the_header_costs_no_message() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_that_was_cut_off_gives_what_is_left_of_it() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
@@ -133,6 +136,7 @@ fn long_store() -> (Driver, Folder) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_that_are_not_what_their_names_say_are_set_aside() {
     let (driver, folder) = long_store();
     let names = folder.segments();
@@ -191,6 +195,7 @@ fn files_that_are_not_what_their_names_say_are_set_aside() {
 
 /// Regression: a start with missing files did not report them. Each missing file is reported once.
 #[test]
+#[ignore = "slow"]
 fn files_that_somebody_took_away_are_missed_once() {
     let (driver, folder) = long_store();
     let names = folder.segments();

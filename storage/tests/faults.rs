@@ -79,6 +79,7 @@ fn load_all(driver: &Driver) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
     let mut cases = Vec::new();
     let mut random = Random(seed(3));
@@ -104,6 +105,7 @@ fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
 
 /// Tests a crash during a fault: the process ends before the disk has recovered.
 #[test]
+#[ignore = "slow"]
 fn a_crash_during_a_fault_keeps_what_was_durable() {
     let first = seed(0);
     for seed in first..first + 12 {
@@ -138,6 +140,7 @@ fn a_crash_during_a_fault_keeps_what_was_durable() {
 /// Regression: after a failed sync, the kernel treats the pages as written. Reads return their data, but the pages
 /// never reach the disk. The next successful sync led to an acknowledgement, and a power failure lost the data.
 #[test]
+#[ignore = "slow"]
 fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
     let first = seed(0);
     for seed in first..first + 60 {
@@ -170,6 +173,7 @@ fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
 /// Regression: files that did not open were renamed before their records were written elsewhere. On a full disk, all of
 /// these records were lost. And one failed sync made a sound file count as damaged.
 #[test]
+#[ignore = "slow"]
 fn a_fault_while_opening_costs_nothing() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
@@ -212,6 +216,7 @@ fn a_fault_while_opening_costs_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lying_syncs_never_make_wrong_content() {
     for seed in 0..10 {
         let disk = SimDisk::new().record();
@@ -233,6 +238,7 @@ fn lying_syncs_never_make_wrong_content() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bits_that_flip_while_it_runs_never_make_wrong_content() {
     for seed in 0..12 {
         let disk = SimDisk::new();
@@ -328,6 +334,7 @@ fn what_comes_after_the_end_is_refused_at_once() {
 /// Regression: after a read error, a segment was not read again until the next start, and an attempt to
 /// clean it stopped all writes.
 #[test]
+#[ignore = "slow"]
 fn a_segment_that_gave_an_error_is_read_again() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());

@@ -184,6 +184,7 @@ fn run(seed: u64) {
 /// Regression: the disk stayed full after the backlog had been acknowledged. The reserve had gone to messages, to
 /// changes, or to the cleaning of a large segment. Or the active segment held the backlog, and was never left.
 #[test]
+#[ignore = "slow"]
 fn acknowledgements_make_room_whatever_came_before() {
     let first = crate::sim::seed(0);
     let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(36);
@@ -196,6 +197,7 @@ fn acknowledgements_make_room_whatever_came_before() {
 
 /// Regression: a small cleaning failed in the moment in which the disk became full, and was not tried again in time.
 #[test]
+#[ignore = "slow"]
 fn a_small_cleaning_that_has_failed_is_repeated() {
     std::thread::scope(|scope| {
         for seed in [153, 158, 290, 414] {

@@ -57,6 +57,7 @@ fn record(from: u64, steps: usize) -> Driver {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
     let driver = record(seed(1), 900);
     let log = driver.disk.log();
@@ -113,6 +114,7 @@ fn a_seed_replays_all_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_in_the_middle_is_reported_and_costs_only_its_own_commit() {
     let (driver, _) = with_messages(SimDisk::new(), 30);
     for page in 0..29 {
@@ -179,6 +181,7 @@ fn the_journal_outlives_a_damaged_segment() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
     for seed in seed(0)..seed(0) + 60 {
         let mut driver = record(seed, 20);
@@ -205,6 +208,7 @@ fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_disk_that_fills_up_under_a_full_journal_takes_its_checkpoint_and_the_acknowledgements() {
     let (mut driver, queue) = with_messages(SimDisk::new(), 200);
     let folder = driver.disk.snapshot();
@@ -272,6 +276,7 @@ fn a_read_only_disk_serves_what_only_the_journal_has() {
 
 /// Without the sync, a power cut would find the message neither in its old place nor in the new one.
 #[test]
+#[ignore = "slow"]
 fn a_segment_goes_only_after_the_move_of_its_last_message_is_synced() {
     let (mut driver, queue) = with_queue(SimDisk::new());
     let other = driver.define();

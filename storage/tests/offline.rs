@@ -111,6 +111,7 @@ fn bytes(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compaction_keeps_what_is_wanted() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 6_000);
@@ -170,6 +171,7 @@ fn a_reading_and_a_check_change_no_file() {
 
 /// Flips single bits in many places. Each damage is reported, or the place was not in use.
 #[test]
+#[ignore = "slow"]
 fn a_flipped_bit_never_passes_for_another_message() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 60);

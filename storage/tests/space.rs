@@ -47,6 +47,7 @@ fn until_admitted(driver: &Driver) {
 /// Regression: every segment had live messages, and cleaning had no room to move them. No messages were accepted until
 /// the last one of some segment was acknowledged.
 #[test]
+#[ignore = "slow"]
 fn acknowledgements_in_no_order_make_room() {
     let (mut driver, queue) = full();
     for round in 0..3 {
@@ -69,6 +70,7 @@ fn acknowledgements_in_no_order_make_room() {
 /// Regression: after a failed commit, the whole state is written again. Without a free segment, nothing was written any
 /// more, and acknowledgements freed no space.
 #[test]
+#[ignore = "slow"]
 fn a_failed_commit_with_no_room_left_does_not_stop_it() {
     let (mut driver, queue) = full();
     // Changes alone fill the segment that is reserved for them.
@@ -101,6 +103,7 @@ fn a_failed_commit_with_no_room_left_does_not_stop_it() {
 
 /// Evicting the requested messages, the oldest ones, always frees enough space.
 #[test]
+#[ignore = "slow"]
 fn evicting_makes_room_for_ever() {
     let mut driver = Driver::new(&SimDisk::new(), &small());
     let queue = driver.define();
@@ -165,6 +168,7 @@ fn evict(driver: &mut Driver, queue: u32) {
 
 /// Regression: a busy owner received a larger request every second, and would have evicted all of its messages.
 #[test]
+#[ignore = "slow"]
 fn an_owner_that_takes_its_time_is_asked_once() {
     let mut driver = Driver::new(&SimDisk::new(), &small());
     let queue = driver.define();
@@ -187,6 +191,7 @@ fn an_owner_that_takes_its_time_is_asked_once() {
 /// Regression: with a budget below the size of the only file, all messages were refused forever, because the active
 /// segment is never removed.
 #[test]
+#[ignore = "slow"]
 fn the_newest_of_a_larger_budget_stay() {
     let (mut driver, queue) = shrunk(true);
     let budget = small().budget_bytes;
@@ -214,6 +219,7 @@ fn the_newest_of_a_larger_budget_stay() {
 /// Regression: after the budget was lowered, the store asked for evictions until the large file was empty, although its
 /// messages had room in the new budget.
 #[test]
+#[ignore = "slow"]
 fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
     let mut driver = Driver::new(&SimDisk::new(), &Options { budget_bytes: 1 << 30, ..Options::default() });
     let queue = driver.define();
@@ -240,6 +246,7 @@ fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
     let (mut driver, queue) = shrunk(false);
     while driver.store.admits().is_ok() {
@@ -259,6 +266,7 @@ fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
 /// Regression: a snapshot of the state did not fit into any segment. No new segment could be started,
 /// and nothing was written.
 #[test]
+#[ignore = "slow"]
 fn a_state_that_is_larger_than_a_segment_is_kept() {
     let mut driver = Driver::new(&SimDisk::new(), &options());
     let queue = driver.define();
@@ -287,6 +295,7 @@ fn a_state_that_is_larger_than_a_segment_is_kept() {
 /// Regression: messages longer than a page left gaps in the files. They could use only 37 to 50 % of the budget, and up
 /// to twice their bytes were written. One of eight slots stays free, and a file counts as full at 85 %.
 #[test]
+#[ignore = "slow"]
 fn large_messages_use_what_small_ones_do() {
     for len in [4_000, 9_000, 50_000, 120_000] {
         let mut driver = Driver::new(&SimDisk::new(), &options());

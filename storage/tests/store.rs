@@ -155,6 +155,7 @@ fn a_crash_loses_nothing_that_was_durable() {
 
 /// Writes ten times the budget. Most messages are acknowledged soon, and a few stay until the end.
 #[test]
+#[ignore = "slow"]
 fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
     let place = ScratchDir::new("store");
     let options = Options { budget_bytes: 36 << 20, ..Options::default() };
@@ -199,6 +200,7 @@ fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_room_messages_are_refused_and_changes_are_not() {
     let place = ScratchDir::new("store");
     let options = Options { budget_bytes: 36 << 20, evicts: false, ..Options::default() };
@@ -250,6 +252,7 @@ fn the_last_commit_ends_without_any_later_draft() {
 /// The only copy of a record is in a damaged file, and the record is longer than a segment of the present budget. The
 /// start once created segments for ever.
 #[test]
+#[ignore = "slow"]
 fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
     let folder = ScratchDir::new("store-long");
     let (store, ..) = open(folder.path(), &Options::default());
@@ -271,6 +274,7 @@ fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
 
 /// Regression: the last eighth of each segment was copied just before the consumer got to it.
 #[test]
+#[ignore = "slow"]
 fn a_draining_backlog_is_not_copied_but_its_lasting_rest_is() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options { budget_bytes: 8 * BUDGET_BYTES_MIN, ..Options::default() });

@@ -149,6 +149,7 @@ fn a_delivery_that_is_late_is_written_and_one_slow_destination_ends_the_wait() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
     let mut quiet = Quiet::new(&small());
     let before = quiet.driver.store.figures().written_bytes;

@@ -15,6 +15,7 @@ mod inspect;
 mod interop;
 mod migration;
 mod package;
+mod promises;
 mod reload;
 mod rules;
 mod transports;

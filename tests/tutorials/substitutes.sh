@@ -38,7 +38,7 @@ venv/bin/pip() {
 # Nothing is compiled: cargo has built the tested program already.
 cargo() {
     case "$*" in
-    "test --workspace") ;; # This command is what runs the pages.
+    test) ;; # CI runs this command by itself.
     "run -- serve") serve_until_ready ;;
     "new --quiet spooler") mkdir -p spooler/src ;;
     "build --quiet") check_spooler ;;

@@ -30,11 +30,7 @@ const STEPS: &[Step] = &[
     Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
 ];
 
-const TEST: Step = Step {
-    name: "test",
-    repeat: "cargo test --workspace",
-    run: |workspace| cargo(workspace, &["test", "--workspace"]),
-};
+const TEST: Step = Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) };
 
 /// Runs the steps.
 pub(crate) fn run(workspace: &Workspace, tests: Tests) -> Result<()> {

@@ -10,12 +10,12 @@ mod build;
 mod check;
 mod conformance;
 mod embeddable;
-mod interop;
 mod package;
 mod perf;
 mod release;
 mod rust_source;
 mod sim;
+mod slow;
 mod tidy;
 mod workspace;
 
@@ -26,12 +26,12 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check [--no-tests]   the gate: formatting, tidy, conformance, deny, clippy, tests
+cargo xtask check [--no-tests]   the gate: formatting, tidy, conformance, deny, clippy, the quick tests
 cargo xtask tidy                 edges between crates, rings of imports, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
-cargo xtask interop              the tests with foreign clients, all of which have to be there
+cargo xtask slow [NAME...]       the tests that `cargo test` ignores; needs root, and the tools of .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
                                  whole brokers with faults, in the simulator; --record updates the known failures
 cargo xtask sim --seed N         the story of one seed, and the smallest schedule for each of its failures
@@ -59,7 +59,7 @@ fn run(args: &[String]) -> Result<()> {
         ["check", "--no-tests"] => check::run(&Workspace::find()?, check::Tests::Skip),
         ["tidy"] => tidy::run(&Workspace::find()?),
         ["conformance"] => conformance::run(&Workspace::find()?),
-        ["interop"] => interop::run(&Workspace::find()?),
+        ["slow", ref filters @ ..] => slow::run(&Workspace::find()?, filters),
         ["embeddable"] => embeddable::check(&Workspace::find()?),
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),

@@ -4,16 +4,13 @@ use std::{ops::Range, process::Command};
 
 use anyhow::{Context, Result, bail};
 
-use crate::workspace::Workspace;
+use crate::{slow, workspace::Workspace};
 
-/// Number of seeds without `--seeds`, as in CI.
+/// Number of seeds without `--seeds`.
 const SEEDS: u64 = 500;
 
 /// Maximum number of seeds in one process. Each seed leaves about 3 MB of memory behind.
 const BATCH_SEEDS_MAX: u64 = 500;
-
-/// Number of seeds from which an optimised build saves more time than it takes.
-const OPTIMISED_SEEDS_MIN: u64 = 5_000;
 
 #[derive(Debug)]
 struct Options {
@@ -27,14 +24,14 @@ struct Options {
 pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
     let Options { seed, from, seeds, rewrites_list } = Options::parse(options)?;
     if let Some(seed) = seed {
-        if !simulator(workspace, 1).env("PRIMER_SEED", seed.to_string()).status()?.success() {
+        if !simulator(workspace).env("PRIMER_SEED", seed.to_string()).status()?.success() {
             bail!("the simulator has failed; its output above says why");
         }
         return Ok(());
     }
     let mut failed = Vec::new();
     for batch in batches(from..from.saturating_add(seeds)) {
-        let mut command = simulator(workspace, seeds);
+        let mut command = simulator(workspace);
         command.env("PRIMER_FIRST_SEED", batch.start.to_string());
         command.env("PRIMER_SEEDS", (batch.end - batch.start).to_string());
         if rewrites_list {
@@ -50,16 +47,9 @@ pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the command for a part of a run that has `seeds` seeds in all.
-fn simulator(workspace: &Workspace, seeds: u64) -> Command {
-    let mut command = workspace.cargo(&["test", "--quiet", "--test", "simulation"]);
-    if seeds >= OPTIMISED_SEEDS_MIN {
-        command.args(["--package", "primer-simulation", "--profile", "sweep"]);
-    } else {
-        // With `--workspace` the dependencies have the features of the other tests, and are not built again.
-        command.arg("--workspace");
-    }
-    command.args(["--", "--nocapture", "sweep::seeds_keep"]);
+fn simulator(workspace: &Workspace) -> Command {
+    let mut command = workspace.cargo(&["test", "--profile", slow::PROFILE, slow::FEATURES, "--test", "simulation"]);
+    command.args(["--", "--ignored", "--nocapture", "sweep::seeds_keep"]);
     command
 }
 

@@ -14,6 +14,7 @@ pub(super) async fn retained(site: &Site) -> BTreeMap<String, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
@@ -45,6 +46,7 @@ fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_among_the_retained_messages_of_a_new_subscription_loses_none_of_them() {
     for version in ["5.0", "3.1.1"] {
         simulate(2, async |network| {
@@ -68,6 +70,7 @@ fn a_cut_among_the_retained_messages_of_a_new_subscription_loses_none_of_them() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn both_sides_agree_on_topics_that_both_have_changed_in_an_outage() {
     for version in ["5.0", "3.1.1"] {
         simulate(10, async |network| {
@@ -91,6 +94,7 @@ fn both_sides_agree_on_topics_that_both_have_changed_in_an_outage() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
     simulate(5, async |network| {
         let remotes = [Remote::start(network, "far"), Remote::start(network, "new")];
@@ -122,6 +126,7 @@ fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn several_connections_share_the_topics_and_each_topic_keeps_its_order() {
     simulate(3, async |network| {
         let far = Site::start(network, "far", json!({}));

@@ -20,6 +20,7 @@ pub(super) fn edge(network: &Network, keys: &Value) -> Site {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_days_away_lose_nothing_and_repeat_nothing() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
@@ -92,6 +93,7 @@ async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_storm_between_two_primers_loses_nothing_in_either_direction() {
     for (version, qos) in [("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2)] {
         let all = simulate(5, async |network| exchange(network, version, qos).await);
@@ -100,6 +102,7 @@ fn a_storm_between_two_primers_loses_nothing_in_either_direction() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_replays_its_storm() {
     let run = |seed| replay(seed, &async |network| exchange(network, "3.1.1", 1).await);
     let first = run(7);
@@ -108,6 +111,7 @@ fn a_seed_replays_its_storm() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn exchanges_stay_exact_through_cuts_while_identifiers_wrap_round() {
     for version in ["5.0", "3.1.1"] {
         simulate(8, async |network| {
@@ -145,6 +149,7 @@ fn a_link_that_goes_silent_or_only_answers_pings_is_replaced_within_the_ack_time
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_that_discards_above_its_rate_gets_all_with_and_without_a_limit() {
     for rate in [Some(90), None] {
         simulate(2, async |network| {
@@ -167,6 +172,7 @@ fn a_remote_that_discards_above_its_rate_gets_all_with_and_without_a_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_second_address_stands_in_until_the_first_really_answers() {
     simulate(3, async |network| {
         let second = Remote::start(network, "second");
@@ -192,6 +198,7 @@ fn the_second_address_stands_in_until_the_first_really_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lazy_bridge_connects_for_enough_messages_or_an_old_one_and_leaves_again() {
     simulate(1, async |network| {
         let remote = Remote::start(network, "far");

@@ -15,6 +15,7 @@ use super::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on() {
     simulate(10, async |network| {
         let remote = Remote::start(network, "far");
@@ -42,6 +43,7 @@ fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_over_its_quota_gets_the_messages_later_while_other_lanes_go_on() {
     simulate(3, async |network| {
         let remote = Remote::start(network, "far");
@@ -59,6 +61,7 @@ fn a_remote_over_its_quota_gets_the_messages_later_while_other_lanes_go_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
     simulate(1, async |network| {
         let remote = Remote::start(network, "far");
@@ -111,6 +114,7 @@ fn a_cloud_gets_its_limits_by_its_host_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_messages_cross_a_slow_link_both_ways_and_an_oversized_one_blocks_nothing() {
     for version in ["5.0", "3.1.1"] {
         simulate(1, async |network| {

@@ -20,6 +20,7 @@ fn a_remote_that_stays_silent_on_5_0_is_tried_with_3_1_1() {
 
 /// Regression: the hang-up came before any message was acknowledged, on each connection, for ever.
 #[test]
+#[ignore = "slow"]
 fn a_filter_on_which_the_remote_hangs_up_blocks_neither_the_outbox_nor_the_other_filters() {
     for version in ["5.0", "3.1.1"] {
         simulate(5, async |network| {
@@ -82,6 +83,7 @@ async fn bytes_a_message(network: &Network, start_far: impl FnOnce()) -> (usize,
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_broker_gets_nothing_but_topic_and_payload_and_a_primer_gets_a_third() {
     let topic_bytes = "a/hall-1/machine-1/status".len();
     simulate(1, async |network| {

@@ -39,6 +39,7 @@ async fn assert_at_rest(sites: &[Site]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn in_any_graph_everybody_gets_each_message_once() {
     simulate(30, async |network| {
         let count = 2 + network.below(5);
@@ -68,6 +69,7 @@ fn in_any_graph_everybody_gets_each_message_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_ring_through_a_hop_without_marks_is_found_and_comes_to_rest() {
     for messages in [1, 100] {
         simulate(8, async |network| {

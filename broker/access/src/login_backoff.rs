@@ -328,6 +328,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_tables_are_bounded_and_the_oldest_go() {
         let mut guesses = Guesses::default();
         let address = |n: usize| -> IpAddr {

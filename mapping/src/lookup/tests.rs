@@ -63,6 +63,7 @@ fn rows_and_cells_are_looked_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_no_table_is_an_error_that_says_where() {
     let lookups = Lookups::default();
     for (format, text, expected) in [

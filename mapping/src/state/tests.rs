@@ -129,6 +129,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_window_of_time_has_what_is_not_older(
         steps in collection::vec((0..400_u64, -1e6..1e6_f64), 1..300),
         length in 1..5_000_u64,
@@ -177,6 +178,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_window_of_time_is_bounded() {
     let span = Span::Ms(60_000);
     let mut kept = None::<Vec<u8>>;

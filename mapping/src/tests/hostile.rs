@@ -24,6 +24,7 @@ fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_limit_ends_the_call_with_its_reason() {
     for (script, reason) in [
         ("loop { }", FailureReason::Operations),
@@ -115,6 +116,7 @@ fn functions_do_not_hide_how_deep_values_are() {
 
 /// A function that captures itself doubles its size each time.
 #[test]
+#[ignore = "slow"]
 fn what_functions_have_counts() {
     let failure = slow_failure("let f = |a| 1; loop { f = f.curry(f); }");
     assert_eq!(failure.reason, FailureReason::Size, "{failure}");
@@ -171,6 +173,7 @@ fn what_closures_capture_is_freed() {
 
 /// Captured variables count until the call ends, even if they grow after the capture.
 #[test]
+#[ignore = "slow"]
 fn what_closures_capture_counts() {
     let many = "for i in 0..10000 { let y = i; let f = [1].filter(|v| v > y); } ok";
     let many = format!("rule(\"r\", \"a\", |msg| {{ {many} }});");
@@ -388,6 +391,7 @@ fn the_language_is_closed() {
 /// Found by an adversarial test: callbacks of Rhai's functions have a separate operation count, and some functions
 /// ignore the end of the call.
 #[test]
+#[ignore = "slow"]
 fn functions_that_call_others_end_in_time() {
     let callbacks = "fn f3(x) { 1 } \
          fn f2(x) { let a = []; a.pad(300, 1); a.for_each(|i| f3(this)); 1 } \

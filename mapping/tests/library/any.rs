@@ -75,6 +75,7 @@ proptest! {
     #![proptest_config(Config::with_cases(24))]
 
     #[test]
+    #[ignore = "slow"]
     fn no_ready_rule_fails(messages in collection::vec((0..TOPICS.len(), payload(), 0_u64..100_000), 20)) {
         static FILES: LazyLock<Vec<String>> = LazyLock::new(files);
         for file in FILES.iter() {
@@ -108,6 +109,7 @@ proptest! {
     #![proptest_config(Config::with_cases(200))]
 
     #[test]
+    #[ignore = "slow"]
     fn flat_forms_of_anything_are_values_or_errors(value in value()) {
         let mut player = Player::of_text("round", ROUND);
         match player.try_message(&player::publish("a", value.to_string().as_bytes(), 0)) {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use primer_mapping::{Content, Failure, Host, How, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict};
+use primer_mapping::{
+    Content, Failure, Host, How, Limits, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
+};
 
 use super::text_of;
 
@@ -40,7 +42,7 @@ impl Player {
     }
 
     pub(crate) fn of_text(file: &str, text: &str) -> Self {
-        let rules = Ruleset::load(&Host::new(), &[(file, text)]).unwrap_or_else(|errors| panic!("{errors}"));
+        let rules = Ruleset::load(&patient_host(), &[(file, text)]).unwrap_or_else(|errors| panic!("{errors}"));
         Self { rules, states: BTreeMap::new(), now_ms: BEGIN_MS }
     }
 
@@ -138,4 +140,11 @@ pub(crate) fn line(output: &Output) -> String {
     };
     let retained = if content.retain { " (retained)" } else { "" };
     format!("{place} {}{retained}", content.payload.escape_ascii().to_string().replace("\\\"", "\""))
+}
+
+/// Returns a host with the usual limits, except for time: a busy machine must not decide what a rule answers.
+fn patient_host() -> Host {
+    let wall = std::time::Duration::from_secs(60);
+    let host = Host::new().limits(Stage::Group, Limits { wall, ..Limits::GROUP });
+    host.limits(Stage::Ingress, Limits { wall, ..Limits::INGRESS })
 }

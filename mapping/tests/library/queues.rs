@@ -31,6 +31,7 @@ fn dedupe_takes_topic_and_payload_where_there_is_no_identifier() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dedupe_forgets() {
     let mut player = Player::of("dedupe.rhai");
     let say = |player: &mut Player, id: u32| player.publish("gateway/7/up", format!("{{\"id\":{id}}}")).len();

@@ -109,6 +109,7 @@ fn downsample_says_each_minute_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn downsample_takes_little_room() {
     let mut player = Player::of("downsample.rhai");
     for n in 0..2_000 {

@@ -96,6 +96,7 @@ async fn check(folder: Folder, durable: usize, says: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn outputs_are_there_once_wherever_the_process_ends() {
     let mut cuts = 0;
     let mut all = 0;

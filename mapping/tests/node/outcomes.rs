@@ -214,6 +214,7 @@ async fn a_trace_shows_a_call_step_by_step() {
 /// Found by an adversarial test: with `at_most_once`, the messages behind a message with refused outputs were lost.
 /// With a data directory, the first of several messages arrived only after ten seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_comes_at_most_once_waits_as_well() {
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("small", msg); ok });
         rule("again", "b/+", #{ mode: "at_most_once" }, |msg| retry());"#;

@@ -142,6 +142,7 @@ async fn all_of_it_outlives_the_process() {
 
 /// The stored versions of scripts are bounded, whatever is applied.
 #[tokio::test]
+#[ignore = "slow"]
 async fn old_versions_make_room() {
     let node = memory().await;
     let rules = Mapping::start(&node, Host::new(), None);

@@ -17,7 +17,7 @@ pub(crate) type Done = Result<StatusCode, ApiError>;
 
 /// Refusal or failure of a request.
 #[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(crate) struct ApiError {
     #[serde(skip)]
     pub(crate) status: StatusCode,

@@ -33,7 +33,7 @@ pub struct Policy {
 
 /// Key of the configuration.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Setting {
     /// Full name.
     pub key: String,
@@ -45,7 +45,7 @@ pub struct Setting {
 
 /// Rights of a user or a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Publishes, and nothing else.

@@ -58,6 +58,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(3_000) })]
 
     #[test]
+    #[ignore = "slow"]
     fn damaged_frames_do_no_harm(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..20)) {
         let mut bytes = conversation();
         for (at, byte) in damage {

@@ -72,6 +72,7 @@ async fn meddle(jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
 /// Each group receives each message once, in the order of keys where promised, while another task browses, pauses and
 /// redefines the queue. The memory is released afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow"]
 async fn groups_empty_a_cold_backlog_from_different_places() {
     let folder = ScratchDir::new("cold");
     let node = Node::builder().data_dir(&folder).start().await.unwrap();

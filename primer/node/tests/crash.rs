@@ -214,6 +214,7 @@ async fn check(folder: Folder, begun: &[Deed], confirmed: &[Deed], says: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_was_confirmed_holds_after_a_crash_anywhere() {
     let mut cuts = 0;
     for incarnation in 0..3 {
@@ -242,6 +243,7 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
 /// Regression: a trimmed message that is only on the disk has to be read before it becomes a dead letter. Meanwhile,
 /// acknowledgements raised the floor of the queue above this message and so deleted it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_makes_room_is_in_one_of_two_places() {
     let disk = SimDisk::new().record();
     let definition = Definition { messages_max: 20, overflow: Full::DeadLetter, ..Definition::default() };

@@ -157,6 +157,7 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
 /// Both queues refuse messages on a full disk. Regression: moved messages had left the first queue by then and were in
 /// neither queue, although the move reported them as still there.
 #[tokio::test]
+#[ignore = "slow"]
 async fn what_cannot_be_moved_stays_where_it_was() {
     async fn open(disk: SimDisk) -> Node {
         let small = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };

@@ -142,6 +142,7 @@ async fn a_deleted_queue_takes_nothing_in() {
 /// Regression: at-most-once messages wait for the disk before their delivery, and separate tasks delivered them out of
 /// order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow"]
 async fn messages_that_come_once_keep_their_order_over_the_disk() {
     let folder = ScratchDir::new("once");
     let node = open(&folder).await;
@@ -313,6 +314,7 @@ async fn a_handler_that_panics_loses_nothing() {
 
 /// Many short-lived consumers, groups and queues leave no state behind.
 #[tokio::test]
+#[ignore = "slow"]
 async fn coming_and_going_leaves_nothing_behind() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();

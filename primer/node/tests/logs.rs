@@ -30,6 +30,7 @@ async fn count(log: &Log) -> u64 {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
     let disk = SimDisk::new().record();
     let (node, log) = open(&disk, Keeping::Group).await;

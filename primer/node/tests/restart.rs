@@ -169,6 +169,7 @@ async fn dead_letters_definitions_pauses_delays_and_identifiers_last() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_backlog_is_not_in_memory_and_comes_back_in_order() {
     const MESSAGES: usize = 20_000;
     let folder = ScratchDir::new("backlog");

@@ -126,6 +126,7 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_crash_anywhere_leaves_each_message_before_or_behind_a_transaction() {
     let mut cuts = 0;
     let mut processed = 0;
@@ -325,6 +326,7 @@ async fn what_others_push_into_a_new_queue_does_not_wait_for_the_transaction() {
 
 /// Tables survive restarts and enforce their limits.
 #[tokio::test]
+#[ignore = "slow"]
 async fn tables_outlive_the_process_and_have_bounds() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
@@ -382,6 +384,7 @@ async fn what_is_pushed_is_not_delivered_before_it_is_handed_over() {
 /// Regression: a transaction became durable before the earlier transaction whose message it had acknowledged. After a
 /// crash, both were repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn what_comes_of_a_message_is_not_there_without_it() {
     let mut cuts = 0;
     let mut moved = 0;

@@ -103,6 +103,7 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
 
 /// The test ends, every message is handled, and messages with the same key stay in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow"]
 async fn everything_at_once_ends_and_loses_nothing() {
     let folder = ScratchDir::new("turmoil");
     let node = Node::builder().data_dir(&folder).start().await.unwrap();

@@ -59,10 +59,9 @@ impl Launch {
     }
 
     /// Returns the options for `mosquitto -p PORT`, to check the harness against another broker and to compare results.
-    /// Returns `None` if mosquitto is not installed (see [`peers::mosquitto`]).
     #[must_use]
-    pub fn mosquitto() -> Option<Self> {
-        peers::mosquitto("mosquitto").map(|_| Self { kind: Kind::Mosquitto, ..Self::default() })
+    pub fn mosquitto() -> Self {
+        Self { kind: Kind::Mosquitto, ..Self::default() }
     }
 
     /// Adds arguments after `serve --bind 127.0.0.1 -p PORT`.
@@ -465,7 +464,7 @@ fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
             command.args(["serve", "--bind", "127.0.0.1"]);
             command
         }
-        Kind::Mosquitto => peers::mosquitto("mosquitto").expect("mosquitto, which was there before"),
+        Kind::Mosquitto => peers::command("mosquitto"),
     };
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PRIMER_") {

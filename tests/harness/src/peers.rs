@@ -1,8 +1,10 @@
-//! Third-party clients for the interop tests: mosquitto; paho-mqtt, gmqtt and the device SDKs of AWS and ThingsBoard
-//! (Python); and MQTT.js (Node).
+//! Other people's programs that tests run: clients, brokers, databases, browsers and tools of the system.
 //!
-//! `.ci/run` installs the clients, into `target/interop` if they are not system packages. A test whose client is
-//! missing prints a notice and passes. In CI (`CI` is set) a missing client fails the test.
+//! A test that uses one belongs to the slow tier, and has `#[ignore = "needs ..."]`. `.ci/install` installs the
+//! programs, into `target/interop` if they are not system packages.
+//!
+//! # Panics
+//! Each function panics if its program is missing, so that a test never passes without having run.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,70 +13,31 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::program::workspace;
 
-/// Returns a program of Debian's mosquitto packages: `mosquitto`, `mosquitto_pub`, `mosquitto_sub` or `mosquitto_rr`.
-///
-/// # Panics
-/// Panics in CI if the program is not installed.
+/// Returns a program of the system, such as `mosquitto_pub`, `openssl` or `mount`.
 #[must_use]
 #[track_caller]
-pub fn mosquitto(program: &str) -> Option<Command> {
-    present(program, on_path(program).map(Command::new))
-}
-
-/// Returns the `openssl` program.
-///
-/// # Panics
-/// Panics in CI if the program is not installed.
-#[must_use]
-#[track_caller]
-pub fn openssl() -> Option<Command> {
-    present("openssl", on_path("openssl").map(Command::new))
+pub fn command(program: &str) -> Command {
+    Command::new(require(program, on_path(program)))
 }
 
 /// Returns a program of PostgreSQL, such as `initdb` or `psql`. Debian keeps them in a folder for each version.
-///
-/// # Panics
-/// Panics in CI if the program is not installed.
 #[must_use]
 #[track_caller]
-pub fn postgres(program: &str) -> Option<Command> {
+pub fn postgres(program: &str) -> Command {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let of_debian = versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.is_file());
-    present(program, of_debian.max().or_else(|| on_path(program)).map(Command::new))
-}
-
-/// Returns `kcat`, the command line of librdkafka.
-///
-/// # Panics
-/// Panics in CI if the program is not installed.
-#[must_use]
-#[track_caller]
-pub fn kcat() -> Option<Command> {
-    present("kcat", on_path("kcat").map(Command::new))
-}
-
-/// Returns the `curl` program.
-///
-/// # Panics
-/// Panics in CI if the program is not installed.
-#[must_use]
-#[track_caller]
-pub fn curl() -> Option<Command> {
-    present("curl", on_path("curl").map(Command::new))
+    Command::new(require("PostgreSQL", of_debian.max().or_else(|| on_path(program))))
 }
 
 /// Returns a Python interpreter that can import the module: `PRIMER_PYTHON`, `target/interop/venv`, or the system's.
-///
-/// # Panics
-/// Panics in CI if no interpreter has the module.
 #[must_use]
 #[track_caller]
-pub fn python_with(module: &str) -> Option<Command> {
+pub fn python_with(module: &str) -> Command {
     // The search costs as much as the start of a worker, and tests start hundreds of workers.
     static INTERPRETERS: Mutex<BTreeMap<String, Option<PathBuf>>> = Mutex::new(BTreeMap::new());
     let mut interpreters = INTERPRETERS.lock().unwrap_or_else(PoisonError::into_inner);
     let found = interpreters.entry(module.to_owned()).or_insert_with(|| find_python_with(module));
-    present(module, found.as_ref().map(Command::new))
+    Command::new(require(&format!("Python with {module}"), found.as_ref()))
 }
 
 fn find_python_with(module: &str) -> Option<PathBuf> {
@@ -86,84 +49,62 @@ fn find_python_with(module: &str) -> Option<PathBuf> {
     })
 }
 
-/// Returns a Python interpreter with ThingsBoard's client from `target/interop/thingsboard`. The client has a folder of
-/// its own, because it brings a fork of paho-mqtt under the same module name.
-///
-/// # Panics
-/// Panics in CI if the client is not installed.
+/// Returns a Python interpreter with ThingsBoard's client. The client has a folder of its own, because it brings a fork
+/// of paho-mqtt under the same module name.
 #[must_use]
 #[track_caller]
-pub fn python_with_thingsboard() -> Option<Command> {
-    let folder = interop_dir().join("thingsboard");
-    let command = folder.join("tb_device_mqtt.py").is_file().then(|| {
-        let mut command = Command::new(interop_dir().join("venv/bin/python"));
-        command.env("PYTHONPATH", &folder);
-        command
-    });
-    present("tb-mqtt-client", command)
+pub fn python_with_thingsboard() -> Command {
+    let mut python = Command::new(interop_dir().join("venv/bin/python"));
+    python.env("PYTHONPATH", require("ThingsBoard's client", installed("thingsboard")));
+    python
 }
 
-/// Returns Node with MQTT.js from `target/interop/node_modules`; scripts can call `require("mqtt")`. Returns `None` on
-/// machines without Node.
-///
-/// # Panics
-/// Panics in CI if Node is installed but MQTT.js is not.
+/// Returns Node with MQTT.js; scripts can call `require("mqtt")`.
 #[must_use]
 #[track_caller]
-pub fn node_with_mqtt() -> Option<Command> {
-    if on_path("node").is_none() {
-        eprintln!("skipped: there is no Node");
-        return None;
-    }
-    let modules = interop_dir().join("node_modules");
-    let command = modules.join("mqtt").is_dir().then(|| {
-        let mut command = Command::new("node");
-        command.env("NODE_PATH", &modules);
-        command
-    });
-    present("MQTT.js", command)
+pub fn node_with_mqtt() -> Command {
+    require("MQTT.js", installed("node_modules/mqtt"));
+    let mut node = installed("node/bin/node").map_or_else(|| command("node"), Command::new);
+    node.env("NODE_PATH", interop_dir().join("node_modules"));
+    node
 }
 
 /// Returns Node with the modules for browser tests. `CHROMIUM` and `PRIMER_BIN` name the browser and the program.
-///
-/// # Panics
-/// Panics in CI if a part is not installed.
 #[must_use]
 #[track_caller]
-pub fn node_with_browser() -> Option<Command> {
-    let chromium = present(
-        "chromium with playwright-core",
-        on_path("chromium").filter(|_| interop_dir().join("node_modules/playwright-core").is_dir()),
-    )?;
-    let mut node = node_with_mqtt()?;
-    node.env("CHROMIUM", chromium).env("PRIMER_BIN", crate::program::primer()).current_dir(workspace());
-    Some(node)
+pub fn node_with_browser() -> Command {
+    require("Playwright", installed("node_modules/playwright-core"));
+    let mut node = node_with_mqtt();
+    node.env("CHROMIUM", require("chromium", on_path("chromium")));
+    node.env("PRIMER_BIN", crate::program::primer()).current_dir(workspace());
+    node
 }
 
-/// Returns a tool that `.ci/run` installs. The tool runs at the root of the workspace.
-///
-/// # Panics
-/// Panics in CI if the tool is not installed.
+/// Returns a tool in `target/interop`. The tool runs at the root of the workspace.
 #[must_use]
 #[track_caller]
-pub fn tool(name: &str) -> Option<Command> {
-    let mut places =
-        ["bin", "venv/bin", "node_modules/.bin"].into_iter().map(|folder| interop_dir().join(folder).join(name));
-    let mut tool = Command::new(present(name, places.find(|path| path.is_file()))?);
+pub fn tool(name: &str) -> Command {
+    let found =
+        ["bin", "venv/bin", "node_modules/.bin"].iter().find_map(|folder| installed(&format!("{folder}/{name}")));
+    let mut tool = Command::new(require(name, found));
     tool.current_dir(workspace());
-    Some(tool)
+    tool
+}
+
+/// Returns the folder with the programs that build and test the Python wheel.
+#[must_use]
+#[track_caller]
+pub fn wheel_tools() -> PathBuf {
+    require("pytest, mypy and ruff", installed("wheel/bin"))
 }
 
 /// Returns the path of the `faketime` library, which sets the wall clock of a single process.
-///
-/// # Panics
-/// Panics in CI if the library is not installed.
 #[must_use]
 #[track_caller]
-pub fn faketime() -> Option<PathBuf> {
+pub fn faketime() -> PathBuf {
     let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    present("faketime", libraries.find(|library| library.is_file()))
+    require("faketime", libraries.find(|library| library.is_file()))
 }
 
 /// Returns the path of a program. Debian installs servers in `sbin` folders, which are not in a user's `PATH`.
@@ -175,17 +116,20 @@ fn on_path(program: &str) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-/// Returns the folder into which `.ci/run` installs the clients. The folder is not in `CARGO_TARGET_DIR`, which
-/// differs between shells.
+fn installed(path: &str) -> Option<PathBuf> {
+    Some(interop_dir().join(path)).filter(|path| path.exists())
+}
+
+/// Returns the folder that `.ci/install` fills. It is not in `CARGO_TARGET_DIR`, which differs between shells.
 fn interop_dir() -> PathBuf {
     workspace().join("target/interop")
 }
 
 #[track_caller]
-fn present<T>(name: &str, found: Option<T>) -> Option<T> {
-    if found.is_none() {
-        assert!(std::env::var_os("CI").is_none(), "{name} is not installed; .ci/run should have done it");
-        eprintln!("skipped: {name} is not installed");
-    }
+fn require<T>(name: &str, found: Option<T>) -> T {
+    // Without this check, a quick test that needs a tool would pass for its author and fail for a newcomer.
+    let runs_ignored_tests = std::env::args().any(|word| word == "--ignored" || word == "--include-ignored");
+    assert!(runs_ignored_tests, "a plain `cargo test` needs no tools: give this test #[ignore = \"needs {name}\"]");
+    let Some(found) = found else { panic!("this test needs {name}, which is missing: `.ci/install` installs it") };
     found
 }

@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// Returns true if the process listens on the port, or `None` on systems without `/proc`.
 ///
-/// Two test processes can pick the same port one after the other. This check keeps a test from using the broker
-/// of the other process.
+/// Another program can take a port after a test has picked it. This check keeps the test from using that program.
 pub(crate) fn is_listening(pid: u32, port: u16) -> Option<bool> {
     let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
@@ -34,7 +34,7 @@ fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
     fields.nth(5).map(|inode| format!("socket:[{inode}]").into())
 }
 
-/// Returns a port on which nothing listens and that this process has not given to another broker.
+/// Returns a port on which nothing listens and that no running test has been given.
 ///
 /// The port is below the range that the system uses for outgoing connections (32,768 and up on Linux). Otherwise a
 /// client of a parallel test could occupy the port while the broker is down between two starts.
@@ -43,18 +43,32 @@ fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
 /// Panics if no port is free.
 #[must_use]
 pub fn free_port() -> u16 {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 22_000;
-    let start = std::process::id().wrapping_mul(97);
-    for _ in 0..COUNT {
-        let number = start.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed));
-        let port = u16::try_from(FIRST + number % COUNT).expect("a number below 32,000");
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
+    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        match unused.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()) {
+            Some(port) => return port,
+            None => *unused = reserve_block(),
         }
     }
-    panic!("no port from {FIRST} on is free");
+}
+
+/// Reserves ports among all processes that run tests. The lock is a UDP socket on the first port of the block, which
+/// stays open until the process ends.
+fn reserve_block() -> Range<u16> {
+    const PORTS: Range<u16> = 10_000..32_000;
+    const BLOCK: u16 = 50;
+    let mut firsts: Vec<u16> = PORTS.step_by(BLOCK.into()).collect();
+    // Clients of a test that has just ended may still be dialling its ports, so each process begins elsewhere.
+    let start = std::process::id() as usize % firsts.len();
+    firsts.rotate_left(start);
+    for first in firsts {
+        if let Ok(lock) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
+            std::mem::forget(lock);
+            return first..first + BLOCK;
+        }
+    }
+    panic!("no port in {PORTS:?} is free");
 }
 
 #[cfg(test)]

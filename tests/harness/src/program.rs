@@ -105,7 +105,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.modified().ok()
 }
 
-/// Builds the program with the features of `cargo test --workspace`, which naming one of the tests brings about. With
+/// Builds the program with the features of `cargo test`, which naming one of the tests brings about. With
 /// the features of a release, nearly all crates would be built a second time. Cargo's lock on the target directory
 /// serialises parallel test processes.
 fn build(profile_dir: &Path) -> Result<()> {

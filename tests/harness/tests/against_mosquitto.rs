@@ -8,14 +8,14 @@ use primer_harness::mqttbytes_client::{Load, LoadClient};
 use primer_harness::wire::{self, Ack, Will, prop};
 use primer_harness::{Broker, Client, Launch, Raw, SILENCE, Version};
 
-/// Starts mosquitto, or returns `None` if mosquitto is not installed.
-fn mosquitto() -> Option<Broker> {
-    Some(Launch::mosquitto()?.start())
+fn mosquitto() -> Broker {
+    Launch::mosquitto().start()
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn raw_bytes_are_sent_and_compared() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     let mut raw = Raw::connect(broker.addr());
     raw.send_bytewise(&wire::connect(Version::V311, "raw").build());
     raw.expect(&[0x20, 2, 0, 0]);
@@ -32,8 +32,9 @@ fn raw_bytes_are_sent_and_compared() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn messages_of_each_qos_go_round_in_both_versions() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     for version in Version::BOTH {
         let mut client = Client::connect_with(broker.addr(), version, "round", |c| c);
         assert_eq!(client.subscribe("a/+", 2), 2);
@@ -51,8 +52,9 @@ fn messages_of_each_qos_go_round_in_both_versions() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_session_and_its_properties_come_back() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     let open = |clean| Client::v5_with(broker.addr(), "stay", |c| c.clean(clean).session_expiry(60));
     let mut client = open(true);
     assert!(!client.session_present());
@@ -75,8 +77,9 @@ fn a_session_and_its_properties_come_back() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_will_is_sent_when_a_client_is_lost() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     let mut watcher = Client::v311(broker.addr(), "watcher");
     watcher.subscribe("gone", 2);
     let will = Will::new("gone", b"x").qos(2);
@@ -93,8 +96,9 @@ fn a_will_is_sent_when_a_client_is_lost() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_takeover_and_a_refusal_are_told() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     let mut first = Client::v5(broker.addr(), "same");
     let _second = Client::v5(broker.addr(), "same");
     // mosquitto 2.0.11 closes the connection without a DISCONNECT here.
@@ -104,8 +108,9 @@ fn a_takeover_and_a_refusal_are_told() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_load_arrives_whole() {
-    let Some(broker) = mosquitto() else { return };
+    let broker = mosquitto();
     for (version, qos) in [(Version::V311, 0), (Version::V311, 1), (Version::V5, 1), (Version::V5, 2)] {
         let mut receiver = LoadClient::connect(broker.addr(), version, "receiver", true);
         receiver.subscribe("load", qos);
@@ -119,8 +124,9 @@ fn a_load_arrives_whole() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_process_is_ended_restarted_and_read() {
-    let Some(mut broker) = mosquitto() else { return };
+    let mut broker = mosquitto();
     let pid = broker.pid();
     let _ = broker.wait_for_line("starting");
     broker.restart();
@@ -128,6 +134,6 @@ fn a_process_is_ended_restarted_and_read() {
     Client::v311(broker.addr(), "after").disconnect();
     broker.terminate();
     assert!(broker.wait(Duration::from_secs(5)).unwrap().success());
-    let refused = Launch::mosquitto().unwrap().args(&["--no-such-option"]).refusal();
+    let refused = Launch::mosquitto().args(&["--no-such-option"]).refusal();
     assert!(refused.contains("no-such-option"), "{refused}");
 }

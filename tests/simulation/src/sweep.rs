@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Number of seeds in each run of all tests. `cargo xtask sim` asks for more.
-const SEEDS: u64 = 50;
+/// Number of seeds in the slow tier. `cargo xtask sim` asks for more.
+const SEEDS: u64 = 150;
 
 /// Number of seeds from which a run that begins at 0 also takes the higher seeds in the list of known failures.
 const FULL_SWEEP: u64 = 500;
@@ -88,6 +88,7 @@ fn chosen_seeds() -> BTreeSet<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn seeds_keep_all_invariants_except_for_the_known_failures() {
     if let Some(seed) = number_from("PRIMER_SEED") {
         return replay(seed);
@@ -120,8 +121,9 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
 
 /// With right clocks, and disks that keep what they have synced, no failure may become a known one.
 #[test]
+#[ignore = "slow"]
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
-    let results = for_seeds(0..number_from("PRIMER_SEEDS").unwrap_or(40), |seed| {
+    let results = for_seeds(0..number_from("PRIMER_SEEDS").unwrap_or(20), |seed| {
         let mut schedule = Schedule::of(seed);
         schedule.workloads = USUAL_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
@@ -134,6 +136,7 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_join_and_depart_under_faults() {
     let seeds = CHANGING_FROM..CHANGING_FROM + number_from("PRIMER_SEEDS").unwrap_or(24);
     let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
@@ -145,12 +148,24 @@ fn nodes_join_and_depart_under_faults() {
 ///
 /// The test also prints a digest of each run. A change that only restructures the code leaves the digests as they are.
 #[test]
+#[ignore = "slow"]
 fn a_seed_sends_and_writes_the_same_bytes_each_time() {
-    let seeds = 0..number_from("PRIMER_SEEDS").unwrap_or(24);
+    assert_replay(0..number_from("PRIMER_SEEDS").unwrap_or(12));
+}
+
+/// The quick form of the tests above. Unoptimised, even a seed with two nodes takes seconds.
+#[test]
+fn two_small_seeds_keep_all_invariants_and_replay() {
+    let is_small = |seed: &u64| Schedule::of(*seed).nodes == 2;
+    assert_replay((0..SEEDS).filter(is_small).take(2));
+}
+
+fn assert_replay(seeds: impl Iterator<Item = u64> + Send) {
     let differences = for_seeds(seeds, |seed| {
         let [first, second] = [(); 2].map(|()| {
             let trace = Trace::recording();
-            run(&Schedule::of(seed), Observers { trace: trace.clone(), ..Observers::default() });
+            let violations = run(&Schedule::of(seed), Observers { trace: trace.clone(), ..Observers::default() });
+            assert!(violations.is_empty(), "`cargo xtask sim --seed {seed}` replays this: {violations:#?}");
             trace.events()
         });
         assert!(first.iter().any(|event| matches!(event.place, Place::Disk { .. })), "the disks are recorded");

@@ -1,12 +1,7 @@
 //! Comparison of access control with mosquitto: clients get the same results from both brokers with the same files.
 
-use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt};
 
-use primer_broker::{
-    Options,
-    access::{AccessFiles, AccessOptions, Guard},
-    options::ListenerOptions,
-};
 use primer_harness::{Launch, peers, ran};
 
 use crate::access::place::Place;
@@ -75,43 +70,43 @@ fn files(place: &Place) -> (String, String) {
 }
 
 /// Runs a mosquitto client until it exits. Returns true if the client succeeded, and its output lines.
-fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> Option<(bool, Vec<String>)> {
-    let mut command = peers::mosquitto(program)?;
+fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> (bool, Vec<String>) {
+    let mut command = peers::command(program);
     command.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-q", "1"]).args(arguments);
     if let Some(user) = user {
         command.args(["-u", user, "-P", user]);
     }
     let output = command.output().expect("the client");
     let lines = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
-    Some((output.status.success(), lines))
+    (output.status.success(), lines)
 }
 
 /// Subscribes every reader to everything and disconnects the reader, publishes all topics as the writer, and checks the
 /// messages that the readers receive when they reconnect.
-fn hold(port: u16, readers: &[Reader]) -> Option<()> {
+fn hold(port: u16, readers: &[Reader]) {
     for (id, user, _) in readers.iter().copied() {
-        let subscribed = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-E"])?;
+        let subscribed = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-E"]);
         assert!(subscribed.0, "{id} subscribes to what it may read in part");
     }
     for topic in TOPICS {
-        let published = client("mosquitto_pub", port, Some("writer"), &["-V", "5", "-t", topic, "-m", topic])?;
+        let published = client("mosquitto_pub", port, Some("writer"), &["-V", "5", "-t", topic, "-m", topic]);
         assert!(published.0, "{topic}");
     }
     for (id, user, wanted) in readers.iter().copied() {
         let count = wanted.len().to_string();
-        let (_, lines) = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-C", &count, "-W", "20"])?;
+        let (_, lines) = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-C", &count, "-W", "20"]);
         assert_eq!(lines, wanted, "{id} {user:?}");
     }
     for (user, password) in [("alice", "wrong"), ("carol", "carol"), ("alice", "")] {
         let arguments = ["-u", user, "-P", password, "-t", "alice/b", "-m", "x"];
-        assert!(!client("mosquitto_pub", port, None, &arguments)?.0, "{user} {password}");
+        assert!(!client("mosquitto_pub", port, None, &arguments).0, "{user} {password}");
     }
-    Some(())
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn mosquitto_does_what_is_held_here() {
-    let Some(mosquitto) = Launch::mosquitto() else { return };
+    let mosquitto = Launch::mosquitto();
     let place = Place::new();
     let (passwords, rules) = files(&place);
     let config = place.path("conf");
@@ -122,25 +117,14 @@ fn mosquitto_does_what_is_held_here() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn primer_does_the_same() {
     let place = Place::new();
     let (passwords, rules) = files(&place);
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let _inside = runtime.enter();
-    let guard = Guard::load(AccessOptions {
-        files: AccessFiles {
-            password_file: Some(passwords.into()),
-            acl_file: Some(rules.into()),
-            ..AccessFiles::default()
-        },
-        allow_anonymous: true,
-        ..AccessOptions::default()
-    })
-    .expect("a guard");
-    let listeners = vec![ListenerOptions::tcp(([127, 0, 0, 1], 0).into())];
-    let options = Options { listeners, ..Options::default() };
-    let broker = primer_broker::Broker::start(options, guard.clone(), guard).expect("a broker");
-    let readers = [&READERS[..], &[STRICTER]].concat();
-    hold(broker.addresses()[0].port(), &readers);
-    runtime.block_on(broker.shutdown(Duration::ZERO));
+    let broker = Launch::new()
+        .env("PRIMER_ACCESS__PASSWORD_FILE", &passwords)
+        .env("PRIMER_ACCESS__ACL_FILE", &rules)
+        .env("PRIMER_ACCESS__ALLOW_ANONYMOUS", "true")
+        .start();
+    hold(broker.port(), &[&READERS[..], &[STRICTER]].concat());
 }

@@ -78,10 +78,11 @@ fn the_service_gets_the_login_and_its_answer_decides() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_hook_is_asked_last() {
     let place = Place::new();
     let service = Service::start(allow("a"));
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &config(&service, &format!("[jwt]\nsecret = '{SECRET}'\n[access]\nusers = ['root:r']")));
     let valid = signer.token(&json!({}));
     let expired = signer.token(&json!({"exp": 1}));
@@ -91,7 +92,7 @@ fn the_hook_is_asked_last() {
         [0, WRONG, 0, NOT_AUTHORIZED]
     );
     assert_eq!(service.requests(), []);
-    let foreign = Signer::with_secret(&place, "another issuer").expect("openssl").token(&json!({}));
+    let foreign = Signer::with_secret(&place, "another issuer").token(&json!({}));
     assert_eq!((code(&broker, &login("c", "pump", &foreign)), service.requests().len()), (0, 1));
 }
 

@@ -121,11 +121,12 @@ fn a_dash_is_standard_output() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_file_of_mosquittos_program_is_read_and_changed() {
     let place = Place::new();
     let file = place.path("users");
     for arguments in [&["-c", "-b"][..], &["-c", "-b", "-H", "sha512"]] {
-        let Some(mut theirs) = peers::mosquitto("mosquitto_passwd") else { return };
+        let mut theirs = peers::command("mosquitto_passwd");
         let status = theirs.args(arguments).arg(&file).args(["alice", "sécret"]).status();
         assert!(status.expect("mosquitto_passwd").success());
         assert!(place.passwords("users").verify("alice", "sécret".as_bytes()));
@@ -136,9 +137,10 @@ fn a_file_of_mosquittos_program_is_read_and_changed() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn mosquitto_lets_in_by_a_file_of_ours() {
     let place = Place::new();
-    let Some(mosquitto) = Launch::mosquitto() else { return };
+    let mosquitto = Launch::mosquitto();
     let file = place.path("users");
     let config = place.path("conf");
     passwd(&["-c", "-b", "-H", "sha512-pbkdf2", "-I", "1000", &file, "alice", "secret"], "").text();
@@ -151,7 +153,7 @@ fn mosquitto_lets_in_by_a_file_of_ours() {
         [("alice", "secret", true), ("bob", "secret", true), ("alice", "wrong", false), ("carol", "secret", false)]
     {
         let port = broker.port().to_string();
-        let Some(mut mosquitto_pub) = peers::mosquitto("mosquitto_pub") else { return };
+        let mut mosquitto_pub = peers::command("mosquitto_pub");
         let output = mosquitto_pub
             .args(["-h", "127.0.0.1", "-p", &port, "-u", user, "-P", password, "-t", "a", "-m", "x"])
             .output()

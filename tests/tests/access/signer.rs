@@ -23,9 +23,9 @@ pub(crate) struct Signer {
 }
 
 impl Signer {
-    /// Returns a signer for HS256; `None` without `openssl`.
-    pub(crate) fn with_secret(place: &Place, secret: &str) -> Option<Self> {
-        peers::openssl().map(|_| Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") })
+    /// Returns a signer for HS256.
+    pub(crate) fn with_secret(place: &Place, secret: &str) -> Self {
+        Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") }
     }
 
     /// Returns a signer with the same key for another algorithm of its kind.
@@ -104,7 +104,7 @@ fn fixed(der: &[u8], len: usize) -> Vec<u8> {
 }
 
 fn openssl(arguments: &[&str]) -> Vec<u8> {
-    let output = peers::openssl().expect("openssl").args(arguments).output().expect("openssl runs");
+    let output = peers::command("openssl").args(arguments).output().expect("openssl runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }

@@ -31,9 +31,10 @@ fn key_set(keys: &[Value]) -> Reply {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
     let place = Place::new();
-    let Some(shared) = Signer::with_secret(&place, SECRET) else { return };
+    let shared = Signer::with_secret(&place, SECRET);
     let signers = ["RS256", "ES256", "ES384", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
     let with_rsa_key = ["RS384", "RS512", "PS256", "PS384", "PS512"].map(|algorithm| signers[0].using(algorithm));
     write(&place, "keys.pem", &signers.each_ref().map(Signer::public_pem).concat());
@@ -61,9 +62,9 @@ fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_token_cannot_choose_its_algorithm_or_its_key() {
     let place = Place::new();
-    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
     let [issuer, mallory] = ["issuer", "mallory"].map(|name| Signer::generate(&place, name, "ES256"));
     write(&place, "issuer.pem", &issuer.public_pem());
     let broker = start(&place, "[jwt]\npublic_key = 'issuer.pem'");
@@ -73,7 +74,7 @@ fn a_token_cannot_choose_its_algorithm_or_its_key() {
     for token in [
         none[..=none.rfind('.').expect("a dot")].to_owned(),
         none,
-        Signer::with_secret(&place, &issuer.public_pem()).expect("openssl").token(&claims),
+        Signer::with_secret(&place, &issuer.public_pem()).token(&claims),
         mallory.token_with(json!({"jwk": mallory.jwk("k")}), &claims),
         issuer.token_with(json!({"crit": ["x"], "x": 1}), &claims),
     ] {
@@ -82,9 +83,10 @@ fn a_token_cannot_choose_its_algorithm_or_its_key() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn claims_decide_the_user_the_groups_and_the_topics() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     write(&place, "acl", "user admin\ntopic admin\ngroup pumps\npattern pumps/%u\ntopic deny site/7/vault\n");
     let config = with_secret(&format!("{ROOT}acl_file = 'acl'\n")) + "verify_claims = ['id=%c']";
     let broker = start(&place, &format!("{config}\n[log]\nlevel = 'trace'"));
@@ -125,9 +127,10 @@ fn claims_decide_the_user_the_groups_and_the_topics() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_listener_that_names_clients_by_user_takes_only_the_proven_name() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &with_secret("[listeners.tcp.default]\nuse_username_as_clientid = true\n"));
     let token = signer.token(&json!({"sub": "pump", "acl": {"pub": ["of/${clientid}"]}}));
     let mut pump = Client::open(broker.addr(), &login("valve", "valve", &token));
@@ -136,9 +139,10 @@ fn a_listener_that_names_clients_by_user_takes_only_the_proven_name() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn why_names_the_rule_of_the_token() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &with_secret("[access]\nallow_anonymous = true\n"));
     let acl = [("deny", "a/b"), ("allow", "#")].map(|(is, it)| json!({"permission": is, "action": "all", "topic": it}));
     let token = signer.token(&json!({"sub": "pump", "exp": now_s() + 7200, "acl": acl}));
@@ -149,9 +153,10 @@ fn why_names_the_rule_of_the_token() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn clocks_may_differ_by_the_leeway() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &format!("{}leeway = '10m'", with_secret("")));
     let now_s = now_s();
     let is_accepted =
@@ -161,9 +166,10 @@ fn clocks_may_differ_by_the_leeway() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_expiry_ends_the_connection_but_not_the_session() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &format!("{}leeway = 0", with_secret(ROOT)));
     let mut root = root(&broker);
     root.subscribe("state", 1);
@@ -183,9 +189,10 @@ fn the_expiry_ends_the_connection_but_not_the_session() {
 
 /// There is no ACL file, so only the stored grant keeps messages out of the session.
 #[test]
+#[ignore = "needs openssl"]
 fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(ROOT));
     let comes = |topics: &[&str]| {
         login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": topics}}))).clean(false).session_expiry(600)
@@ -222,9 +229,10 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn the_rights_of_a_token_bind_the_replica_at_another_node() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     write(&place, "primer.toml", &with_secret(ROOT));
     let binds = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
     let config = place.path("primer.toml");
@@ -253,9 +261,10 @@ fn the_rights_of_a_token_bind_the_replica_at_another_node() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_reload_disconnects_the_clients_of_tokens_only_if_tokens_are_turned_off() {
     let place = Place::new();
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(""));
     let mut pump = Client::open(broker.addr(), &login("c", "", &signer.token(&json!({"sub": "pump"}))));
     write(&place, "primer.toml", "");
@@ -271,9 +280,9 @@ fn a_reload_disconnects_the_clients_of_tokens_only_if_tokens_are_turned_off() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
     let place = Place::new();
-    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
     let [old, new] = ["old", "new"].map(|name| Signer::generate(&place, name, "EdDSA"));
     let token = |signer: &Signer, kid: &str| signer.token_with(json!({"kid": kid}), &json!({"sub": "pump"}));
     let old_token = token(&old, "old");
@@ -310,9 +319,9 @@ fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn config_check_names_faults_without_showing_secrets() {
     let place = Place::new();
-    let Some(_) = Signer::with_secret(&place, SECRET) else { return };
     Signer::generate(&place, "private.pem", "EdDSA");
     let run = |command: &str, config: &str| {
         write(&place, "primer.toml", &format!("[jwt]\n{config}"));

@@ -1,10 +1,11 @@
 //! Tests of `primer-bench bridge` with a sound bridge, and with bridges that lose and double messages.
 
-use primer_harness::{peers, program};
+use primer_harness::program;
 
 use crate::bench::fixture::{bench, count, number};
 
 #[test]
+#[ignore = "slow"]
 fn each_row_counts_all_messages_of_a_sound_bridge() {
     let ran = bench("bridge --quiet --json --broker primer -n 1500 --backlog 2500 -d 1", &[]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
@@ -21,6 +22,7 @@ fn each_row_counts_all_messages_of_a_sound_bridge() {
 
 /// Two bridges send the messages of nine publishers, and neither sends those of the tenth.
 #[test]
+#[ignore = "slow"]
 fn lost_and_doubled_messages_are_counted() {
     let program = program::command().get_program().to_string_lossy().into_owned();
     let bridges = ["one", "two"].map(|name| {
@@ -39,10 +41,8 @@ fn lost_and_doubled_messages_are_counted() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn mosquitto_is_known_by_name_and_gets_a_ratio() {
-    if peers::mosquitto("mosquitto").is_none() {
-        return;
-    }
     let ran = bench("bridge --quiet --row live,drain -n 300 --backlog 300", &[]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let is_compared = |line: &&str| line.contains("| mosquitto | 300 | 0 |") && line.contains(" x; ");

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 /// With a copy at every node, five nodes would take 2.5 times the disk of two.
 #[test]
+#[ignore = "slow"]
 fn five_nodes_need_little_more_disk_for_their_queues_than_two() {
     let mut bench = program::bench();
     bench.args(["cluster", "--nodes", "2,5", "--sessions", "30", "-n", "15000", "--json", "--quiet"]);

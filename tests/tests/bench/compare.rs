@@ -1,6 +1,6 @@
 //! Tests of `primer-bench compare` with brokers given by name and by command.
 
-use primer_harness::{ScratchDir, peers, program};
+use primer_harness::{ScratchDir, program};
 use serde_json::Value;
 
 use crate::bench::fixture::{Ran, bench};
@@ -27,6 +27,7 @@ fn has_run(median: &Value, name: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_commands_are_run_in_turn() {
     let ran = compare("--row p2p-q1 --json", &[&primer("one"), &primer("two")]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
@@ -37,10 +38,8 @@ fn two_commands_are_run_in_turn() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn primer_and_mosquitto_are_known_by_name() {
-    if peers::mosquitto("mosquitto").is_none() {
-        return;
-    }
     let ran = compare("--row p2p-q0", &["primer", "mosquitto"]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(
@@ -51,6 +50,7 @@ fn primer_and_mosquitto_are_known_by_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_folder_is_there_for_the_files_of_a_broker_and_is_removed() {
     let scratch = ScratchDir::new("compare");
     let config = scratch.file("dir");

@@ -1,6 +1,6 @@
 //! Tests of `primer-bench crash` with brokers that keep acknowledged messages and brokers that lose them.
 
-use primer_harness::{peers, program};
+use primer_harness::program;
 use serde_json::Value;
 
 use crate::bench::fixture::{Ran, bench};
@@ -25,6 +25,7 @@ fn number(survival: &Value, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_acknowledged_comes_after_each_crash() {
     for qos in ["1", "2"] {
         let words = format!("-n 500 --rounds 2 -q {qos} --json");
@@ -60,10 +61,8 @@ fn a_broker_that_does_not_come_back_has_failed() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn primer_and_mosquitto_are_known_by_name_as_those_that_keep() {
-    if peers::mosquitto("mosquitto").is_none() {
-        return;
-    }
     let ran = bench("crash --quiet -c 2 -n 300 --rounds 1", &[]);
     // This test does not judge whether mosquitto loses messages.
     assert!(matches!(ran.code, Some(0 | 1)), "{ran:?}");

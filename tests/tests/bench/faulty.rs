@@ -148,6 +148,7 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_that_takes_few_at_a_time_is_kept_to() {
     let broker = Launch::new().args(&["--receive-maximum", "3", "--max-packet-size", "1000"]).start();
     let port = broker.port().to_string();
@@ -160,6 +161,7 @@ fn a_broker_that_takes_few_at_a_time_is_kept_to() {
 
 /// The report counts the messages that were not sent because no broker can sustain the rate.
 #[test]
+#[ignore = "slow"]
 fn a_rate_that_cannot_be_kept_is_told() {
     let report = against(Oddity::Hangs, "pub -c 1 --rate 100000000").faulty();
     assert!(count(&report, "unsent") > 0, "{report}");

@@ -39,16 +39,19 @@ fn has_traffic(report: &Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2p() {
     each_qos_and_version("p2p -c 2", has_traffic);
 }
 
 #[test]
+#[ignore = "slow"]
 fn p2p_of_several_threads_and_of_a_window_of_one() {
     each_qos_and_version("p2p -c 3 --threads 2 --window 1", has_traffic);
 }
 
 #[test]
+#[ignore = "slow"]
 fn fans_and_groups_of_several_threads() {
     let broker = Broker::start();
     for kind in [
@@ -69,6 +72,7 @@ fn fans_and_groups_of_several_threads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn open_loops_keep_their_rate() {
     each_qos_and_version("p2p -c 3 --rate 400 --threads 2", |report| {
         has_traffic(report);
@@ -138,6 +142,7 @@ fn connections_cost_memory_and_are_opened_at_their_pace() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_larger_than_what_is_read_at_once_go_through() {
     let broker = Broker::start();
     for (qos, size) in [("0", "131072"), ("1", "200000"), ("2", "1000000")] {
@@ -147,6 +152,7 @@ fn messages_larger_than_what_is_read_at_once_go_through() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_broker_is_found_by_its_port_and_by_its_pid() {
     let broker = Broker::start();
     for words in ["p2p -c 1".to_owned(), format!("p2p -c 1 --pid {}", broker.pid()), "p2p -c 1 -h localhost".to_owned()]
@@ -162,6 +168,7 @@ fn the_broker_is_found_by_its_port_and_by_its_pid() {
 
 /// Ctrl-C ends a run with a report of the measurements so far and leaves no retained messages on the broker.
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_run_reports_and_clears() {
     let broker = Broker::start();
     let port = broker.port().to_string();

@@ -97,6 +97,7 @@ fn kill_the_edge(count: u32, kills: u32, qos: u8) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_edge_loses_nothing_and_repeats_one_window_at_most() {
     let (count, kills) = size();
     let repetitions = kill_the_edge(count, kills, 1);
@@ -104,6 +105,7 @@ fn a_killed_edge_loses_nothing_and_repeats_one_window_at_most() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_edge_repeats_nothing_at_qos_2() {
     let (count, kills) = size();
     assert_eq!(kill_the_edge(count / 10, kills, 2).iter().sum::<u32>(), 0);
@@ -146,6 +148,7 @@ fn kill_either(count: u32, kills: u32, is_inward: bool, qos: u8) -> u32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_primers_lose_nothing_when_either_is_killed() {
     for is_inward in [false, true] {
         let (count, kills) = size();
@@ -154,6 +157,7 @@ fn two_primers_lose_nothing_when_either_is_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_primers_repeat_nothing_at_qos_2_when_either_is_killed() {
     let (count, kills) = size();
     for is_inward in [false, true] {

@@ -29,8 +29,8 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Starts a server with a new database; `None` if PostgreSQL is not installed. `ca.pem` is its authority.
-    pub(crate) fn start() -> Option<Self> {
+    /// Starts a server with a new database. `ca.pem` is its authority.
+    pub(crate) fn start() -> Self {
         let mut database = Self { files: ScratchDir::new("postgres"), port: free_port(), server: None };
         let files = &database.files;
         let mut authority = Authority::new("database");
@@ -44,19 +44,19 @@ impl Database {
             chown(files.join(name), Some(NOBODY), None).expect("our file");
         }
         let options = "-D data -U primer -A scram-sha-256 --pwfile password -E UTF8 --no-locale --no-sync";
-        let output = database.program("initdb")?.args(options.split(' ')).output().expect("initdb runs");
+        let output = database.program("initdb").args(options.split(' ')).output().expect("initdb runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         database.start_again();
-        Some(database)
+        database
     }
 
-    fn program(&self, name: &str) -> Option<Command> {
-        let mut command = peers::postgres(name)?;
+    fn program(&self, name: &str) -> Command {
+        let mut command = peers::postgres(name);
         command.current_dir(&self.files);
         if is_root() {
             command.uid(NOBODY);
         }
-        Some(command)
+        command
     }
 
     /// Starts the server, and waits for its recovery. Its default loses commits in a crash, and so the bridge has to
@@ -70,7 +70,7 @@ impl Database {
             // A server refuses to start while a process of the last one still ends.
             if self.server.as_mut().is_none_or(|server| server.try_wait().is_ok_and(|end| end.is_some())) {
                 let log = fs::File::options().create(true).append(true).open(self.files.join("log")).expect("a file");
-                let mut command = self.program("postgres").expect("installed");
+                let mut command = self.program("postgres");
                 command.args(["-D", "data", "-p", &self.port.to_string()]).args(settings.split_whitespace());
                 self.server = Some(command.stderr(log).spawn().expect("postgres starts"));
             }
@@ -101,7 +101,7 @@ impl Database {
     }
 
     fn try_query(&self, sql: &str) -> Result<String, String> {
-        let mut psql = peers::postgres("psql").expect("installed");
+        let mut psql = peers::postgres("psql");
         let output = psql.args(["-XAtq", "-c", sql, &self.address()]).env("PGTZ", "UTC").output().expect("psql runs");
         let text = |bytes| String::from_utf8_lossy(bytes).trim_end().to_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

@@ -33,15 +33,14 @@ struct Record {
 }
 
 impl Kafka {
-    fn start(arguments: &[&str]) -> Option<Self> {
-        peers::kcat()?;
-        let mut python = peers::python_with("ctypes")?;
+    fn start(arguments: &[&str]) -> Self {
+        let mut python = peers::python_with("ctypes");
         python.args(["-c", include_str!("kafka.py")]).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = python.spawn().expect("Python starts");
         let lines = BufReader::new(process.stdout.take().expect("a pipe"));
         let mut kafka = Self { process, lines, brokers: String::new() };
         kafka.brokers = kafka.line();
-        Some(kafka)
+        kafka
     }
 
     fn line(&mut self) -> String {
@@ -54,7 +53,7 @@ impl Kafka {
     }
 
     fn kcat(&self, options: &str, input: &str) -> String {
-        let mut kcat = peers::kcat().expect("installed");
+        let mut kcat = peers::command("kcat");
         kcat.args(["-q", "-b", &self.brokers]).args(options.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = kcat.spawn().expect("kcat starts");
         child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("kcat reads");
@@ -91,8 +90,9 @@ impl Record {
 }
 
 #[test]
+#[ignore = "needs kcat and Python"]
 fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
-    let Some(kafka) = Kafka::start(&[]) else { return };
+    let kafka = Kafka::start(&[]);
     let edge = kafka.edge(r#"out = [{ topic = "a/+/t", key = "{1}" }, { topic = "alarms/+", to = "site/alarms/+" }]"#);
     let mut sensor = Client::v5(edge.addr(), "sensor");
     let keys: Vec<String> = (1..40).map(|len| "kéy0123456789".chars().cycle().take(len).collect()).collect();
@@ -118,8 +118,9 @@ fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
 }
 
 #[test]
+#[ignore = "needs kcat and Python"]
 fn each_key_keeps_its_order_while_leaders_change_brokers_fail_and_the_edge_is_killed() {
-    let Some(mut kafka) = Kafka::start(&[]) else { return };
+    let mut kafka = Kafka::start(&[]);
     let mut edge = kafka.edge("out = [{ topic = \"a/#\" }]\nbatch = 20\nack_timeout = \"4s\"");
     let faults = ["leaders 2", "down 2", "leaders 3", "up 2", "leaders 1", "leaders 2"];
     for (round, fault) in (0..).zip(faults) {
@@ -142,6 +143,7 @@ fn each_key_keeps_its_order_while_leaders_change_brokers_fail_and_the_edge_is_ki
 }
 
 #[test]
+#[ignore = "needs kcat and Python"]
 fn the_bridge_logs_in_over_tls_with_each_mechanism() {
     let files = ScratchDir::new("kafka");
     let mut authority = Authority::new("kafka");
@@ -149,7 +151,7 @@ fn the_bridge_logs_in_over_tls_with_each_mechanism() {
     files.write("front.pem", &issued.certificate_pem);
     files.write("front.key", &issued.key_pem);
     files.write("ca.pem", &authority.certificate_pem);
-    let Some(mut kafka) = Kafka::start(&[&files.arg("front.pem"), &files.arg("front.key")]) else { return };
+    let mut kafka = Kafka::start(&[&files.arg("front.pem"), &files.arg("front.key")]);
     let common = format!("address = \"kafkas://{}/readings\"\ncafile = {:?}", kafka.line(), files.arg("ca.pem"));
     for (number, sasl) in (0..).zip(["plain", "scram-sha-256", "scram-sha-512"]) {
         let keys = |password: &str| {
@@ -169,8 +171,9 @@ fn the_bridge_logs_in_over_tls_with_each_mechanism() {
 }
 
 #[test]
+#[ignore = "needs kcat and Python"]
 fn a_topic_that_a_device_has_made_up_blocks_nothing_and_one_of_the_operator_is_waited_for() {
-    let Some(kafka) = Kafka::start(&[]) else { return };
+    let kafka = Kafka::start(&[]);
     let out = r#"out = [{ topic = "a/+", to = "alarms/+" }, { topic = "b", to = "alarms.unknown" }]"#;
     let edge = kafka.edge(&format!("ack_timeout = \"4s\"\n{out}"));
     for topic in ["a/unknown", "a/hall", "b"] {

@@ -197,8 +197,9 @@ fn the_check_of_a_configuration_reads_the_files_of_its_bridges() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn an_imported_bridge_runs_against_mosquitto() {
-    let Some(remote) = Launch::mosquitto().map(Launch::start) else { return };
+    let remote = Launch::mosquitto().start();
     let mut there = subscriber(&remote, "site/#");
     let folder = ScratchDir::new("bridge");
     let conf = format!(

@@ -20,6 +20,7 @@ fn payload_on_disk(edge: &Edge) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_healthy_link_writes_no_payload_for_qos_0_or_with_hold() {
     let far = Broker::start();
     let edge = Edge::to(far.port(), &format!("hold = \"5s\"\n{OUT}"));
@@ -53,6 +54,7 @@ fn qos_0_and_held_messages_that_the_remote_does_not_take_reach_the_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_small_disk_keeps_the_newest_messages_and_counts_the_others() {
     let port = free_port();
     let edge = Edge::to(port, &format!("{OUT}\n[storage]\ndisk_limit = \"40M\""));
@@ -128,6 +130,7 @@ fn local_clients_and_a_stop_do_not_wait_for_an_uplink_that_never_answers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_messages_for_a_remote_that_does_not_read_wait_on_the_disk_and_not_in_memory() {
     let mut far = Broker::start();
     let edge = Edge::to(far.port(), &format!("{OUT}\n[node]\nmemory_limit = \"128M\""));

@@ -16,8 +16,9 @@ fn edge(address: &str, keys: &str) -> Edge {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
-    let Some(mut database) = Database::start() else { return };
+    let mut database = Database::start();
     let mut edge = edge(&database.address(), "batch = 50");
     let mut rows = database.await_rows("messages", 0);
     for round in 0..20 {
@@ -36,8 +37,9 @@ fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_own() {
-    let Some(database) = Database::start() else { return };
+    let database = Database::start();
     let edge = edge(&database.address(), "");
     let mut sensor = Client::v5(edge.addr(), "sensor");
     for payload in [&b"21.5"[..], b"21.5", b"tab\tand\\N\n\\.", b"\xFF\x00", b"nul\x00", b""] {
@@ -56,8 +58,9 @@ fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone() {
-    let Some(database) = Database::start() else { return };
+    let database = Database::start();
     database.query(
         "CREATE TABLE readings (id uuid UNIQUE, at timestamptz, room text, unit text,
          celsius float8 CHECK (celsius < 100))",
@@ -85,8 +88,9 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
-    let Some(database) = Database::start() else { return };
+    let database = Database::start();
     database.query("CREATE TABLE plain (id uuid, time timestamptz, topic text, payload text, payload_bytes bytea)");
     database.query("CREATE TABLE drifting (LIKE plain, at timestamptz DEFAULT now(), PRIMARY KEY (id, at))");
     database.query("CREATE TABLE counted (id bigserial PRIMARY KEY)");
@@ -121,8 +125,9 @@ fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_user_with_few_rights_writes_past_a_policy_and_a_trigger_that_each_refuse_a_row() {
-    let Some(database) = Database::start() else { return };
+    let database = Database::start();
     database.query(
         "CREATE TABLE messages (id uuid UNIQUE, time timestamptz, topic text, payload text, payload_bytes bytea);
          CREATE USER gateway PASSWORD 'few';

@@ -8,12 +8,12 @@ use serde_json::json;
 use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};
 
 /// Starts mosquitto with further lines of configuration.
-fn mosquitto(port: u16, lines: &str) -> Option<Broker> {
+fn mosquitto(port: u16, lines: &str) -> Broker {
     let files = ScratchDir::new("mosquitto");
     let head = "allow_anonymous true\nmax_queued_messages 100000";
     let path = files.join("mosquitto.conf");
     fs::write(&path, format!("{head}\n{lines}\n")).expect("a file");
-    Some(Launch::mosquitto()?.port(port).args(&["-c", &path.display().to_string()]).start())
+    Launch::mosquitto().port(port).args(&["-c", &path.display().to_string()]).start()
 }
 
 fn v311_reader(address: SocketAddr, id: &str, filter: &str) -> Client {
@@ -23,9 +23,10 @@ fn v311_reader(address: SocketAddr, id: &str, filter: &str) -> Client {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
     for (version, qos) in [("5.0", 0), ("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2), ("3.1", 1)] {
-        let Some(far) = mosquitto(free_port(), "") else { return };
+        let far = mosquitto(free_port(), "");
         let out = format!("out = [{{ topic = \"a/#\", to = \"site/a/#\", except = [\"a/debug\"], qos = {qos} }}]");
         let inward = format!("in = [{{ topic = \"site/a/#\", to = \"a/#\", qos = {qos} }}]");
         let edge = Edge::to(far.port(), &format!("version = \"{version}\"\n{out}\n{inward}"));
@@ -45,13 +46,14 @@ fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn both_sides_see_the_state_as_with_a_bridge_of_mosquitto() {
     let port = free_port();
     let mut edge = Edge::to(port, "notify = \"gateways/7\"\nout = [{ topic = \"a/#\" }]");
     let mut here = reader(edge.addr(), "$SYS/broker/connection/edge/state");
     assert_eq!(here.recv().text(), "0");
     Client::v5(edge.addr(), "").publish_retained("a/mode", "eco", 1);
-    let Some(mut far) = mosquitto(port, "") else { return };
+    let mut far = mosquitto(port, "");
     assert_eq!(here.recv().text(), "1");
     edge.await_status("backlog", 0);
     let retained = reader(far.addr(), "a/#").recv();
@@ -67,8 +69,9 @@ fn both_sides_see_the_state_as_with_a_bridge_of_mosquitto() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_restart() {
-    let Some(far) = mosquitto(free_port(), "") else { return };
+    let far = mosquitto(free_port(), "");
     let mut edge = Edge::to(far.port(), "in = [{ topic = \"jobs/#\", to = \"$queue/jobs\" }, { topic = \"old/#\" }]");
     edge.await_status("state", "connected");
     edge.broker.terminate();
@@ -89,13 +92,14 @@ fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_r
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
     for (version, times_max) in [("mqttv50", 1), ("mqttv311", 64)] {
         let office = Broker::start();
         let port = free_port();
         let lines =
             format!("connection up\naddress {}\nbridge_protocol_version {version}\ntopic t/# both 1", office.addr());
-        let Some(middle) = mosquitto(port, &lines) else { return };
+        let middle = mosquitto(port, &lines);
         let mut state = reader(middle.addr(), "$SYS/broker/connection/+/state");
         eventually("mosquitto has connected", || state.recv().text() == "1");
         let all = "out = [{ topic = \"t/#\" }]\nin = [{ topic = \"t/#\" }]";
@@ -112,7 +116,19 @@ fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
     }
 }
 
+#[cfg(feature = "rumqttd")]
+fn start_rumqttd(config: serde_json::Value) {
+    let config = serde_json::from_value(config).expect("a config");
+    std::thread::spawn(move || rumqttd::Broker::new(config).start().expect("rumqttd runs"));
+}
+
+#[cfg(not(feature = "rumqttd"))]
+fn start_rumqttd(_config: serde_json::Value) {
+    panic!("this test needs `--features rumqttd`");
+}
+
 #[test]
+#[ignore = "needs the feature rumqttd"]
 fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let limits = json!({"connection_timeout_ms": 10_000, "max_payload_size": 10_000, "max_inflight_count": 100});
@@ -120,8 +136,7 @@ fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
     let router = json!({
         "max_connections": 10, "max_outgoing_packet_count": 200, "max_segment_size": 1 << 24, "max_segment_count": 10,
     });
-    let config = serde_json::from_value(json!({"id": 0, "router": router, "v4": {"1": server}})).expect("a config");
-    std::thread::spawn(move || rumqttd::Broker::new(config).start().expect("rumqttd runs"));
+    start_rumqttd(json!({"id": 0, "router": router, "v4": {"1": server}}));
     let edge = Edge::to(address.port(), "out = [{ topic = \"a/#\" }]\nin = [{ topic = \"a/#\" }]");
     edge.await_status("state", "connected");
     assert_eq!(edge.status()["version"], "3.1.1");
@@ -157,8 +172,9 @@ fn two_clones_of_one_card_get_each_others_messages() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn sync_fetches_a_retained_value_that_has_changed_with_qos_0_in_an_outage() {
-    let Some(far) = mosquitto(free_port(), "") else { return };
+    let far = mosquitto(free_port(), "");
     let edge = Edge::to(far.port(), "in = [{ topic = \"a/#\" }]");
     edge.await_status("state", "connected");
     let mut here = reader(edge.addr(), "a/#");
@@ -190,11 +206,12 @@ fn a_bridge_with_an_overlapping_plain_subscription_gets_one_copy() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_mosquitto_that_starts_from_an_old_snapshot_gets_the_present_retained_messages() {
     let files = ScratchDir::new("snapshot");
     let lines = format!("user root\npersistence true\npersistence_location {}/", files.arg("."));
     let port = free_port();
-    let Some(mut far) = mosquitto(port, &lines) else { return };
+    let mut far = mosquitto(port, &lines);
     let edge = Edge::to(port, "out = [{ topic = \"a/#\", qos = 0 }]");
     let mut door = Client::v5(edge.addr(), "door");
     let await_there = |far: &Broker, value: &str| {
@@ -205,18 +222,19 @@ fn a_mosquitto_that_starts_from_an_old_snapshot_gets_the_present_retained_messag
     await_there(&far, "closed");
     far.terminate(); // which saves the snapshot
     far.wait(primer_harness::TIMEOUT);
-    let mut far = mosquitto(port, &lines).expect("installed");
+    let mut far = mosquitto(port, &lines);
     door.publish_retained("a/door", "open", 1);
     await_there(&far, "open");
     edge.await_status("backlog", 0);
     far.kill9();
-    await_there(&mosquitto(port, &lines).expect("installed"), "open");
+    await_there(&mosquitto(port, &lines), "open");
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_deletion_at_mosquitto_during_an_outage_follows_and_its_loss_of_all_data_does_not() {
     let port = free_port();
-    let Some(mut far) = mosquitto(port, "") else { return };
+    let mut far = mosquitto(port, "");
     let edge = Edge::to(port, "in = [{ topic = \"a/#\", qos = 0 }]");
     let mut here = reader(edge.addr(), "a/#");
     let while_paused = |far: &Broker, topic: &str| {
@@ -236,7 +254,7 @@ fn a_deletion_at_mosquitto_during_an_outage_follows_and_its_loss_of_all_data_doe
     while_paused(&far, "a/first");
     expect("a/first", "");
     far.kill9();
-    let far = mosquitto(port, "").expect("installed");
+    let far = mosquitto(port, "");
     Client::v5(far.addr(), "").publish_retained("a/second", "1", 1);
     expect("a/second", "1");
     while_paused(&far, "a/second");
@@ -256,6 +274,7 @@ fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn retained_values_that_an_outage_has_outdated_are_counted_and_not_sent() {
     let port = free_port();
     let edge = Edge::to(port, "out = [{ topic = \"a/#\", qos = 0 }]");
@@ -263,7 +282,7 @@ fn retained_values_that_an_outage_has_outdated_are_counted_and_not_sent() {
     for value in ["closed", "ajar", "open"] {
         door.publish_retained("a/door", value, 1);
     }
-    let Some(far) = mosquitto(port, "") else { return };
+    let far = mosquitto(port, "");
     assert_eq!(reader(far.addr(), "a/door").recv().text(), "open");
     assert_eq!(edge.status()["counters"]["superseded"], 2);
 }

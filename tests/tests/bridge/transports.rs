@@ -23,6 +23,7 @@ fn start_remote(files: &ScratchDir, config: &str) -> Broker {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_renewed_certificate_counts_at_the_next_attempt_over_tls_and_websocket() {
     for (scheme, kind, path) in [("mqtts", "ssl", ""), ("wss", "wss", "/mqtt")] {
         let files = ScratchDir::new("edge");

@@ -42,6 +42,7 @@ fn printed_alike(broker: &Broker, more: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn payloads_and_topics() {
     let broker = broker();
     for more in [&[][..], &["-v"], &["-N"], &["-v", "-N"], &["--verbose", "-T", "a/bin", "-C", "4"]] {
@@ -50,6 +51,7 @@ fn payloads_and_topics() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn formats() {
     let broker = broker();
     for format in [
@@ -66,6 +68,7 @@ fn formats() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn json() {
     let broker = broker();
     for more in [&["-F", "%j"][..], &["-F", "%J"], &["-F", "%j", "--pretty"], &["-F", "%J", "--pretty"]] {
@@ -90,6 +93,7 @@ fn json() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn ends_of_a_subscription() {
     let broker = broker();
     let port = broker.port();
@@ -102,6 +106,7 @@ fn ends_of_a_subscription() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn what_is_sent_and_received() {
     let broker = broker();
     let port = broker.port();
@@ -123,12 +128,14 @@ fn what_is_sent_and_received() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn signs_of_life() {
     let broker = Broker::start();
     same(broker.port(), "sub", &["-t", "none", "-k", "5", "-W", "7", "-d", "-i", "same"], b"");
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn requests() {
     let broker = broker();
     let port = broker.port();
@@ -139,6 +146,7 @@ fn requests() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn codes_of_wrong_words() {
     for (tool, args) in [
         ("sub", &[][..]),
@@ -163,6 +171,7 @@ fn codes_of_wrong_words() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn codes_of_refusals() {
     let v311 = fake::broker(&[(CONNECT, b"\x20\x02\x00\x05")]);
     let v5 = fake::broker(&[(CONNECT, b"\x20\x03\x00\x87\x00")]);
@@ -177,6 +186,7 @@ fn codes_of_refusals() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn codes_of_denied_subscriptions() {
     let all = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x80\x80")]);
     same(all, "sub", &["-t", "a", "-t", "b"], b"");

@@ -47,10 +47,10 @@ pub(crate) fn ours(port: u16, tool: &str, args: &[&str]) -> Command {
     complete(command, port, args)
 }
 
-/// Returns the command for a client of mosquitto, or `None` if mosquitto is not installed.
+/// Returns the command for a client of mosquitto.
 #[track_caller]
-pub(crate) fn theirs(port: u16, tool: &str, args: &[&str]) -> Option<Command> {
-    Some(complete(peers::mosquitto(&format!("mosquitto_{tool}"))?, port, args))
+pub(crate) fn theirs(port: u16, tool: &str, args: &[&str]) -> Command {
+    complete(peers::command(&format!("mosquitto_{tool}")), port, args)
 }
 
 fn complete(mut command: Command, port: u16, args: &[&str]) -> Command {
@@ -124,7 +124,7 @@ pub(crate) fn await_subscription(broker: &Broker, topic: &str) {
 /// Runs the clients of Primer and mosquitto with the same arguments and checks that output and exit code are equal.
 #[track_caller]
 pub(crate) fn same(port: u16, tool: &str, args: &[&str], input: &[u8]) {
-    let Some(mut theirs) = theirs(port, tool, args) else { return };
+    let mut theirs = theirs(port, tool, args);
     let theirs = end(start(&mut theirs), input);
     let ours = end(start(&mut ours(port, tool, args)), input);
     assert_eq!(

@@ -1,6 +1,6 @@
 //! Users and ACL rules at run time: made at one node, and in force at all nodes.
 
-use std::{fs::Permissions, os::unix::fs::PermissionsExt, process::Command};
+use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
 use primer_harness::{
     Broker, Client, ScratchDir,
@@ -34,6 +34,7 @@ fn connect_anonymously(node: &Broker) -> Result<Client, Option<u8>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     let cluster = Cluster::start_with(3, DATA);
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
@@ -77,6 +78,7 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     let mut cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "bob"] {
@@ -137,6 +139,7 @@ fn rest_manages_users_and_rules_and_refuses_bad_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_whose_files_differ_raise_one_alarm() {
     let folder = ScratchDir::new("accounts");
     let rules = "topic #\ntopic $CONTROL/#\n";
@@ -221,10 +224,8 @@ fn a_sign_in_ends_with_the_password_in_the_file() {
 
 /// Regression: the housekeeper or a CONNECT waited for the fsync of the file that records a requirement.
 #[test]
+#[ignore = "needs strace"]
 fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
-    if !Command::new("strace").arg("true").output().is_ok_and(|ran| ran.status.success()) {
-        return eprintln!("skipped: no strace");
-    }
     let mut cluster = Cluster::start_with(2, DATA);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
     with_password(first, "add", "ann", "secret").said(0, &[]);

@@ -53,6 +53,7 @@ fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_at_one_node_has_the_messages_of_all_nodes_once() {
     let place = ScratchDir::new("backup");
     let cluster = start();
@@ -82,6 +83,7 @@ fn a_backup_at_one_node_has_the_messages_of_all_nodes_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_names_the_node_that_it_lacks_and_needs_all_of_its_parts() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup");

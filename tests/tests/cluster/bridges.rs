@@ -28,6 +28,7 @@ fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_messages_of_all_nodes_cross_one_connection_once() {
     let cluster = Cluster::start(3);
     let far = Broker::start();
@@ -44,6 +45,7 @@ fn the_messages_of_all_nodes_cross_one_connection_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
     let mut cluster = Cluster::start_with(3, DATA);
     let far = Broker::start();
@@ -72,11 +74,15 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
     assert_eq!(shown(&cluster)["node"], format!("node{pinned}"));
     cluster.nodes[first].kill9();
     against(&cluster.nodes[asked], "bridge ls").printed(0, &[&format!("no answer from node{first}")]);
-    let listed = http.expect("GET bridges", 200, &[r#""acknowledged":5"#]);
+    // The last five cross again if their ends had reached only the killed node.
+    let acknowledged = status_at(&cluster.nodes, pinned)["counters"]["acknowledged"].clone();
+    assert!(matches!(acknowledged.as_u64(), Some(5..=10)), "{acknowledged}");
+    let listed = http.expect("GET bridges", 200, &[&format!(r#""acknowledged":{acknowledged},"#)]);
     assert_eq!(listed.header("x-missing-nodes"), format!("node{first}"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     let mut cluster = Cluster::start_with(2, DATA);
     let far = Broker::start();
@@ -106,6 +112,7 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
 
 /// Regression: the node that won the election after the heal sat out its pause of up to a minute.
 #[test]
+#[ignore = "slow"]
 fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
     let sites = Sites::start(2);
     let far = Broker::start();
@@ -125,8 +132,9 @@ fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and_a_node_dies() {
-    let Some(database) = Database::start() else { return };
+    let database = Database::start();
     let mut sites = Sites::start(2);
     let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "batch=20", "rate=500"];
     json(&sites.nodes[0], &create);

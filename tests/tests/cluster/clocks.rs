@@ -20,8 +20,8 @@ struct ClockedSites {
 
 impl ClockedSites {
     /// Starts a node for each time in the notation of faketime; `None` on a machine without faketime.
-    fn start(times: &[&str]) -> Option<Self> {
-        let library = peers::faketime()?;
+    fn start(times: &[&str]) -> Self {
+        let library = peers::faketime();
         let folder = ScratchDir::new("clocks");
         let launch = |(at, time): (usize, &&str)| {
             Launch::new()
@@ -32,7 +32,7 @@ impl ClockedSites {
                 .env("PRIMER_DEVICES__TWIN", "true")
         };
         let launches: Vec<Launch> = times.iter().enumerate().map(launch).collect();
-        Some(Self { sites: Sites::start_each(&launches), folder })
+        Self { sites: Sites::start_each(&launches), folder }
     }
 
     fn set(&self, at: usize, time: &str) {
@@ -49,8 +49,9 @@ impl ClockedSites {
 /// The number of a start came from the wall clock or from the disk. With an old disk in 1970 it was used twice, and
 /// the other node took all new messages for repetitions: they were acknowledged, and reached nobody.
 #[test]
+#[ignore = "needs faketime"]
 fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
-    let Some(mut clocked) = ClockedSites::start(&["+0", "+0"]) else { return };
+    let mut clocked = ClockedSites::start(&["+0", "+0"]);
     clocked.set(1, "@1970-01-01 00:00:10");
     let nodes = &mut clocked.sites.nodes;
     let mut subscriber = worker(&nodes[0], "readings");
@@ -73,8 +74,9 @@ fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
 
 /// A node kept the time of its start for all its stamps, so that it lost each merge of the next hour.
 #[test]
+#[ignore = "needs faketime"]
 fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
-    let Some(clocked) = ClockedSites::start(&["+0", "-1h"]) else { return };
+    let clocked = ClockedSites::start(&["+0", "-1h"]);
     clocked.await_skew(0, 1, Some("behind"));
     clocked.set(1, "+0");
     let sites = &clocked.sites;
@@ -90,8 +92,9 @@ fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
 
 /// The fields of a twin were stamped by the wall clock, so the node with the late clock lost each merge.
 #[test]
+#[ignore = "needs faketime"]
 fn the_later_change_of_a_twin_wins_at_a_node_whose_clock_is_an_hour_late() {
-    let Some(clocked) = ClockedSites::start(&["+0", "-1h"]) else { return };
+    let clocked = ClockedSites::start(&["+0", "-1h"]);
     clocked.await_skew(1, 0, Some("ahead"));
     let sites = &clocked.sites;
     let desire = |at: usize, state: &str| json(&sites.nodes[at], &["device", "twin", "pump", "--desired", state]);
@@ -108,8 +111,9 @@ fn the_later_change_of_a_twin_wins_at_a_node_whose_clock_is_an_hour_late() {
 
 /// The end of a claim came from the wall clock of its node, and strangers could register for a month.
 #[test]
+#[ignore = "needs faketime"]
 fn a_claim_ends_by_the_time_of_most_nodes() {
-    let Some(clocked) = ClockedSites::start(&["+0", "+0", "+30d"]) else { return };
+    let clocked = ClockedSites::start(&["+0", "+0", "+30d"]);
     let until_ms = |at: usize| {
         let claim = json(&clocked.sites.nodes[at], &["device", "claim", "create", "--names", "m-*", "--count", "1"]);
         claim["until"].as_u64().expect("a time")
@@ -119,8 +123,9 @@ fn a_claim_ends_by_the_time_of_most_nodes() {
 
 /// Retention followed the wall clock of the head, which deleted all records at all nodes.
 #[test]
+#[ignore = "needs faketime"]
 fn a_head_that_boots_a_month_ahead_neither_deletes_records_nor_dates_new_ones() {
-    let Some(mut clocked) = ClockedSites::start(&["+0"; 3]) else { return };
+    let mut clocked = ClockedSites::start(&["+0"; 3]);
     let nodes = &clocked.sites.nodes;
     json(&nodes[0], &["log", "create", "l", "--bind", "t", "--copies", "3", "--max-age", "7d"]);
     await_voters(&nodes[0], 3);
@@ -149,8 +154,9 @@ fn a_head_that_boots_a_month_ahead_neither_deletes_records_nor_dates_new_ones() 
 
 /// The node with the late clock wrote its deadlines by that clock, and the restored messages had expired already.
 #[test]
+#[ignore = "needs faketime"]
 fn a_backup_at_a_node_with_a_late_clock_keeps_messages_that_expire() {
-    let Some(clocked) = ClockedSites::start(&["-2h", "+0", "+0"]) else { return };
+    let clocked = ClockedSites::start(&["-2h", "+0", "+0"]);
     clocked.await_skew(0, 1, Some("ahead"));
     clocked.await_skew(0, 2, Some("ahead"));
     let late = &clocked.sites.nodes[0];

@@ -27,6 +27,7 @@ fn fails(node: &Broker, arguments: &[&str], word: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn brokers_join_and_leave_while_they_run() {
     let (mut one, _) = alone("one");
     let (mut two, _) = alone("two");
@@ -63,6 +64,7 @@ fn brokers_join_and_leave_while_they_run() {
 
 /// Regression: after a start with `--join`, the next start without it was alone.
 #[test]
+#[ignore = "slow"]
 fn a_broker_remembers_the_cluster_that_it_was_started_for() {
     let port = free_port();
     let first = cluster_args("first", port);

@@ -21,6 +21,7 @@ fn a_queue_has_one_definition_at_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_runs_at_all_nodes() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let script = cluster.nodes[0].dir().join("heat.rhai");

@@ -36,6 +36,7 @@ pub(super) fn presence(node: &Broker, id: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
     let folder = configured("grace = '4s'");
     let mut cluster = Cluster::start_with(3, &["--data", "data", "--config", &folder.arg("devices.toml")]);
@@ -80,6 +81,7 @@ fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_again() {
     let folder = configured("grace = '1s'\ntwin = true");
     let Pair { nodes, relays } = pair(&["--config", &folder.arg("devices.toml")]);

@@ -36,6 +36,7 @@ fn reaches_all(nodes: &[&Broker], round: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_kills_and_stops_everybody_is_reached() {
     let mut cluster = Cluster::start(3);
     let check = |cluster: &Cluster, round: &str| reaches_all(&cluster.nodes.iter().collect::<Vec<_>>(), round);
@@ -53,6 +54,7 @@ fn after_kills_and_stops_everybody_is_reached() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_cut_everybody_is_reached() {
     let pair = pair(&[]);
     let both: Vec<&Broker> = pair.nodes.iter().collect();
@@ -126,6 +128,7 @@ fn wills_of_a_dead_node_reach_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_for_a_dead_node_are_counted() {
     let mut cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
     let mut subscriber = cluster.client(1, "subscriber");

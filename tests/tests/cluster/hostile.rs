@@ -62,6 +62,7 @@ fn a_member_that_may_not_read_a_topic_does_not_count() {
 
 /// Regression: each publish crossed the link once for each share group of `x`, and most were refused.
 #[test]
+#[ignore = "slow"]
 fn a_message_crosses_a_link_once_and_only_for_somebody_who_may_read_it() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml")]);
@@ -118,6 +119,7 @@ fn churn(x: &mut Client, topics: usize) {
 
 /// Regression: with a limit of 64 MB, the remembered deletions took hundreds of MB at each node.
 #[test]
+#[ignore = "slow"]
 fn remembered_deletions_stay_within_the_memory_limit() {
     let site = site();
     let config = ["--config", &site.arg("primer.toml"), "--memory-limit", "64M"];
@@ -135,6 +137,7 @@ fn remembered_deletions_stay_within_the_memory_limit() {
 
 /// Regression: the churn of `x` made the cluster forget deletions, and the node that was off brought the values back.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
     let site = site();
     let config = ["--config", &site.arg("primer.toml"), "--memory-limit", "64M"];
@@ -166,6 +169,7 @@ fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
 
 /// Regression: the row went, but the node that was cut off kept the message in its store.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_cut_off_drops_a_retained_message_whose_deletion_is_forgotten() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml"), "--memory-limit", "64M"]);
@@ -196,6 +200,7 @@ fn a_session_belongs_to_its_user_at_all_nodes() {
 
 /// Regression: a large message of `x` held up the refusal. `x` then threw `y` out, and locked it out.
 #[test]
+#[ignore = "slow"]
 fn a_session_belongs_to_its_user_over_a_thin_link() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml")]);
@@ -228,6 +233,7 @@ fn the_name_of_a_share_group_is_short() {
 
 /// Regression: `x` used the identifiers of `y` first. The messages of `y` were acknowledged, and dropped.
 #[test]
+#[ignore = "slow"]
 fn each_user_has_identifiers_of_its_own() {
     let site = site();
     let cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
@@ -287,6 +293,7 @@ fn a_user_with_two_shares_leaves_room_for_the_others() {
 
 /// Regression: `x` filled the state of a rule with its topics, and the rule then failed for the messages of `y`.
 #[test]
+#[ignore = "slow"]
 fn a_user_leaves_room_in_the_state_of_a_rule() {
     let site = site();
     let rules = ScratchDir::new("rules");
@@ -306,6 +313,7 @@ fn a_user_leaves_room_in_the_state_of_a_rule() {
 
 /// Regression: `x` filled a queue for all devices. The messages of `y` were then refused, or pushed out.
 #[test]
+#[ignore = "slow"]
 fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
     let site = site();
     for overflow in ["reject", "drop-oldest"] {
@@ -353,6 +361,7 @@ fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
 
 /// Regression: the delayed messages of a banned user were still published.
 #[test]
+#[ignore = "slow"]
 fn a_banned_user_publishes_nothing_more() {
     let site = site();
     let cluster = Cluster::start_with(2, &["--config", &site.arg("primer.toml")]);
@@ -369,6 +378,7 @@ fn a_banned_user_publishes_nothing_more() {
 
 /// Regression: `setLevel error` hid all later changes, and `readmit` was never logged, because it begins with "read".
 #[test]
+#[ignore = "slow"]
 fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     let site = site();
     let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());

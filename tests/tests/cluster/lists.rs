@@ -56,6 +56,7 @@ fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_of_other_nodes_are_read_and_changed() {
     let (cluster, http, [mut first, _, mut third]) = site();
     http.expect(r#"POST clients/plc-van/subscribe {"topic":"route","qos":1}"#, 200, &["node2"]);
@@ -68,6 +69,7 @@ fn sessions_of_other_nodes_are_read_and_changed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_audit_trail_has_each_change_once_and_the_sign_ins_of_all_nodes() {
     let (mut cluster, http, _clients) = site();
     let second = http.to(&cluster.nodes[1]);
@@ -85,6 +87,7 @@ fn the_audit_trail_has_each_change_once_and_the_sign_ins_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
     let (mut cluster, http, _clients) = site();
     cluster.nodes[1].kill9();
@@ -105,6 +108,7 @@ fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn charts_count_each_message_once_and_outlive_a_restart_of_the_other_nodes() {
     let (mut cluster, http, _clients) = site();
     against(&cluster.nodes[0], "log create records").text();

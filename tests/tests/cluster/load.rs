@@ -172,47 +172,54 @@ fn operate(count: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_lose_nothing() {
     fail_nodes(2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_nodes_lose_nothing() {
     fail_nodes(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_lose_nothing_over_bad_links_and_full_disks() {
     fail_links_and_disks(2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_nodes_lose_nothing_over_bad_links_and_full_disks() {
     fail_links_and_disks(3);
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
     operate(2);
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
     operate(3);
 }
 
 #[test]
-#[ignore = "needs an older build in PRIMER_OLD_BIN; run before each release (docs/CONTRIBUTING.md)"]
-fn an_upgrade_from_an_older_build_and_the_way_back_lose_nothing() {
-    let old = std::fs::canonicalize(std::env::var_os("PRIMER_OLD_BIN").expect("PRIMER_OLD_BIN")).expect("a program");
+#[ignore = "by hand: needs a second build in PRIMER_OTHER_BIN, as .ci/arm has one"]
+fn nodes_change_to_another_build_and_back_and_lose_nothing() {
+    let other =
+        std::fs::canonicalize(std::env::var_os("PRIMER_OTHER_BIN").expect("PRIMER_OTHER_BIN")).expect("a program");
     for count in [2, 3] {
-        let mut sites = Sites::start_with(count, &Launch::new().program(&old));
+        let mut sites = Sites::start_with(count, &Launch::new().program(&other));
         run(
             &mut sites,
             |sites| &sites.nodes,
             (2 * count, Extras::default()),
             |run, sites, at, fault| {
-                run.replace_program(&mut sites.nodes[at], (fault / count % 2 == 1).then_some(&old));
+                run.replace_program(&mut sites.nodes[at], (fault / count % 2 == 1).then_some(&other));
                 await_copies(&sites.nodes);
             },
         );

@@ -11,6 +11,7 @@ use crate::cluster::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_node_is_refused_and_says_how_to_come_back() {
     let mut cluster = Cluster::start_with(2, DATA);
     eventually("the other node may be stopped", || {
@@ -45,6 +46,7 @@ fn a_connected_node_is_thrown_out_by_force() {
 
 /// Members were known only from the rows of running nodes, and so were the wills of clients without a session.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and_can_be_forgotten() {
     let mut cluster = Cluster::start_with(2, DATA);
     let _sensor = device(&cluster.nodes[1], "sensor", 0);
@@ -62,6 +64,7 @@ fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and
 
 /// A deletion lasted only in the memory of running nodes, so a node that had missed it brought the entry back.
 #[test]
+#[ignore = "slow"]
 fn a_bridge_that_is_deleted_while_a_node_is_off_stays_deleted_over_a_restart() {
     let mut cluster = Cluster::start_with(2, DATA);
     let has_bridge = |node: &Broker, name| primer(node, &["bridge", "show", name]).status.success();
@@ -79,6 +82,7 @@ fn a_bridge_that_is_deleted_while_a_node_is_off_stays_deleted_over_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_falls_silent_twice_is_unsteady_and_still_gets_everything() {
     let mut cluster = Cluster::start(2);
     let mut reader = worker(&cluster.nodes[1], "news");
@@ -94,8 +98,9 @@ fn a_node_that_falls_silent_twice_is_unsteady_and_still_gets_everything() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
-    let Some(library) = peers::faketime() else { return };
+    let library = peers::faketime();
     let ports = [free_port(), free_port()];
     let join = format!("{SECRET}@127.0.0.1:{}", ports[0]);
     let folder = ScratchDir::new("clocks");

@@ -30,6 +30,7 @@ fn churn(node: &Broker, round: usize, payload: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_keeps_little_in_memory_for_a_sleeping_node() {
     let rounds = 80;
     let payload = vec![7; 50_000];

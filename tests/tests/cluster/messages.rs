@@ -33,6 +33,7 @@ fn a_publish_reaches_the_subscribers_at_all_nodes_once() {
 
 /// A client that has its SUBACK gets whatever any other client publishes from then on.
 #[test]
+#[ignore = "slow"]
 fn suback_means_subscribed_everywhere() {
     let cluster = Cluster::start(2);
     let mut publisher = cluster.client(0, "publisher");
@@ -47,6 +48,7 @@ fn suback_means_subscribed_everywhere() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_of_a_publisher_stay_in_order() {
     let cluster = Cluster::start(2);
     let mut subscriber = cluster.client(1, "subscriber");
@@ -93,6 +95,7 @@ fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
 
 /// The messages wait for rows that come on another connection, and so on another thread.
 #[test]
+#[ignore = "slow"]
 fn retained_messages_reach_all_nodes_of_another_zone_in_order() {
     let cluster = van_and_depot();
     let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));

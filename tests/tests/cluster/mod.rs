@@ -9,7 +9,7 @@ mod commands;
 mod definitions;
 mod devices;
 mod faults;
-mod fixture;
+pub(crate) mod fixture;
 mod groups;
 mod hostile;
 mod http;

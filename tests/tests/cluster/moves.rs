@@ -14,6 +14,7 @@ use primer_harness::{
 use crate::cluster::fixture::{Cluster, DATA, expect_numbers, publish_numbers, resume, subscribe_and_leave};
 
 #[test]
+#[ignore = "slow"]
 fn subscriptions_and_backlog_move_in_order() {
     for args in [DATA, &[]] {
         let cluster = Cluster::start_with(3, args);
@@ -36,6 +37,7 @@ fn subscriptions_and_backlog_move_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_that_hops_under_load_gets_each_message_once_and_in_order() {
     let cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "from/+");
@@ -159,6 +161,7 @@ fn messages_in_flight_outlive_a_move_and_a_restart() {
 
 /// Regression: the follower let its copy expire, and so ended the exchange at the leader [MQTT-4.3.3-7].
 #[test]
+#[ignore = "slow"]
 fn a_sent_message_does_not_expire_with_its_copy() {
     let cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
     let mut van = resume(&cluster.nodes[0], "van");
@@ -173,6 +176,7 @@ fn a_sent_message_does_not_expire_with_its_copy() {
 /// The former leader noted the end of the connection on the claim of the new leader, if that claim arrived at this very
 /// moment. The new leader then took the client for one that had moved on, and disconnected it.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_moves_while_its_last_connection_ends_stays_connected() {
     let cluster = Cluster::start(2);
     for turn in 0..200 {

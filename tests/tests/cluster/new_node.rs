@@ -34,6 +34,7 @@ fn refusal(node: &Broker) -> Option<u8> {
 
 /// Regression: a stranger took the client identifier of a device, whose acknowledged message was lost in the merge.
 #[test]
+#[ignore = "slow"]
 fn no_stranger_gets_in_before_the_accounts_have_arrived() {
     let port = free_port();
     let first = node("first", port).args(DATA).env("PRIMER_CLUSTER__SECRET", SECRET).start();
@@ -83,6 +84,7 @@ fn no_command_gives_access_to_the_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_serves_after_a_restart_while_its_peer_is_dead() {
     for args in [DATA, &[]] {
         let mut cluster = Cluster::start_with(2, args);
@@ -105,6 +107,7 @@ fn the_operator_can_decide_either_way() {
 /// Regression: a local program left the cluster and was told its secret, replaced the definition of a queue, banned the
 /// administrator, and published. All changes reached the closed cluster later.
 #[test]
+#[ignore = "slow"]
 fn a_local_program_without_a_login_can_only_look() {
     let node = joining(free_port()).args(DATA).start();
     for words in ["cluster leave", "cluster forget 0123456789abcdef", "queue create jobs", "device ban --user admin"] {

@@ -9,6 +9,7 @@ use crate::cluster::fixture::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn each_message_of_a_queue_counts_once_at_any_node() {
     let mut cluster = Cluster::start(3);
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--max-messages", "30", "--overflow", "reject"]);
@@ -39,6 +40,7 @@ fn each_message_of_a_queue_counts_once_at_any_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
     let mut cluster = Cluster::start(2);
     let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { state.incr("n"); ok });
@@ -65,6 +67,7 @@ fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_node_lists_the_reports_of_both_sides() {
     let mut sites = Sites::start(2);
     sites.split(&[0, 1]);

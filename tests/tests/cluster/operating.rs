@@ -15,6 +15,7 @@ use crate::cluster::fixture::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_drained_node_has_nothing_that_others_lack() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -40,6 +41,7 @@ fn a_drained_node_has_nothing_that_others_lack() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_without_disks_restart_one_after_another() {
     let mut cluster = Cluster::start(3);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -60,6 +62,7 @@ fn nodes_without_disks_restart_one_after_another() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
     let mut nodes = ["first", "second"].map(|name| {
         let args = cluster_args(name, free_port());
@@ -84,6 +87,7 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -115,6 +119,7 @@ fn a_node_is_not_ready_just_after_the_death_of_the_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn backups_restore_one_node_and_the_whole_cluster() {
     let mut cluster = Cluster::start_with(2, DATA);
     let shell = |node: &Broker, line: &str| {

@@ -8,6 +8,7 @@ use crate::cluster::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn both_sides_go_on_and_merge_with_a_true_report() {
     let pair = pair(DATA);
     let mut devices = [0, 1].map(|at| device(&pair.nodes[at], &format!("device{at}"), 3600));
@@ -82,6 +83,7 @@ fn a_client_that_unsubscribes_on_one_side_and_subscribes_again_on_the_other_stay
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_that_the_other_side_has_let_expire_goes_on() {
     let pair = pair(DATA);
     let mut van = Client::v5_with(pair.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
@@ -97,6 +99,7 @@ fn a_session_that_the_other_side_has_let_expire_goes_on() {
 
 /// Regression: the will of the far side came after the cut, and was the last word about a connected client.
 #[test]
+#[ignore = "slow"]
 fn a_late_will_is_withdrawn_at_a_node_that_has_restarted_in_the_cut() {
     let mut pair = pair(DATA);
     subscribe_and_leave(&pair.nodes[0], "watcher", "state/+");

@@ -50,6 +50,7 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_room_takes_the_place_of_a_full_follower() {
     let mut cluster = Cluster::start_with(3, DATA);
     cluster.nodes[1].add_args(&["--disk-limit", "40M", "--zone", "preferred"]);
@@ -87,6 +88,7 @@ fn a_due_message_is_not_rejected_for_missing_copies() {
 
 /// Regression: full nodes handed over all their queues, and so filled each node that was added for more room.
 #[test]
+#[ignore = "slow"]
 fn a_full_node_keeps_its_share_when_nodes_are_added() {
     let mut cluster = Cluster::start_with(4, &["--data", "data", "--disk-limit", "40M"]);
     cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::terminate);

@@ -66,6 +66,7 @@ fn lone_broker(folder: &ScratchDir) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_program_and_a_broker_share_queues_logs_and_topics() {
     let folder = ScratchDir::new("program");
     let cluster = lone_broker(&folder);
@@ -97,6 +98,7 @@ fn a_program_and_a_broker_share_queues_logs_and_topics() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
     let folder = ScratchDir::new("program");
     let mut cluster = lone_broker(&folder);
@@ -121,6 +123,7 @@ fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
 
 /// A program that counted as a holder would confirm copies that it does not keep.
 #[test]
+#[ignore = "slow"]
 fn the_copies_of_sessions_are_at_brokers() {
     let mut cluster = Cluster::start_with(2, DATA);
     let _program = Program::join(&cluster.nodes[0]);
@@ -144,6 +147,7 @@ fn a_wrong_line_and_a_taken_port_say_what_to_do() {
 /// Regression: the member with the lowest identifier speaks for a dead broker. If that was a program, which knows no
 /// devices, they stayed online for ever.
 #[test]
+#[ignore = "slow"]
 fn the_devices_of_a_dead_broker_go_offline_beside_a_program() {
     let folder = configured("grace = '1s'");
     let start = || {

@@ -8,6 +8,7 @@ use crate::cluster::fixture::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_outlives_its_leader_and_fills_an_empty_disk() {
     let mut cluster = Cluster::start_with(2, DATA);
     worker(&cluster.nodes[0], "$share/late/$queue/jobs").disconnect();
@@ -33,6 +34,7 @@ fn a_queue_outlives_its_leader_and_fills_an_empty_disk() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_off_brings_back_nothing_that_is_done_or_deleted() {
     let mut cluster = Cluster::start_with(2, DATA);
     for topic in ["$queue/done", "$queue/deleted", "$queue/again"] {
@@ -58,6 +60,7 @@ fn a_node_that_was_off_brings_back_nothing_that_is_done_or_deleted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_sides_go_on_and_merge() {
     let sites = Sites::start(3);
     subscribe_and_leave(&sites.nodes[0], "van", "orders");
@@ -93,6 +96,7 @@ fn three_sides_go_on_and_merge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
     let sites = Sites::start(2);
     json(&sites.nodes[0], &["queue", "create", "jobs", "--dedupe-window", "10m"]);
@@ -118,6 +122,7 @@ fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
     let mut sites = Sites::start(2);
     json(&sites.nodes[0], &["queue", "create", "once", "--at-most-once"]);
@@ -143,6 +148,7 @@ fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_delayed_message_comes_once_although_its_node_dies() {
     let mut cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");

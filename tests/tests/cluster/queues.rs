@@ -8,6 +8,7 @@ use crate::cluster::fixture::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn workers_at_all_nodes_share_the_messages_and_each_group_gets_all() {
     let cluster = Cluster::start_with(3, DATA);
     let mut workers: Vec<Client> = cluster.nodes.iter().map(|node| worker(node, "$queue/jobs")).collect();
@@ -49,6 +50,7 @@ fn commands_at_one_node_count_for_all() {
 
 /// Regression: the list of a node that is no holder lacked the newest messages.
 #[test]
+#[ignore = "slow"]
 fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
     let cluster = Cluster::start_with(3, DATA);
     json(&cluster.nodes[0], &["queue", "create", "jobs"]);
@@ -75,6 +77,7 @@ fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
     let cluster = Cluster::start_with(4, DATA);
     json(&cluster.nodes[0], &["queue", "create", "jobs"]);
@@ -170,6 +173,7 @@ fn a_node_that_leaves_under_load_repeats_no_at_most_once_message() {
 
 /// Regression: answers waited behind a megabyte of copies, so that a second node began to dispatch.
 #[test]
+#[ignore = "slow"]
 fn a_burst_passes_a_slow_link_once() {
     let pair = pair(&[]);
     publish_numbers(&pair.nodes[0], "$queue/jobs", 0..1);

@@ -43,6 +43,7 @@ fn the_last_publish_counts_wherever_it_was_made() {
 
 /// What was changed and deleted while a node was off is not undone by the node's old data.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_off_brings_nothing_back() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let all = [("lamp/1", "on"), ("lamp/2", "on"), ("lamp/3", "on")];
@@ -63,6 +64,7 @@ fn a_node_that_was_off_brings_nothing_back() {
 
 /// Regression: the other nodes ignored an equal message, and kept the time at which the first one expires.
 #[test]
+#[ignore = "slow"]
 fn an_equal_message_lives_longer_at_all_nodes() {
     let cluster = Cluster::start(2);
     let mut publisher = cluster.client(0, "publisher");
@@ -78,6 +80,7 @@ fn an_equal_message_lives_longer_at_all_nodes() {
 
 /// Regression: a subscriber got the losing value last, although no link was cut.
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_ends_with_the_winner_of_two_simultaneous_publishes() {
     const TOPICS: usize = 200;
     let cluster = Cluster::start(2);

@@ -19,6 +19,7 @@ fn start(script: &str) -> Cluster {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rule_counts_on_at_the_next_node() {
     let mut cluster = start(r#"rule("r", "in", |msg| { publish("out", `${state.incr("n")}`); ok });"#);
     for round in 0..2 {
@@ -35,6 +36,7 @@ fn a_rule_counts_on_at_the_next_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     let mut cluster = Cluster::start(3);
     let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "in", |msg| { ok });"#;
@@ -62,6 +64,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_silence_is_told_once_also_by_the_next_node() {
     let mut cluster = start(r#"silence("r", "fridge/+", "2s", |msg| { publish("out", msg.level(1)); ok });"#);
     let leader = leader_of(&cluster.nodes[0], "rules/r");
@@ -77,6 +80,7 @@ fn a_silence_is_told_once_also_by_the_next_node() {
 
 /// Regression: a node that had run the rule before slept on, and told a silence up to a minute late.
 #[test]
+#[ignore = "slow"]
 fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
     let mut cluster = start(r#"silence("r", "fridge/+", "2s", |msg| { publish("out", msg.level(1)); ok });"#);
     let first = leader_of(&cluster.nodes[0], "rules/r");
@@ -96,6 +100,7 @@ fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
     let sites = Sites::start(2);
     apply(&sites.nodes, r#"rule("r", "in/+", |msg| { publish("out", `${state.incr(msg.level(1))}`); ok });"#);

@@ -35,6 +35,7 @@ fn node_count(node: &Broker) -> usize {
 
 /// Regression: a dump that was tried out on a spare machine joined the cluster in place of the original.
 #[test]
+#[ignore = "slow"]
 fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[0], "invite");
@@ -70,6 +71,7 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
 
 /// Regression: the copy took the place of the live node, whose subscribers got no messages from other nodes.
 #[test]
+#[ignore = "slow"]
 fn a_copy_of_a_live_node_is_named_and_stays_out() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "invite");
@@ -101,6 +103,7 @@ fn a_copy_of_a_live_node_is_named_and_stays_out() {
 
 /// Regression: the jobs of the dump came a second time, and after a rotation `join` reported success and did nothing.
 #[test]
+#[ignore = "slow"]
 fn a_restored_broker_says_what_keeps_it_from_joining() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "invite");
@@ -120,6 +123,7 @@ fn a_restored_broker_says_what_keeps_it_from_joining() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_secret_is_rotated_without_a_stop() {
     let mut cluster = Cluster::start_with(3, DATA);
     let old = invitation(&cluster.nodes[0], "invite");

@@ -12,6 +12,7 @@ use crate::cluster::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_messages_outlive_the_leader() {
     for (count, args) in [(2, DATA), (3, DATA), (2, &[])] {
         let mut cluster = Cluster::start_with(count, args);
@@ -46,6 +47,7 @@ fn exchanges_at_qos_2_outlive_the_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copies_are_made_again_so_that_a_second_node_may_die() {
     let mut cluster = Cluster::start_with(3, DATA);
     let clients = ["a", "b", "c", "d", "e", "f"];
@@ -59,6 +61,7 @@ fn copies_are_made_again_so_that_a_second_node_may_die() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_empty_disk_is_filled_without_a_command() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -73,6 +76,7 @@ fn an_empty_disk_is_filled_without_a_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -112,6 +116,7 @@ fn too_few_copies_are_counted_or_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_successor_ends_an_expired_session() {
     let mut cluster = Cluster::start(2);
     let mut van = Client::v5_with(cluster.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
@@ -142,6 +147,7 @@ fn an_absent_member_of_a_share_group_gets_messages_only_while_nobody_is_connecte
 
 /// Regression: a node counted the expiry from the last connection that it had seen itself.
 #[test]
+#[ignore = "slow"]
 fn a_connection_that_a_node_has_missed_renews_the_expiry() {
     const EXPIRY_S: u32 = 6;
     let mut cluster = Cluster::start_with(2, DATA);
@@ -158,6 +164,7 @@ fn a_connection_that_a_node_has_missed_renews_the_expiry() {
 
 /// Regression: the follower evicted old copies for new ones, and the leader took all for complete.
 #[test]
+#[ignore = "slow"]
 fn a_follower_without_room_is_no_copy() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "pictures");
@@ -190,6 +197,7 @@ fn a_restarted_leader_keeps_the_order() {
 
 /// Regression: a node that had stood in delivered its own messages before the older messages of the holders.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_stood_in_fetches_older_messages_first() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");

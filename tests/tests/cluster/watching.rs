@@ -40,6 +40,7 @@ fn each_client_and_each_message_counts_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flow_joins_the_publishers_and_subscribers_of_all_nodes() {
     let cluster = Cluster::start(3);
     let mut historian = cluster.client(2, "historian");

@@ -35,16 +35,19 @@ fn wills_come_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut B
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_node_does_not_publish_wills_again() {
     wills_come_once(Broker::pause, Broker::restart);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_wakes_up_publishes_neither_its_own_wills_nor_those_of_others() {
     wills_come_once(Broker::pause, Broker::resume);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next() {
     let cluster = Cluster::start(3);
     let mut watcher = cluster.client(2, "watcher");
@@ -63,12 +66,14 @@ fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next(
 
 /// Regression: a node that systemd restarted at once published the wills before its clients could return.
 #[test]
+#[ignore = "slow"]
 fn a_quick_restart_leaves_clients_the_time_to_return() {
     wills_come_once(Broker::restart, |_| ());
 }
 
 /// Regression: a stall of 3.2 s declared all devices of the node dead, and no setting could change that.
 #[test]
+#[ignore = "slow"]
 fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--cluster-network", "wan"]);
     let mut pump = device(&cluster.nodes[0], "pump", 3600);

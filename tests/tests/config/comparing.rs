@@ -83,21 +83,21 @@ fn run(mut command: Command, files: &ScratchDir, line: &str) {
 }
 
 /// Writes the files that the shapes name. The certificates have only a CN and no extensions (mosquitto-tls(7)).
-fn write_files() -> Option<ScratchDir> {
+fn write_files() -> ScratchDir {
     let files = ScratchDir::new("shapes");
     for line in ["-c -b passwords alice alice", "-b passwords bob bob", "-c -b bob bob bob"] {
-        run(peers::mosquitto("mosquitto_passwd")?, &files, line);
+        run(peers::command("mosquitto_passwd"), &files, line);
     }
-    run(peers::openssl()?, &files, "req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt");
+    run(peers::command("openssl"), &files, "req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt");
     for name in ["localhost", "alice"] {
         let request = format!("req -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.csr");
-        run(peers::openssl()?, &files, &request);
+        run(peers::command("openssl"), &files, &request);
         let signing = format!("x509 -req -in {name}.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out {name}.crt");
-        run(peers::openssl()?, &files, &signing);
+        run(peers::command("openssl"), &files, &signing);
     }
     files.write("acl", ACL);
     files.write("dynamic.json", dynamic_security(&fs::read_to_string(files.join("passwords")).expect("a file")));
-    Some(files)
+    files
 }
 
 /// Returns a file of the dynamic security plugin for the users of a password file.
@@ -176,9 +176,9 @@ impl<'t> Trial<'t> {
         self.files.arg(name)
     }
 
-    fn start(&self, is_primer: bool) -> Option<Running> {
+    fn start(&self, is_primer: bool) -> Running {
         let conf = self.write("mosquitto.conf", &self.shape);
-        let mut command = if is_primer { program::command() } else { peers::mosquitto("mosquitto")? };
+        let mut command = if is_primer { program::command() } else { peers::command("mosquitto") };
         if is_primer {
             let imported = program::command().args(["import", &conf]).output().expect("the import runs");
             assert!(imported.status.success(), "{}\n{}", self.shape, String::from_utf8_lossy(&imported.stderr));
@@ -193,14 +193,14 @@ impl<'t> Trial<'t> {
         for port in ["{a}", "{b}", "{tls}"].into_iter().filter_map(|name| self.port(name)) {
             eventually(&format!("the port {port} of {}", self.shape), || TcpStream::connect(local(port)).is_ok());
         }
-        Some(running)
+        running
     }
 
     /// Returns a sentence for each login that is accepted, and for each message that a client hears.
-    fn observe(&self, is_primer: bool) -> Option<BTreeSet<String>> {
+    fn observe(&self, is_primer: bool) -> BTreeSet<String> {
         let far_conf = format!("allow_anonymous true\nlistener {{far}}\n{}", CERTIFIED.replace("{tls}", "{far_tls}"));
-        let far = Launch::mosquitto()?.port(self.ports[3].1).args(&["-c", &self.write("far.conf", &far_conf)]).start();
-        let _broker = self.start(is_primer)?;
+        let far = Launch::mosquitto().port(self.ports[3].1).args(&["-c", &self.write("far.conf", &far_conf)]).start();
+        let _broker = self.start(is_primer);
         let mut clients = Vec::new();
         if self.shape.contains("connection") {
             let mut watcher = Client::v5(far.addr(), "watcher");
@@ -230,7 +230,7 @@ impl<'t> Trial<'t> {
                 client.publish(topic, &*name, 1);
             }
         }
-        self.publish_with_certificate()?;
+        self.publish_with_certificate();
         sleep(5 * SILENCE);
         let mut facts = BTreeSet::new();
         for (name, client) in &mut clients {
@@ -239,30 +239,31 @@ impl<'t> Trial<'t> {
                 facts.insert(format!("{name} hears {} from {}", message.topic, message.text()));
             }
         }
-        Some(facts)
+        facts
     }
 
-    fn publish_with_certificate(&self) -> Option<()> {
+    fn publish_with_certificate(&self) {
         for (port, topic) in self.port("{tls}").into_iter().flat_map(|port| TOPICS.map(|topic| (port, topic))) {
             let tls = "--cafile ca.crt --cert alice.crt --key alice.key";
             run(
-                peers::mosquitto("mosquitto_pub")?,
+                peers::command("mosquitto_pub"),
                 self.files,
                 &format!("-h localhost -p {port} {tls} -q 1 -t {topic} -m certificate"),
             );
         }
-        Some(())
     }
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn an_imported_configuration_behaves_as_it_does_in_mosquitto() {
-    let Some(files) = write_files() else { return };
+    let files = write_files();
     let plugin = plugin();
     let mut differences = Vec::new();
     for shape in SHAPES {
         let observe = |is_primer| Trial::new(&files, shape, &plugin).observe(is_primer);
-        let Some((original, imported)) = observe(false).zip(observe(true)) else { return };
+        let original = observe(false);
+        let imported = observe(true);
         assert!(original.iter().any(|fact| fact.contains(" hears ")), "{shape} shows nothing");
         let side = |fact| if original.contains(fact) { "mosquitto" } else { "Primer" };
         let facts = original.symmetric_difference(&imported);
@@ -273,10 +274,12 @@ fn an_imported_configuration_behaves_as_it_does_in_mosquitto() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_remote_with_a_certificate_as_the_manual_makes_it_is_checked_by_its_authority_and_its_common_name() {
-    let Some((files, others)) = write_files().zip(write_files()) else { return };
+    let files = write_files();
+    let others = write_files();
     let trial = Trial::new(&files, "listener {a}\n{certified}", "");
-    let Some(_remote) = trial.start(false) else { return };
+    let _remote = trial.start(false);
     let port = trial.port("{tls}").expect("a port");
     let connects = |host: &str, authority: &ScratchDir| {
         let line = format!("pub -h {host} -p {port} --cert alice.crt --key alice.key -t a -m 1 -q 1 --cafile");

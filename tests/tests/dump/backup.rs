@@ -69,6 +69,7 @@ fn read(client: &mut Client, started: &Value) -> Result<Vec<u8>, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_under_load_has_every_message_that_was_acknowledged_before() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup.jsonl.gz");
@@ -110,6 +111,7 @@ fn a_backup_under_load_has_every_message_that_was_acknowledged_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_reader_holds_no_cleaning_up_and_gets_the_moment_of_the_start() {
     let place = ScratchDir::new("backup");
     let broker = start("64M");
@@ -136,6 +138,7 @@ fn a_slow_reader_holds_no_cleaning_up_and_gets_the_moment_of_the_start() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_gives_way_when_the_store_needs_the_room_of_its_files() {
     let broker = start("36M");
     subscribe_and_leave(&broker, "away", "t");

@@ -144,6 +144,7 @@ fn find(broker: &Broker, left: &Left) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");

@@ -34,6 +34,7 @@ fn files_of(directory: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
@@ -50,6 +51,7 @@ fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_that_was_altered_is_refused() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
@@ -67,6 +69,7 @@ fn a_dump_that_was_altered_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     let place = ScratchDir::new("dump");
     let header = r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#;
@@ -122,6 +125,7 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);

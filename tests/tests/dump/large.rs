@@ -100,6 +100,7 @@ fn size() -> (u64, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_does_not_follow_the_payloads() {
     let (messages, payload_bytes) = size();
     let place = ScratchDir::new("dump");
@@ -129,6 +130,7 @@ fn memory_does_not_follow_the_payloads() {
 
 /// A restore that exceeds the disk limit is refused and leaves no files.
 #[test]
+#[ignore = "slow"]
 fn a_dump_that_does_not_fit_the_disk_limit_is_refused() {
     let place = ScratchDir::new("dump");
     write_dump(&place.file("dump"), 12_000, 6_000);

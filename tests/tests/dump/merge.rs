@@ -5,6 +5,7 @@ use primer_harness::{Client, ScratchDir, ran::against};
 use crate::dump::fixture::{durable, primer, primer_with, serve, small_store, stop};
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_all_else() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");
@@ -50,6 +51,7 @@ fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_al
 
 /// Regression: the users of the directory were gone.
 #[test]
+#[ignore = "slow"]
 fn a_merge_keeps_the_users_and_rules_of_both() {
     let place = ScratchDir::new("dump");
     for site in ["from", "into"] {

@@ -14,6 +14,7 @@ pub(crate) fn made_up(body: &[&str], end: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_with_a_queue_is_told_with_its_line() {
     let place = ScratchDir::new("dump");
     let jobs = r#"{"queue":{"name":"jobs","paused":false,"next":0,"groups":[]}}"#;

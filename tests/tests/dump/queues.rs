@@ -157,6 +157,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
@@ -232,6 +233,7 @@ fn half_done(broker: &Broker, other_group: &str, of: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");

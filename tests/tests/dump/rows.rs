@@ -91,6 +91,7 @@ fn a_merge_replaces_rows_one_by_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_with_a_row_is_told_with_its_line() {
     let place = ScratchDir::new("dump");
     let good = row("t", "k", "dg==");

@@ -96,6 +96,7 @@ fn stats_tell_what_was_put_in() {
 
 /// Compaction removes consumed messages and keeps all others. A second compaction gains nothing.
 #[test]
+#[ignore = "slow"]
 fn compacting_gives_back_what_was_consumed() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");

@@ -63,6 +63,7 @@ fn table(name: &str, entries: &[(&str, &str)]) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rule_goes_on_counting_where_it_is_restored() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
@@ -95,6 +96,7 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
 
 /// A merge replaces the whole state of a rule and the whole set of scripts.
 #[test]
+#[ignore = "slow"]
 fn a_merge_replaces_tables_as_a_whole() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");
@@ -146,6 +148,7 @@ fn a_table_without_entries_is_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_with_a_table_is_told_with_its_line() {
     let place = ScratchDir::new("dump");
     let good = table("t", &[("k", "dg==")]);
@@ -181,6 +184,7 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
 
 /// Tables of the maximum size: the program needs memory for one line of the dump in addition to the store's own memory.
 #[test]
+#[ignore = "slow"]
 fn the_largest_tables_are_restored() {
     let place = ScratchDir::new("dump");
     let file = place.arg("dump");

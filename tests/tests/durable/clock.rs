@@ -18,9 +18,8 @@ struct Clocked {
 }
 
 impl Clocked {
-    /// Starts the broker, or returns `None` if libfaketime is not installed.
-    fn start(name: &str, offset: &str) -> Option<Self> {
-        let library = peers::faketime()?;
+    fn start(name: &str, offset: &str) -> Self {
+        let library = peers::faketime();
         let folder = ScratchDir::new(name);
         let file = folder.write("time", offset);
         let broker = Launch::new()
@@ -30,7 +29,7 @@ impl Clocked {
             .env("FAKETIME_NO_CACHE", "1")
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .start();
-        Some(Self { broker, folder })
+        Self { broker, folder }
     }
 
     /// Sets the clock to an offset from the correct time, and waits until the broker has noticed the change.
@@ -57,6 +56,7 @@ fn device(broker: &Broker) -> Client {
 /// A gateway boots in 1970, receives a command, and NTP sets the clock. The next start treated the session and the
 /// command as long expired. The same happened with a clock that was an hour slow or fast.
 #[test]
+#[ignore = "needs faketime"]
 fn nothing_ends_early_when_the_clock_is_set() {
     for (name, at_boot, later, at_next_boot) in [
         ("1970", "-20440d", "+0", "+0"),
@@ -64,7 +64,7 @@ fn nothing_ends_early_when_the_clock_is_set() {
         ("fast", "+1h", "+0", "+0"),
         ("again", "+0", "+0", "-20440d"),
     ] {
-        let Some(mut clocked) = Clocked::start(name, at_boot) else { return };
+        let mut clocked = Clocked::start(name, at_boot);
         let mut client = device(&clocked.broker);
         client.subscribe("in", 1);
         client.disconnect();
@@ -87,8 +87,9 @@ fn nothing_ends_early_when_the_clock_is_set() {
 
 /// A message with an expiry of two seconds is gone after two seconds, even if the clock was set back.
 #[test]
+#[ignore = "needs faketime"]
 fn nothing_stays_when_the_clock_is_set_back() {
-    let Some(mut clocked) = Clocked::start("back", "+0") else { return };
+    let mut clocked = Clocked::start("back", "+0");
     sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
     command(&clocked.broker, "brief", 2);
     command(&clocked.broker, "long", 600);
@@ -102,8 +103,9 @@ fn nothing_stays_when_the_clock_is_set_back() {
 
 /// Time without a broker counts towards the expiry, so that no device carries out a command hours too late.
 #[test]
+#[ignore = "needs faketime"]
 fn time_without_a_broker_counts() {
-    let Some(mut clocked) = Clocked::start("off", "+0") else { return };
+    let mut clocked = Clocked::start("off", "+0");
     let mut client = device(&clocked.broker);
     client.subscribe("in", 1);
     client.disconnect();
@@ -119,9 +121,10 @@ fn time_without_a_broker_counts() {
 /// Regression: a box was off for a while, booted with the time of its shutdown, and was then set right. Commands with
 /// ten minutes to live were still delivered.
 #[test]
+#[ignore = "needs faketime"]
 fn time_without_a_broker_counts_once_the_clock_is_set() {
     for (name, at_boot) in [("shutdown", "+0"), ("epoch", "-20440d")] {
-        let Some(mut clocked) = Clocked::start(name, "+0") else { return };
+        let mut clocked = Clocked::start(name, "+0");
         let mut client = device(&clocked.broker);
         client.subscribe("in", 1);
         client.disconnect();
@@ -160,8 +163,9 @@ fn time_without_a_broker_counts_once_the_clock_is_set() {
 /// Regression: a box booted an hour late, and lost its power before its clock was set. The next start took the
 /// correction for an hour without a broker.
 #[test]
+#[ignore = "needs faketime"]
 fn a_late_clock_that_is_set_between_two_starts_ends_nothing() {
-    let Some(mut clocked) = Clocked::start("between", "+0") else { return };
+    let mut clocked = Clocked::start("between", "+0");
     sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
     for (at_boot, text) in [("-1h", "first"), ("+0", "second")] {
         command(&clocked.broker, text, 600);

@@ -10,6 +10,7 @@ use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, s
 /// Messages that became due while the broker was down are published at its start, in the order of their due times.
 /// Later messages are published when they are due.
 #[test]
+#[ignore = "slow"]
 fn delayed_messages_come_when_they_are_due_or_with_the_next_start() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -63,6 +64,7 @@ fn a_delayed_message_comes_once_wherever_the_broker_is_killed() {
 
 /// Properties and the retain flag are restored. A message that expires before it is due is not published.
 #[test]
+#[ignore = "slow"]
 fn a_delayed_message_comes_as_it_was() {
     for stop in Stop::BOTH {
         let mut broker = broker();

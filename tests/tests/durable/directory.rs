@@ -69,8 +69,9 @@ fn a_file_where_the_directory_should_be_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_directory_that_cannot_be_written_is_refused() {
-    let Some(mount) = Mount::tmpfs("size=1m,ro") else { return };
+    let mount = Mount::tmpfs("size=1m,ro");
     refusal(mount.path());
     refusal(&mount.path().join("new"));
     refusal(Path::new("/proc/primer-data"));
@@ -78,8 +79,9 @@ fn a_directory_that_cannot_be_written_is_refused() {
 
 /// The kernel mounts the file system of a failing card read-only. A dump must work exactly then.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn what_is_on_a_read_only_disk_can_be_dumped() {
-    let Some(mount) = Mount::tmpfs("size=64m") else { return };
+    let mount = Mount::tmpfs("size=64m");
     let data = mount.path().join("data");
     let place = data.to_str().expect("a path");
     for stop in [Stop::Term, Stop::Kill] {
@@ -153,6 +155,7 @@ fn strange_files_are_set_aside_or_left_alone() {
 
 /// With a damaged store file, the broker serves the readable data, reports the damage and accepts new messages.
 #[test]
+#[ignore = "slow"]
 fn a_damaged_store_is_opened_all_the_same() {
     for (name, damage) in [("cut", 0), ("header", 1), ("middle", 2), ("everything", 3)] {
         let mut broker = broker();

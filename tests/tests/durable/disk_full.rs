@@ -23,15 +23,15 @@ struct Small {
 
 impl Small {
     #[track_caller]
-    fn new(overflow: &str, ballast_bytes: usize) -> Option<Self> {
-        let mount = Mount::tmpfs("size=64m")?;
+    fn new(overflow: &str, ballast_bytes: usize) -> Self {
+        let mount = Mount::tmpfs("size=64m");
         let data = mount.path().join("data");
         fs::write(mount.path().join("ballast"), vec![1; ballast_bytes]).expect("ballast");
         let data = data.to_str().expect("a path");
         let limit = ["--disk-limit", "1G", "--sys-interval", "1"];
         let broker = broker_with(&[&["--data", data, "--overflow", overflow], &limit[..]].concat());
         sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
-        Some(Self { broker, mount })
+        Self { broker, mount }
     }
 
     fn segments(&self) -> usize {
@@ -71,8 +71,9 @@ fn assert_served(broker: &Broker) {
 
 /// The broker recovers without a restart when another program frees disk space.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
-    let Some(mut small) = Small::new("drop-oldest", 30 << 20) else { return };
+    let mut small = Small::new("drop-oldest", 30 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
     assert!(accepted.len() > 100, "only {} fit into 34 MB", accepted.len());
@@ -94,9 +95,10 @@ fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
 /// A broker that was stopped on a full disk starts again with all acknowledged messages. After the messages are
 /// fetched, the broker accepts new ones.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
     for stop in Stop::BOTH {
-        let Some(mut small) = Small::new("reject", 20 << 20) else { return };
+        let mut small = Small::new("reject", 20 << 20);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         let accepted = fill(&mut publisher, "full", 0);
         bounce(&mut small.broker, stop);
@@ -119,8 +121,9 @@ fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
 /// only after the next file has been created. A disk without a free byte needs the reserve for that, and used
 /// to stay full without it.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn what_is_fetched_makes_room_on_a_full_disk() {
-    let Some(mut small) = Small::new("reject", 2 << 20) else { return };
+    let mut small = Small::new("reject", 2 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
     assert_drains(&small.broker, "sleeper", &accepted);
@@ -146,9 +149,10 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
 /// Regression: after another program had taken the reserve, a client with a will was refused, and one at QoS 2 was
 /// disconnected. Their messages could have made room.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_disk_without_any_room_is_read_from() {
     for stop in Stop::BOTH {
-        let Some(mut small) = Small::new("reject", 50 << 20) else { return };
+        let mut small = Small::new("reject", 50 << 20);
         sleeper(small.broker.addr(), Version::V5, "exact", "exact", 2);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         assert_eq!(publisher.publish("exact", "once", 2), 0);
@@ -172,8 +176,9 @@ fn a_disk_without_any_room_is_read_from() {
 
 /// Regression: the commit of a subscription found the reserve gone, and the SUBACK was sent as on a read-only disk.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_full_disk_confirms_no_new_subscription() {
-    let Some(small) = Small::new("reject", 50 << 20) else { return };
+    let small = Small::new("reject", 50 << 20);
     let mut client = lasting(small.broker.addr(), Version::V5, "known");
     assert_eq!(client.subscribe("old", 1), 1);
     fill(&mut Client::v5(small.broker.addr(), "publisher"), "full", 0);
@@ -185,8 +190,9 @@ fn a_full_disk_confirms_no_new_subscription() {
 /// If the full disk refused a new retained message, the old message of the topic was lost after the next start. The
 /// test uses many topics in turn, so that the disk is full of messages that are still needed.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn what_is_retained_stays_when_the_next_one_is_refused() {
-    let Some(mut small) = Small::new("reject", 40 << 20) else { return };
+    let mut small = Small::new("reject", 40 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let mut last = BTreeMap::new();
     for number in 0.. {
@@ -217,8 +223,9 @@ fn what_is_retained_stays_when_the_next_one_is_refused() {
 /// 3.1.1 publishers are disconnected, clients with persistent sessions are accepted or refused with a reason code,
 /// and no client hangs.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn clients_of_every_kind_hear_of_a_full_disk() {
-    let Some(small) = Small::new("reject", 40 << 20) else { return };
+    let small = Small::new("reject", 40 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let mut known = lasting(small.broker.addr(), Version::V5, "known");
     fill(&mut publisher, "full", 0);

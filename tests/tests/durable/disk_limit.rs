@@ -101,6 +101,7 @@ fn rejecting() -> Broker {
 /// 5.0 publishers receive an error, and clients that do not need the disk are served. Acknowledged messages survive a
 /// kill. When they are fetched, there is room for new messages.
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_budget_refuses_and_comes_back() {
     let mut broker = rejecting();
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -140,6 +141,7 @@ fn a_full_disk_budget_refuses_and_comes_back() {
 
 /// 3.1.1 has no reason code for this error: the broker sends no PUBACK and closes the connection.
 #[test]
+#[ignore = "slow"]
 fn an_older_publisher_is_disconnected_when_the_disk_budget_is_spent() {
     let broker = rejecting();
     fill(&mut Client::v5(broker.addr(), "publisher"), "full", 0);
@@ -161,6 +163,7 @@ fn an_older_publisher_is_disconnected_when_the_disk_budget_is_spent() {
 
 /// The client whose messages fill the disk fetches them without a restart of the broker.
 #[test]
+#[ignore = "slow"]
 fn the_client_that_the_disk_is_full_of_can_fetch_it() {
     let broker = rejecting();
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -172,6 +175,7 @@ fn the_client_that_the_disk_is_full_of_can_fetch_it() {
 /// The oldest messages are evicted and counted. The files never exceed the limit, although several times the limit is
 /// published. The newest messages survive a kill.
 #[test]
+#[ignore = "slow"]
 fn dropping_the_oldest_keeps_to_the_limit() {
     const TIMES: u64 = 6;
     let mut broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "drop-oldest", "--sys-interval", "1"]);
@@ -206,6 +210,7 @@ fn dropping_the_oldest_keeps_to_the_limit() {
 /// Publishers with more data in flight than there was free space used to be refused, or disconnected before 5.0, while
 /// the broker evicted messages. They have to wait instead.
 #[test]
+#[ignore = "slow"]
 fn nobody_is_refused_while_the_oldest_go() {
     let broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "drop-oldest", "--sys-interval", "1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "flood/#", 1);
@@ -229,6 +234,7 @@ fn nobody_is_refused_while_the_oldest_go() {
 
 /// A subscriber that keeps up loses no message, whatever the volume, and its commits do not grow the files.
 #[test]
+#[ignore = "slow"]
 fn who_keeps_up_loses_nothing() {
     let mut broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "reject"]);
     let mut subscriber = lasting(broker.addr(), Version::V5, "quick");
@@ -251,6 +257,7 @@ fn who_keeps_up_loses_nothing() {
 
 /// A broker with a spent disk budget starts and accepts all clients, including new ones.
 #[test]
+#[ignore = "slow"]
 fn sessions_can_be_opened_while_the_budget_is_spent() {
     let mut broker = rejecting();
     fill(&mut Client::v5(broker.addr(), "publisher"), "full", 0);

@@ -64,6 +64,7 @@ fn make(broker: &Broker, definition: &Value) {
 /// Publishers receive an error when the disk budget is spent. After a kill each group receives all acknowledged
 /// messages, and then there is room for new ones.
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
     let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "reject", "--sys-interval", "1"]);
     with_groups(&broker, &["a", "b"]);
@@ -83,6 +84,7 @@ fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
 /// A queue that rejects new messages, which is the default, keeps its acknowledged messages. The overflow policy of the
 /// sessions used to evict them. Sessions make room as long as they have messages to evict.
 #[test]
+#[ignore = "slow"]
 fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
     let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "drop-oldest", "--sys-interval", "1"]);
     with_groups(&broker, &["a"]);
@@ -105,6 +107,7 @@ fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
 
 /// The oldest messages are evicted and counted. The eviction applies to all groups and survives a restart.
 #[test]
+#[ignore = "slow"]
 fn the_oldest_of_a_queue_make_room_once_and_for_all() {
     let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "drop-oldest", "--sys-interval", "1"]);
     make(&broker, &json!({"overflow": "drop_oldest"}));
@@ -135,8 +138,9 @@ fn the_oldest_of_a_queue_make_room_once_and_for_all() {
 /// On a disk without a free byte, consumers still receive messages. Acknowledged messages are not delivered again, and
 /// there is room for new messages afterwards.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_full_disk_lets_consumers_get_on() {
-    let Some(mount) = Mount::tmpfs("size=64m") else { return };
+    let mount = Mount::tmpfs("size=64m");
     let data = mount.path().join("data");
     fs::write(mount.path().join("ballast"), vec![1; 30 << 20]).expect("ballast");
     let data = data.to_str().expect("a path");

@@ -7,6 +7,7 @@ use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, settle
 
 /// The broker stops after its PUBREC. The client has missed the PUBREC and repeats its PUBLISH [MQTT-4.3.3-10].
 #[test]
+#[ignore = "slow"]
 fn a_publish_that_comes_again_is_not_delivered_again() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -32,6 +33,7 @@ fn a_publish_that_comes_again_is_not_delivered_again() {
 /// A device restarts before its PUBREL and begins at packet identifier 1 again. Its next PUBLISH is a new message, not
 /// a repetition, even for a process that has read the exchange from the store.
 #[test]
+#[ignore = "slow"]
 fn a_new_message_under_the_identifier_of_an_unended_exchange_is_delivered() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -51,6 +53,7 @@ fn a_new_message_under_the_identifier_of_an_unended_exchange_is_delivered() {
 
 /// The client has received the PUBREC. Its PUBREL is answered by a process that did not send the PUBREC.
 #[test]
+#[ignore = "slow"]
 fn a_pubrel_is_answered_by_the_next_process() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -73,6 +76,7 @@ fn a_pubrel_is_answered_by_the_next_process() {
 /// The exchange is complete, but the client has missed the PUBCOMP and repeats its PUBREL. The broker answers the
 /// PUBREL, and the packet identifier is free for a new message.
 #[test]
+#[ignore = "slow"]
 fn a_released_identifier_is_free_again() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -101,6 +105,7 @@ fn a_released_identifier_is_free_again() {
 /// The broker is killed at different moments after a PUBLISH. The publisher repeats the PUBLISH, and the
 /// message arrives once.
 #[test]
+#[ignore = "slow"]
 fn a_publish_cut_off_anywhere_is_delivered_once() {
     for sync in ["group", "each"] {
         let mut broker = crate::durable::fixture::broker_with(&["--sync", sync]);

@@ -13,6 +13,7 @@ fn filling(len: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn payloads_of_every_size_come_back_as_they_were() {
     const SIZES: [usize; 10] = [0, 1, 255, 4096, 65_399, 65_400, 65_401, 200_000, 1 << 20, 10 << 20];
     for stop in Stop::BOTH {
@@ -32,6 +33,7 @@ fn payloads_of_every_size_come_back_as_they_were() {
 
 /// Large messages in flight are sent again in full.
 #[test]
+#[ignore = "slow"]
 fn a_large_payload_in_flight_comes_again() {
     let mut broker = broker();
     let mut subscriber = lasting(broker.addr(), Version::V311, "slow");
@@ -78,6 +80,7 @@ fn properties_are_kept() {
 /// The message expiry continues while the broker is down: expired messages are dropped, and the others have less
 /// time left than before.
 #[test]
+#[ignore = "slow"]
 fn a_time_to_live_counts_while_the_broker_is_down() {
     for stop in Stop::BOTH {
         let mut broker = broker();

@@ -1,9 +1,10 @@
-//! In-memory file systems, for faults that tests must not cause on the disk of the machine. Mounting needs root;
-//! without root the tests print a notice and pass.
+//! In-memory file systems, for faults that tests must not cause on the disk of the machine. Mounting needs root.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use primer_harness::peers;
 
 /// Mounted file system that is unmounted when the value is dropped.
 #[derive(Debug)]
@@ -14,32 +15,23 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// Mounts a tmpfs with these options. Prints a notice and returns `None` if the system refuses.
-    pub(crate) fn tmpfs(options: &str) -> Option<Self> {
+    /// Mounts a tmpfs with these options.
+    pub(crate) fn tmpfs(options: &str) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("primer-mount-{}-{number}", std::process::id()));
         std::fs::create_dir_all(&path).expect("a place to mount on");
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&path).stdin(Stdio::null());
-        match mount.output() {
-            Ok(output) if output.status.success() => Some(Self { path, _below: None }),
-            refused => {
-                println!("skipped: a tmpfs cannot be mounted: {refused:?}");
-                let _ = std::fs::remove_dir(&path);
-                None
-            }
-        }
+        run(peers::command("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&path));
+        Self { path, _below: None }
     }
 
     /// Mounts an image file with ext4, like a storage card. The file system becomes read-only at the first error.
-    pub(crate) fn card() -> Option<Self> {
+    pub(crate) fn card() -> Self {
         Self::card_from(|image| {
             let file = std::fs::File::create(image).and_then(|file| file.set_len(100 << 20));
             file.expect("the image of a card");
-            let mut format = Command::new("mkfs.ext4");
+            let mut format = peers::command("mkfs.ext4");
             format.args(["-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(image);
-            format.env("PATH", "/usr/sbin:/sbin:/usr/bin:/bin");
             format
         })
     }
@@ -47,37 +39,22 @@ impl Mount {
     /// Mounts a copy of a card's image, which lacks all that the kernel has not written to the card yet.
     #[track_caller]
     pub(crate) fn copy_of_card(&self) -> Self {
-        let copy = Self::card_from(|image| {
+        Self::card_from(|image| {
             let mut copy = Command::new("cp");
             copy.arg(self.path.with_file_name("image")).arg(image);
             copy
-        });
-        copy.expect("a second card")
+        })
     }
 
     /// Mounts the image that the command returned by `make` writes.
-    fn card_from(make: impl FnOnce(&Path) -> Command) -> Option<Self> {
-        let mount = Self::tmpfs("size=128m")?;
+    fn card_from(make: impl FnOnce(&Path) -> Command) -> Self {
+        let mount = Self::tmpfs("size=128m");
         let image = mount.path.join("image");
         let path = mount.path.join("card");
         std::fs::create_dir_all(&path).expect("a place to mount on");
-        let mut loop_mount = Command::new("mount");
-        loop_mount.args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path);
-        for command in [&mut make(&image), &mut loop_mount] {
-            match command.stdin(Stdio::null()).output() {
-                Ok(output) if output.status.success() => {}
-                refused => {
-                    println!("skipped: a file cannot be mounted: {refused:?}");
-                    return None;
-                }
-            }
-        }
-        let card = Self { path, _below: Some(Box::new(mount)) };
-        if !card.trigger().is_some_and(|trigger| trigger.is_file()) {
-            println!("skipped: this kernel has no way to make ext4 fail");
-            return None;
-        }
-        Some(card)
+        run(&mut make(&image));
+        run(peers::command("mount").args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path));
+        Self { path, _below: Some(Box::new(mount)) }
     }
 
     /// Triggers a file system error in the kernel.
@@ -97,8 +74,7 @@ impl Mount {
     #[track_caller]
     pub(crate) fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
-        let status = Command::new("mount").args(["-o", &options]).arg(&self.path).status().expect("mount");
-        assert!(status.success(), "{options}");
+        run(peers::command("mount").args(["-o", &options]).arg(&self.path));
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -112,4 +88,11 @@ impl Drop for Mount {
         let _ = Command::new("umount").arg("-l").arg(&self.path).status();
         let _ = std::fs::remove_dir(&self.path);
     }
+}
+
+#[track_caller]
+fn run(command: &mut Command) {
+    let output = command.stdin(Stdio::null()).output().expect("the program starts");
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?} has failed (this test needs root): {complaint}");
 }

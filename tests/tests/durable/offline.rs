@@ -8,6 +8,7 @@ use crate::durable::fixture::{Stop, bounce, broker, broker_with, each, fetch, la
 /// Acknowledged messages are delivered exactly once, in order and with their QoS. They have no dup flag, because they
 /// were never sent before.
 #[test]
+#[ignore = "slow"]
 fn messages_for_a_client_that_is_away_are_there_after_a_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -49,6 +50,7 @@ fn messages_of_several_incarnations_of_the_broker_come_in_their_order() {
 
 /// Messages that the client has acknowledged are not delivered again. All others are.
 #[test]
+#[ignore = "slow"]
 fn acknowledged_messages_do_not_come_again() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -95,6 +97,7 @@ fn a_message_for_several_waits_for_each_of_them() {
 
 /// `--queue-qos0` stores QoS 0 messages like all others. Without it, only connected clients receive them.
 #[test]
+#[ignore = "slow"]
 fn qos_0_messages_are_kept_where_that_is_asked_for() {
     for (args, count) in [(&["--queue-qos0"][..], 6), (&[][..], 3)] {
         for stop in Stop::BOTH {

@@ -29,6 +29,7 @@ fn in_flight(addr: std::net::SocketAddr, version: Version, qos: &[u8]) -> (Clien
 
 /// Messages are sent again after one restart and after a second [MQTT-4.4.0-1] [MQTT-3.3.1-1] [MQTT-4.6.0-1].
 #[test]
+#[ignore = "slow"]
 fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -61,6 +62,7 @@ fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
 /// A PUBREC completes the PUBLISH: the broker repeats the PUBREL and not the PUBLISH [MQTT-4.3.3-6]. The PUBRELs keep
 /// the order of the PUBRECs [MQTT-4.6.0-4].
 #[test]
+#[ignore = "slow"]
 fn after_pubrec_the_pubrel_comes_again_and_the_message_does_not() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -109,6 +111,7 @@ fn releases(subscriber: &mut Client, count: usize) -> Vec<u16> {
 /// is durable. The next process repeats the message with the same packet identifier, or sends the PUBREL. It never
 /// sends the message as a new one.
 #[test]
+#[ignore = "slow"]
 fn a_pubrec_that_the_broker_lost_does_not_make_the_message_new() {
     for version in Version::BOTH {
         let mut broker = broker();
@@ -134,6 +137,7 @@ fn a_pubrec_that_the_broker_lost_does_not_make_the_message_new() {
 
 /// A QoS 2 message that has reached the client keeps its packet identifier, however soon the broker is killed.
 #[test]
+#[ignore = "slow"]
 fn a_qos_2_message_keeps_its_identifier_from_the_first_copy_on() {
     for version in Version::BOTH {
         let mut broker = broker();

@@ -60,11 +60,12 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
 }
 
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn power_cuts_lose_nothing_that_was_acknowledged() {
     let cuts = std::env::var("PRIMER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().expect("a number of cuts"));
     let mut total = 0;
     for _ in 0..cuts.div_ceil(CUTS_PER_CARD) {
-        let Some(card) = Mount::card() else { return };
+        let card = Mount::card();
         let mut broker = broker_on(&card);
         sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
         assert!(against(&broker, "log create cut --json").json().is_object());

@@ -46,8 +46,9 @@ fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
 }
 
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_broker_starts_on_a_read_only_disk_and_delivers_what_is_there() {
-    let Some(card) = Mount::tmpfs("size=64m") else { return };
+    let card = Mount::tmpfs("size=64m");
     for stop in Stop::BOTH {
         let (mut broker, sent) = filled(&card);
         end(&mut broker, stop);
@@ -67,8 +68,9 @@ fn a_broker_starts_on_a_read_only_disk_and_delivers_what_is_there() {
 
 /// The kernel makes the file system read-only while the broker runs, as it does when a card reports errors.
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn a_disk_that_becomes_read_only_is_read_from() {
-    let Some(card) = Mount::card() else { return };
+    let card = Mount::card();
     let (mut broker, sent) = filled(&card);
     card.fail();
     assert_serves(&broker, "away-1", &sent);
@@ -81,6 +83,7 @@ fn a_disk_that_becomes_read_only_is_read_from() {
 /// Regression: after write errors on a file system that stayed writable, the last file did not open again, and its
 /// messages were not delivered. A limit on the size of files even ended the process.
 #[test]
+#[ignore = "slow"]
 fn a_disk_whose_writes_fail_is_read_from() {
     let (broker, sent) = fill(broker());
     broker.fail_writes(true);

@@ -22,6 +22,7 @@ fn kept(broker: &primer_harness::Broker, version: Version, filter: &str, count: 
 
 /// Topics that are set, replaced, deleted, and deleted and set again.
 #[test]
+#[ignore = "slow"]
 fn the_last_message_of_a_topic_is_kept() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -56,6 +57,7 @@ fn the_last_message_of_a_topic_is_kept() {
 
 /// Acknowledged retained messages and acknowledged deletions are durable, with or without subscribers.
 #[test]
+#[ignore = "slow"]
 fn an_acknowledged_change_is_a_promise() {
     let mut broker = broker();
     for round in 0..6_u8 {
@@ -76,6 +78,7 @@ fn an_acknowledged_change_is_a_promise() {
 
 /// The message expiry continues while the broker is down, and the remaining time is shorter afterwards.
 #[test]
+#[ignore = "slow"]
 fn a_retained_message_expires_while_the_broker_is_down() {
     for stop in Stop::BOTH {
         let mut broker = broker();
@@ -147,6 +150,7 @@ fn many_retained_messages_come_back() {
 /// The first retained message of a topic is replaced after a restart. The removal of the old message must not remove
 /// the new one. The same applies to delayed messages.
 #[test]
+#[ignore = "slow"]
 fn the_first_change_after_a_restart_takes_no_other_message_with_it() {
     for stop in Stop::BOTH {
         let mut broker = broker();

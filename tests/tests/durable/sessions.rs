@@ -9,6 +9,7 @@ use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, la
 
 /// Session Present is 1 for clients with a persistent session and 0 for all others [MQTT-3.2.2-2] [MQTT-3.2.2-3].
 #[test]
+#[ignore = "slow"]
 fn session_present_tells_the_truth() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -44,6 +45,7 @@ fn a_connack_is_a_promise() {
 /// A clean start discards the whole session [MQTT-3.1.2-4] before its CONNACK. The old session does not return if the
 /// broker is killed immediately afterwards.
 #[test]
+#[ignore = "slow"]
 fn a_clean_start_discards_the_session_for_good() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -97,6 +99,7 @@ fn a_session_expires_while_the_broker_is_down() {
 
 /// A restart does not delay the expiry of a session.
 #[test]
+#[ignore = "slow"]
 fn a_session_expires_on_time_after_a_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
@@ -174,6 +177,7 @@ fn client_identifiers_of_every_kind_come_back() {
 
 /// The start does not read the messages of sessions, so many sessions do not slow it down.
 #[test]
+#[ignore = "slow"]
 fn many_sessions_come_back() {
     const COUNT: usize = 300;
     let mut broker = broker();

@@ -9,6 +9,7 @@ use crate::durable::fixture::{
 
 /// The first client after the restart publishes, and its message reaches the offline subscribers.
 #[test]
+#[ignore = "slow"]
 fn subscriptions_are_live_before_anybody_is_let_in() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -28,6 +29,7 @@ fn subscriptions_are_live_before_anybody_is_let_in() {
 
 /// A subscription is durable before its SUBACK, so the broker may be killed immediately afterwards.
 #[test]
+#[ignore = "slow"]
 fn a_suback_is_a_promise() {
     for version in Version::BOTH {
         let mut broker = broker();
@@ -49,6 +51,7 @@ fn a_suback_is_a_promise() {
 
 /// An UNSUBACK has the same guarantee.
 #[test]
+#[ignore = "slow"]
 fn an_unsuback_is_a_promise() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -130,6 +133,7 @@ fn no_local_and_retain_as_published_are_kept() {
 
 /// Each message goes to one member of the group, before and after the restart.
 #[test]
+#[ignore = "slow"]
 fn a_share_group_stays_a_group() {
     for (stop, version) in each() {
         let mut broker = broker();

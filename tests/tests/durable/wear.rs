@@ -72,6 +72,7 @@ fn assert_unwritten(node: &Broker, loads: u64) {
     assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
 }
 
+/// Holds the promise to flash cards in the quick tier. Nearly all of its time is waiting.
 #[test]
 fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() {
     for topic in ["t", "$queue/jobs"] {
@@ -119,6 +120,7 @@ fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
     assert_that_no_node_writes("t", "never");
     assert_that_no_node_writes("t", "group");
@@ -127,6 +129,7 @@ fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
 /// Regression: with synced copies, the leader of a queue held a delivery back until its copy was written, while the
 /// store waited for the acknowledgement of that delivery. Each message was written, and each second one came late.
 #[test]
+#[ignore = "slow"]
 fn a_follower_does_not_write_a_prompt_delivery_to_a_worker() {
     assert_that_no_node_writes("$queue/jobs", "never");
     assert_that_no_node_writes("$queue/jobs", "group");
@@ -152,6 +155,7 @@ fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
     let mut broker = broker(&[]);
     assert!(against(&broker, "log create records --json").json().is_object());
@@ -183,6 +187,7 @@ fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
 /// Regression: the second publish found nothing to clear, and got its PUBACK although a power cut would bring the
 /// retained message back.
 #[test]
+#[ignore = "slow"]
 fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     let broker = broker(&[]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -195,6 +200,7 @@ fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
 
 /// Regression: the follower left these copies to the timer of its syncs, although the client had its answer.
 #[test]
+#[ignore = "slow"]
 fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
     let nodes = pair(&[]);
     let mut client = lasting_manual(nodes[0].addr(), Version::V5, "client");
@@ -222,8 +228,9 @@ fn gathering_does_not_slow_down_a_pipelined_publisher() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a file system"]
 fn the_benchmark_counts_at_the_block_device_and_finds_primer_at_the_floor() {
-    let Some(card) = Mount::card() else { return };
+    let card = Mount::card();
     let mut bench = program::bench();
     bench.args(["wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);
     let output = bench.arg(card.path()).output().expect("the benchmark runs");

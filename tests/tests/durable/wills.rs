@@ -26,6 +26,7 @@ fn await_gone(broker: &Broker, id: &str) {
 
 /// The connection ended with the broker, without a DISCONNECT.
 #[test]
+#[ignore = "slow"]
 fn the_will_of_a_client_that_was_connected_is_published() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -47,6 +48,7 @@ fn the_will_of_a_client_that_was_connected_is_published() {
 /// After a power failure the broker returns and a device does not. The retained state of the device stayed "online"
 /// forever, because its session was clean and its will was lost with the process.
 #[test]
+#[ignore = "slow"]
 fn the_will_of_a_clean_session_is_due_when_the_process_is_gone() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -80,6 +82,7 @@ fn the_will_of_a_clean_session_is_due_when_the_process_is_gone() {
 
 /// A DISCONNECT deletes the will, also for the next process.
 #[test]
+#[ignore = "slow"]
 fn a_will_that_was_taken_back_does_not_come() {
     for (stop, version) in each() {
         let mut broker = broker();
@@ -115,6 +118,7 @@ fn the_will_of_the_last_connect_counts() {
 
 /// The will delay continues during a restart: the will is published neither before the delay is over nor much later.
 #[test]
+#[ignore = "slow"]
 fn a_delay_runs_on_over_a_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
@@ -160,6 +164,7 @@ fn a_will_that_is_due_while_the_broker_is_down_comes_with_the_start() {
 
 /// A client that reconnects in time cancels its will, whether it left before the restart or lost its connection in it.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_comes_back_after_the_restart_cancels_its_will() {
     for stop in Stop::BOTH {
         let mut broker = broker();
@@ -182,6 +187,7 @@ fn a_client_that_comes_back_after_the_restart_cancels_its_will() {
 
 /// A will is published and deleted in one step, so it is published exactly once, whenever the broker is killed.
 #[test]
+#[ignore = "slow"]
 fn a_will_comes_once_wherever_the_broker_is_killed() {
     for round in 0..8_u64 {
         let mut broker = broker();

@@ -10,6 +10,7 @@ use crate::greedy::subscriptions::join_groups;
 type Load = (&'static str, fn(&Broker));
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn an_ordinary_client_is_served_beside_greedy_ones() {
     let loads: [Load; 3] = [
         ("20 publishes to 10,000 groups", publishes_to_groups),
@@ -21,7 +22,7 @@ fn an_ordinary_client_is_served_beside_greedy_ones() {
         let neighbour = Neighbour::of(&broker);
         load(&broker);
         neighbour.leave(name);
-        let Some(mosquitto) = Launch::mosquitto() else { continue };
+        let mosquitto = Launch::mosquitto();
         let broker = mosquitto.start();
         let neighbour = Neighbour::of(&broker);
         let is_through = std::panic::catch_unwind(|| load(&broker)).is_ok();

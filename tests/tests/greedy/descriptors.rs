@@ -11,6 +11,7 @@ use primer_harness::{Client, ScratchDir, TIMEOUT, program};
 
 /// A broker whose standard error was a pipe without a reader stopped after 349 connections.
 #[test]
+#[ignore = "slow"]
 fn nobody_waits_for_a_log_that_nobody_reads() {
     let port = free_port();
     let mut broker = program::command();
@@ -35,6 +36,7 @@ fn nobody_waits_for_a_log_that_nobody_reads() {
 /// Connections without a CONNECT took every file descriptor of the process. The store could not open its next file, and
 /// publishes were refused.
 #[test]
+#[ignore = "slow"]
 fn connections_leave_files_to_the_store() {
     let folder = ScratchDir::new("files");
     let port = free_port();

@@ -29,6 +29,7 @@ fn is_let_in(broker: &Broker, from: &str, user: &str, password: &str) -> bool {
 /// While passwords were guessed, known users waited until the timeout, and new users did not get in at all: neither
 /// from an address of their own nor from an address that guesses came from.
 #[test]
+#[ignore = "slow"]
 fn guesses_keep_nobody_out() {
     let folder = ScratchDir::new("guesses");
     let users: Vec<String> = (0..5).map(|n| format!("'new{n}:right{n}'")).collect();

@@ -154,12 +154,14 @@ fn run(args: &[&str], seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
     let limits = ["--max-queued-messages", "10", "--max-queued-bytes", "100K", "--memory-limit", "4M"];
     run(&limits, number("PRIMER_SEED", 1));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broker_with_a_small_disk_serves_comes_to_rest_and_stops() {
     let folder = ScratchDir::new("random");
     let data = folder.arg("data");

@@ -29,6 +29,7 @@ fn greedy(client_id: &str) -> Connect {
 /// A client that sent 150 MB to its own session pushed all acknowledged messages of another session off the disk: the
 /// broker removed the oldest messages, regardless of their owner.
 #[test]
+#[ignore = "slow"]
 fn who_fills_the_disk_makes_the_room() {
     let folder = Folder::new("disk", USERS);
     let data = folder.0.arg("data");
@@ -59,6 +60,7 @@ fn who_fills_the_disk_makes_the_room() {
 
 /// Topics with small retained messages later accepted large ones, which displaced the messages of all other clients.
 #[test]
+#[ignore = "slow"]
 fn retained_messages_that_grow_have_their_share_of_the_disk() {
     let folder = Folder::new("retained", USERS);
     let data = folder.0.arg("data");
@@ -86,6 +88,7 @@ fn retained_messages_that_grow_have_their_share_of_the_disk() {
 
 /// Connections that did not read used up the memory: new clients were refused, and so were all publishers.
 #[test]
+#[ignore = "slow"]
 fn who_does_not_read_has_its_share_and_no_more() {
     let folder = Folder::new("memory", USERS);
     let broker = folder.start(&["--memory-limit", "64M"]);
@@ -115,6 +118,7 @@ fn who_does_not_read_has_its_share_and_no_more() {
 
 /// Sessions that never expire used up the memory, also across restarts.
 #[test]
+#[ignore = "slow"]
 fn sessions_that_never_end_leave_room_for_others() {
     let folder = Folder::new("sessions", USERS);
     let data = folder.0.arg("data");
@@ -152,6 +156,7 @@ fn sessions_that_never_end_leave_room_for_others() {
 
 /// 25 MB of made-up queue names took 2 GB, and no other client could create a queue.
 #[test]
+#[ignore = "slow"]
 fn names_that_somebody_makes_up_leave_room_for_others() {
     let folder = Folder::new("names", USERS);
     let broker = folder.start(&["--memory-limit", "64M"]);
@@ -179,6 +184,7 @@ fn names_that_somebody_makes_up_leave_room_for_others() {
 
 /// A message of 45 bytes took 100 kB on disk, because the identifiers of all its subscriptions were written with it.
 #[test]
+#[ignore = "slow"]
 fn identifiers_of_many_subscriptions_are_not_written_with_each_message() {
     let folder = Folder::new("identifiers", "");
     let data = folder.0.arg("data");

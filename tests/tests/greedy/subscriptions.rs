@@ -9,6 +9,7 @@ use crate::greedy::neighbour::Neighbour;
 /// client for minutes. The same happened when the messages of a lost member went to the other members, because every
 /// group was searched for each message.
 #[test]
+#[ignore = "slow"]
 fn publishes_to_many_groups_keep_nobody_waiting() {
     let broker = Broker::start();
     let mut members = ["one", "other"].map(|name| Client::v311(broker.addr(), name));
@@ -27,6 +28,7 @@ fn publishes_to_many_groups_keep_nobody_waiting() {
 
 /// Delayed messages, which the broker publishes itself, cause as much work.
 #[test]
+#[ignore = "slow"]
 fn delayed_messages_to_many_groups_keep_nobody_waiting() {
     let broker = Broker::start();
     let mut members = [Client::v311(broker.addr(), "member")];
@@ -51,6 +53,7 @@ pub(crate) fn join_groups(members: &mut [Client]) {
 
 /// Each queue in a SUBSCRIBE was searched for among all queues before it.
 #[test]
+#[ignore = "slow"]
 fn many_queues_in_one_subscribe_are_too_many() {
     let broker = Broker::start();
     let neighbour = Neighbour::of(&broker);

@@ -228,6 +228,7 @@ fn a_suspect_in_company_has_not_failed() {
 
 /// Regression: each queue ran the lease of its own oldest job, although the jobs of all queues waited in one line.
 #[test]
+#[ignore = "slow"]
 fn a_job_that_waits_behind_jobs_of_other_queues_keeps_its_lease() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "worker");

@@ -76,6 +76,7 @@ fn texts(messages: &[Publish]) -> Vec<String> {
 /// again, while the session was locked. Without a limit on deliveries, as for dead letters, this never ended. With a
 /// limit the message became a dead letter before another consumer had seen it.
 #[test]
+#[ignore = "slow"]
 fn a_message_that_is_too_large_for_one_consumer_stalls_nobody() {
     for deliveries_max in [0, 20] {
         let broker = Broker::start();
@@ -216,6 +217,7 @@ fn one_at_a_time() {
 
 /// A consumer that does not read gets as many large messages as fit; the other consumers get the rest.
 #[test]
+#[ignore = "slow"]
 fn large_messages_wait_for_who_reads() {
     let broker = Broker::start();
     let mut stuck = Client::v5(broker.addr(), "stuck");
@@ -250,6 +252,7 @@ fn large_messages_wait_for_who_reads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_consume_from_one_queue() {
     const CONSUMERS: usize = 1_500;
     let broker = Broker::start();
@@ -272,6 +275,7 @@ fn thousands_consume_from_one_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_client_consumes_from_thousands_of_queues() {
     const QUEUES: usize = 3_000;
     let broker = Broker::start();
@@ -484,6 +488,7 @@ fn command_until(end: Instant, broker: &Broker) -> u64 {
 
 /// Commands of all kinds under load do not disturb the broker or the queue.
 #[test]
+#[ignore = "slow"]
 fn commands_of_all_kinds_under_load() {
     let broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
     create(&broker, &json!({"bind": ["load/#"]}));

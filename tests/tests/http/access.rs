@@ -35,6 +35,7 @@ fn rank(method: &str, path: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_route_is_tried_with_every_role() {
     let broker = Broker::start();
     let [viewer, operator, administrator, publisher] =

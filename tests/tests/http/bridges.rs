@@ -48,6 +48,7 @@ fn a_backlog_is_shown_and_drains_after_resume() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_remote_and_a_full_outbox_raise_alarms() {
     let (broker, http) = start();
     let alarm = |name: &str, value: u64| format!("primer_alarm{{name=\"bridge_{name}\"}} {value}\n");

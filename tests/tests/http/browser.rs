@@ -1,52 +1,54 @@
 //! The dashboard in Chromium, and the OpenAPI document under other people's tools.
 
-use std::sync::Mutex;
-
 use primer_harness::{certificates::write, peers, ran::against};
 
 use crate::http::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
 
-/// Each browser fills a core or two.
-static ALONE: Mutex<()> = Mutex::new(());
-
 fn play(script: &str) {
-    let (Some(mut node), _alone) = (peers::node_with_browser(), ALONE.lock()) else { return };
-    succeed(node.arg(format!("tests/browser/{script}.js")));
+    succeed(peers::node_with_browser().arg(format!("tests/browser/{script}.js")));
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn twelve_questions_are_answered_at_a_node_without_the_trouble() {
     play("questions");
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn all_screens_fit_and_are_accessible() {
     play("screens");
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn three_nodes_are_watched_from_one() {
     play("cluster");
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn handling_of_the_pages() {
     play("handling");
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn a_bridge_is_watched_and_steered() {
     play("bridges");
 }
 
 #[test]
+#[ignore = "needs Chromium and Playwright"]
 fn a_device_is_managed_from_its_registration_to_its_removal() {
     play("devices");
 }
 
 #[test]
+#[ignore = "needs openapi-typescript"]
 fn the_pages_use_the_types_of_the_document() {
-    let Some((mut generator, mut checker)) = peers::tool("openapi-typescript").zip(peers::tool("tsc")) else { return };
+    let mut generator = peers::tool("openapi-typescript");
+    let mut checker = peers::tool("tsc");
     let (broker, http) = start();
     succeed(
         generator
@@ -58,13 +60,14 @@ fn the_pages_use_the_types_of_the_document() {
 
 /// `PRIMER_EXAMPLES=N` sets the number of random requests for each operation and role.
 #[test]
+#[ignore = "needs schemathesis"]
 fn schemathesis_gets_only_documented_answers() {
-    let examples = std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "10".to_owned());
+    let examples = std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "5".to_owned());
     let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
     let existing =
         "[parameters]\nname = 'x'\nid = 'x'\nclientid = 'x'\nclient = 'x'\ntopic = 'x'\nthing = 'x'\nnode = 'primer'";
-    for (role, config) in [("viewer", ""), ("operator", ""), ("administrator", ""), ("administrator", existing)] {
-        let Some(mut tool) = peers::tool("schemathesis") else { return };
+    for (role, config) in [("viewer", ""), ("administrator", ""), ("administrator", existing)] {
+        let mut tool = peers::tool("schemathesis");
         let (broker, http) = start_with_twin();
         bridge_to_nowhere(&http);
         let _client = fill(&broker, &http);

@@ -85,6 +85,7 @@ fn a_subscription_from_outside_has_the_limits_of_the_client() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_ban_disconnects_outlives_a_restart_and_ends() {
     let (mut broker, http) = start();
     let mut pest = Client::v5(broker.addr(), "pest");

@@ -10,6 +10,7 @@ use primer_harness::{Broker, Client, Launch, TIMEOUT, eventually, http::Http};
 use crate::http::fixture::{configured, resume};
 
 #[test]
+#[ignore = "slow"]
 fn slow_heads_end_and_lock_nobody_out() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "viewer");
@@ -47,6 +48,7 @@ fn heads_bodies_and_live_views_have_limits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_10_000_guesses_few_are_answered() {
     let broker = configured("[access]\nallow_anonymous = true\nusers = ['a:right']\n[http]\nviewers = ['a']", &[]);
     let http = Http::of(&broker);
@@ -72,6 +74,7 @@ fn of_10_000_guesses_few_are_answered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "operator");
@@ -95,6 +98,7 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
 
 /// Regression: 64 busy connections kept their places for ever, and idle ones were cut under their next request.
 #[test]
+#[ignore = "slow"]
 fn two_hundred_persistent_connections_are_all_served() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "viewer");
@@ -121,6 +125,7 @@ fn two_hundred_persistent_connections_are_all_served() {
 
 /// Regression: waiting publishes took all connections, and all turns for changes.
 #[test]
+#[ignore = "slow"]
 fn unfinished_publishes_leave_room_for_other_requests() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "administrator");
@@ -144,6 +149,7 @@ fn a_huge_name_is_cut_and_can_be_banned() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_page_stays_small_with_100_000_sessions() {
     let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--sys-interval", "0"]).start();
     std::thread::scope(|scope| {

@@ -40,19 +40,20 @@ fn publish(broker: &Broker, client: &str, topic: &str, count: usize) {
 }
 
 /// Starts a broker whose wall clock the file `time` sets, in the notation of faketime.
-fn with_clock(folder: &ScratchDir, fakes_monotonic: bool) -> Option<(Broker, Http)> {
+fn with_clock(folder: &ScratchDir, fakes_monotonic: bool) -> (Broker, Http) {
     let broker = Launch::new()
-        .env("LD_PRELOAD", &peers::faketime()?.to_string_lossy())
+        .env("LD_PRELOAD", &peers::faketime().to_string_lossy())
         .env("FAKETIME_TIMESTAMP_FILE", &folder.write("time", "+0").to_string_lossy())
         .env("FAKETIME_CACHE_DURATION", "1")
         .env("FAKETIME_DONT_FAKE_MONOTONIC", if fakes_monotonic { "0" } else { "1" })
         .args(&["--data", "data"])
         .start();
     let http = Http::as_role(&broker, "administrator");
-    Some((broker, http))
+    (broker, http)
 }
 
 #[test]
+#[ignore = "slow"]
 fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
     let (mut broker, http) = start();
     bridge_to_nowhere(&http);
@@ -93,9 +94,10 @@ fn file_bytes(broker: &Broker) -> u64 {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn a_running_broker_saves_nothing_while_idle_and_little_of_a_flood() {
     let folder = ScratchDir::new("leap");
-    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
+    let (mut broker, http) = with_clock(&folder, true);
     publish(&broker, "first", "$queue/jobs", 3);
     leap(&folder, &http, 0);
     let before = file_bytes(&broker);
@@ -112,9 +114,10 @@ fn a_running_broker_saves_nothing_while_idle_and_little_of_a_flood() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
     let folder = ScratchDir::new("torn");
-    let Some((mut broker, http)) = with_clock(&folder, true) else { return };
+    let (mut broker, http) = with_clock(&folder, true);
     publish(&broker, "first", "$queue/jobs", 3);
     stop(&mut broker);
     let torn = [fs::read(file(&broker)).expect("the history"), b"\x40a torn record".to_vec()].concat();
@@ -130,9 +133,10 @@ fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn boots_in_1970_and_in_the_future_leave_the_history_as_it_was() {
     let folder = ScratchDir::new("clock");
-    let Some((mut broker, http)) = with_clock(&folder, false) else { return };
+    let (mut broker, http) = with_clock(&folder, false);
     publish(&broker, "pump", "$queue/jobs", 5);
     for time in ["@1970-01-01 00:00:10", "+20y", "+0"] {
         stop(&mut broker);
@@ -144,6 +148,7 @@ fn boots_in_1970_and_in_the_future_leave_the_history_as_it_was() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn of_many_queues_the_busiest_have_charts_and_the_file_stays_small() {
     let (mut broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");

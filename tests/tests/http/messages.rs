@@ -135,6 +135,7 @@ fn a_sample_has_the_answer_that_its_publisher_got() {
 
 /// Regression: a scrape just after a census saw no growth, and ended the alarm.
 #[test]
+#[ignore = "slow"]
 fn the_alarm_of_a_slowly_growing_queue_stays() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");

@@ -57,6 +57,7 @@ fn counters_are_exact() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
     let (broker, http) = start();
     bridge_to_nowhere(&http);
@@ -81,7 +82,8 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
         .collect();
     assert!(rules.len() > 20);
     let rules = write(broker.dir(), "board.yml", &format!("groups: [{{name: board, rules: [{}]}}]", rules.join(",")));
-    let Some((mut of_metrics, mut of_rules)) = peers::tool("promtool").zip(peers::tool("promtool")) else { return };
+    let mut of_metrics = peers::tool("promtool");
+    let mut of_rules = peers::tool("promtool");
     succeed(
         of_metrics.args(["check", "metrics"]).stdin(File::open(write(broker.dir(), "metrics", &text)).expect("a file")),
     );
@@ -90,8 +92,9 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
 
 /// Regression: each of three nodes fired two alerts.
 #[test]
+#[ignore = "needs promtool"]
 fn one_bridge_that_is_down_is_one_alert() {
-    let Some(mut promtool) = peers::tool("promtool") else { return };
+    let mut promtool = peers::tool("promtool");
     succeed(promtool.args(["test", "rules", "tests/tests/http/alerts.test.yml"]));
 }
 

@@ -1,12 +1,13 @@
 //! Addresses, TLS, health checks, files, and the log level.
 
-use std::{net::TcpListener, process::Command};
+use std::net::TcpListener;
 
 use primer_harness::{
     Broker, Client, Launch,
     certificates::{Authority, write},
     eventually,
     http::{Http, link},
+    peers,
     ran::{self, against},
 };
 
@@ -36,6 +37,7 @@ fn metrics_need_a_key_on_the_network() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn https_takes_a_new_certificate_while_running() {
     let mut authority = Authority::new("ca");
     let old = authority.expired_server(&["127.0.0.1"]);
@@ -43,11 +45,8 @@ fn https_takes_a_new_certificate_while_running() {
         "[http]\ncertfile = 'c'\nkeyfile = 'k'",
         &[("c", &old.certificate_pem), ("k", &old.key_pem), ("ca", &authority.certificate_pem)],
     );
-    if primer_harness::peers::curl().is_none() {
-        return;
-    }
     let fetch = || {
-        Command::new("curl")
+        peers::command("curl")
             .current_dir(broker.dir())
             .args(["-si", "--noproxy", "*", "--cacert", "ca", &link(&broker)])
             .output()
@@ -61,6 +60,7 @@ fn https_takes_a_new_certificate_while_running() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_or_stopping_broker_is_live_and_not_ready() {
     let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "40M", "--overflow", "reject"]);
     let http = Http::as_role(&broker, "operator");

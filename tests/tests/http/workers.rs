@@ -17,6 +17,7 @@ fn answer(http: &Http, message: &Value, words: &str, status: u16) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_worker_pulls_from_a_queue_or_a_log_and_gives_the_four_answers() {
     let (broker, http) = start();
     let other = Http::as_role(&broker, "operator");

@@ -1,15 +1,13 @@
 //! Pages and keys of `primer top`.
 
-use std::{
-    io::Write,
-    process::{Command, Stdio},
-};
+use std::{io::Write, process::Stdio};
 
-use primer_harness::{Broker, Client, program, ran};
+use primer_harness::{Broker, Client, peers, program, ran};
 
 use crate::inspect::fixture::{primer, subscriber};
 
 #[test]
+#[ignore = "slow"]
 fn the_busiest_client_and_its_flow_are_shown() {
     let broker = Broker::with_args(&["--data", "data"]);
     primer(&broker, "queue create archive --bind plant/#").printed(0, &[]);
@@ -28,6 +26,7 @@ fn the_busiest_client_and_its_flow_are_shown() {
 }
 
 #[test]
+#[ignore = "needs the program script"]
 fn keys_at_a_terminal_disconnect_a_client() {
     let broker = Broker::start();
     let mut client = subscriber(&broker, "plc", "a");
@@ -36,7 +35,7 @@ fn keys_at_a_terminal_disconnect_a_client() {
         program::command().get_program().to_string_lossy(),
         broker.port()
     );
-    let mut top = Command::new("script")
+    let mut top = peers::command("script")
         .args(["-qec", &line, "/dev/null"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

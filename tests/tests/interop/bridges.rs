@@ -18,17 +18,17 @@ struct Gateway {
 }
 
 impl Gateway {
-    /// Starts the gateway; returns `None` if mosquitto is not installed. `settings` are added to each connection.
+    /// Starts the gateway. `settings` are added to each connection.
     #[track_caller]
-    fn start(brokers: &[&Broker], settings: &str) -> Option<Self> {
-        let mut command = peers::mosquitto("mosquitto")?;
+    fn start(brokers: &[&Broker], settings: &str) -> Self {
+        let mut command = peers::command("mosquitto");
         let port = free_port();
         let mut conf = format!("listener {port} 127.0.0.1\nallow_anonymous true\n");
         for (number, broker) in brokers.iter().enumerate() {
             conf += &format!("connection to{number}\naddress 127.0.0.1:{}\ntopic # both 1\n", broker.port());
             conf += &format!("remote_clientid gateway{number}\nrestart_timeout 1\n{settings}\n");
         }
-        let path = brokers.first()?.dir().join(format!("mosquitto-{port}.conf"));
+        let path = brokers[0].dir().join(format!("mosquitto-{port}.conf"));
         fs::write(&path, conf).expect("the configuration of mosquitto");
         let mosquitto = Program::start(command.arg("-c").arg(&path));
         let deadline = Instant::now() + TIMEOUT;
@@ -36,7 +36,7 @@ impl Gateway {
             assert!(Instant::now() < deadline, "mosquitto does not listen: {mosquitto:?}");
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
-        Some(Self { mosquitto, port })
+        Self { mosquitto, port }
     }
 
     /// Connects a client to the mosquitto and subscribes to all topics.
@@ -80,13 +80,14 @@ fn topics_until(client: &mut Client, last: &str) -> Vec<String> {
 
 /// The broker refused the CONNECT of a bridge, because its will and its retained state are below `$SYS`.
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_bridge_connects_and_its_state_can_be_read() {
     for version in VERSIONS {
         let broker = Broker::start();
         let mut watcher = Client::v5(broker.addr(), "watcher");
         watcher.subscribe("$SYS/broker/connection/#", 1);
         let settings = format!("bridge_protocol_version {version}");
-        let Some(gateway) = Gateway::start(&[&broker], &settings) else { return };
+        let gateway = Gateway::start(&[&broker], &settings);
         let mut state = || {
             let message = watcher.recv_publish(TIMEOUT * 3).expect("the state of the bridge");
             (message.topic.clone(), message.text())
@@ -104,10 +105,11 @@ fn a_bridge_connects_and_its_state_can_be_read() {
 
 /// Local subscribers got each message twice, and retained messages were not retained on the other side.
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_bridge_both_ways_brings_each_message_once() {
     for settings in VERSIONS.map(|version| format!("bridge_protocol_version {version}")) {
         let broker = Broker::start();
-        let Some(gateway) = Gateway::start(&[&broker], &settings) else { return };
+        let gateway = Gateway::start(&[&broker], &settings);
         let mut local = gateway.client();
         wait_for_bridge(&broker);
         let mut remote = everything(&broker);
@@ -123,9 +125,10 @@ fn a_bridge_both_ways_brings_each_message_once() {
 
 /// Two sites, joined by a gateway.
 #[test]
+#[ignore = "needs mosquitto"]
 fn two_brokers_that_a_mosquitto_joins_do_not_loop() {
     let brokers = [Broker::start(), Broker::start()];
-    let Some(gateway) = Gateway::start(&[&brokers[0], &brokers[1]], "") else { return };
+    let gateway = Gateway::start(&[&brokers[0], &brokers[1]], "");
     let mut local = gateway.client();
     brokers.iter().for_each(wait_for_bridge);
     let [mut one, mut other] = brokers.each_ref().map(everything);
@@ -149,14 +152,13 @@ fn with_acl(acl: &str) -> Broker {
 
 /// Few ACL files of mosquitto have a rule for the state of bridges. Others drop the state, and the bridge works.
 #[test]
+#[ignore = "needs mosquitto"]
 fn a_bridge_works_with_an_acl_file_and_its_state_if_a_rule_allows_it() {
     let rule = "pattern write $SYS/broker/connection/%c/state\n";
     for (rule, has_state) in [(rule, true), ("", false)] {
         for version in VERSIONS {
             let broker = with_acl(&format!("topic readwrite #\ntopic read $SYS/#\n{rule}"));
-            let Some(gateway) = Gateway::start(&[&broker], &format!("bridge_protocol_version {version}")) else {
-                return;
-            };
+            let gateway = Gateway::start(&[&broker], &format!("bridge_protocol_version {version}"));
             let mut local = gateway.client();
             wait_for_bridge(&broker);
             let mut remote = everything(&broker);

@@ -42,41 +42,49 @@ fn check_claim(name: &str) {
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_aws_sdk_gets_updates_and_deletes_its_shadow() {
     check_shadow("classic_shadow");
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_aws_sdk_keeps_a_named_shadow_apart() {
     check_shadow("named_shadow");
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_aws_sdk_is_told_of_a_version_conflict() {
     check_shadow("version_conflict");
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_aws_sdk_gets_the_present_delta_when_it_subscribes() {
     check_shadow("delta_after_return");
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_aws_sdk_is_refused_with_a_wrong_secret() {
     check_shadow("wrong_secret");
 }
 
 #[test]
+#[ignore = "needs the device SDKs of AWS"]
 fn the_old_aws_sdk_uses_its_shadow() {
     check_shadow("old_sdk");
 }
 
 #[test]
+#[ignore = "needs ThingsBoard's client"]
 fn a_thingsboard_device_claims_a_token_and_sends_telemetry() {
     check_claim("telemetry");
 }
 
 #[test]
+#[ignore = "needs ThingsBoard's client"]
 fn a_thingsboard_device_understands_refusals() {
     check_claim("refusals");
 }

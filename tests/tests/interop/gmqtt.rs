@@ -17,26 +17,31 @@ fn check_in_both_versions(name: &str) {
 }
 
 #[test]
+#[ignore = "needs Python with gmqtt"]
 fn messages_of_each_qos_go_through() {
     check_in_both_versions("pubsub");
 }
 
 #[test]
+#[ignore = "needs Python with gmqtt"]
 fn retained_messages_are_replaced_and_removed() {
     check_in_both_versions("retained");
 }
 
 #[test]
+#[ignore = "needs Python with gmqtt"]
 fn a_session_is_resumed_without_a_loss() {
     check_in_both_versions("session");
 }
 
 #[test]
+#[ignore = "needs Python with gmqtt"]
 fn a_will_comes_for_a_broken_connection() {
     check_in_both_versions("will");
 }
 
 #[test]
+#[ignore = "needs Python with gmqtt"]
 fn properties_and_share_groups_do_what_they_say() {
     check("properties", "5");
 }

@@ -17,6 +17,7 @@ fn check(name: &str) {
 
 /// The best-known complaint in home automation is that all entities are unavailable after a restart of the broker.
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn all_entities_are_there_again_after_kill_9() {
     for version in ["4", "5"] {
         let mut broker = Launch::new().args(&["--data", "data"]).start();
@@ -27,16 +28,19 @@ fn all_entities_are_there_again_after_kill_9() {
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn both_sides_know_when_the_other_goes_and_comes() {
     check("availability");
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn an_empty_discovery_message_removes_an_entity() {
     check("removal");
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn an_explorer_gets_all_that_is_retained() {
     check("explorer");
 }

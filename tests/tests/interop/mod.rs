@@ -1,7 +1,6 @@
 //! Primer with third-party clients, and at its limits.
 //!
-//! Each test starts its own broker. If a third-party client is not installed, its tests print a notice and pass, except
-//! in CI (see `primer_harness::peers`). The scripts for Python and Node are in `tests/interop`.
+//! Each test starts its own broker. The scripts for Python and Node are in `tests/interop`.
 
 mod bridges;
 mod devices;

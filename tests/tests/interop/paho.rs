@@ -11,6 +11,7 @@ fn check(name: &str, version: &str) {
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn a_session_goes_on_with_a_new_token_after_the_old_one_has_expired() {
     const KEY: &str = "a secret of thirty-two characters";
     for version in ["4", "5"] {
@@ -24,6 +25,7 @@ macro_rules! checks {
     ($($test:ident: $name:literal, $version:literal;)+) => {
         $(
             #[test]
+            #[ignore = "needs paho-mqtt"]
             fn $test() {
                 check($name, $version);
             }

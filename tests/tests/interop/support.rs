@@ -134,8 +134,7 @@ impl Output {
 
 /// Runs one check of a script in `tests/interop`: `SCRIPT PORT CHECK ARGUMENTS`. The exit code reports a failure.
 #[track_caller]
-pub(crate) fn run_check(command: Option<Command>, script: &str, port: u16, check: &str, arguments: &[&str]) {
-    let Some(mut command) = command else { return };
+pub(crate) fn run_check(mut command: Command, script: &str, port: u16, check: &str, arguments: &[&str]) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("interop").join(script);
     command.arg(path).args([&port.to_string(), check]).args(arguments).stdin(Stdio::null());
     Program::start(&mut command).succeed();

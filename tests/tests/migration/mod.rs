@@ -1,8 +1,6 @@
 //! Migration from mosquitto to Primer as described in `docs/guides/from-mosquitto.md`. mosquitto runs with TLS,
 //! passwords and an ACL; then Primer replaces it, with a configuration imported from mosquitto's own. The same clients
 //! with the same arguments get the same results.
-//!
-//! `cargo xtask interop` runs these tests. If mosquitto is not installed they print a notice and pass, except in CI.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -50,9 +48,7 @@ const RIGHTS: &str = "# Everybody, with or without a name\n\
     pattern write users/%u/state\n";
 
 impl Place {
-    fn new() -> Option<Self> {
-        // Skips the test if mosquitto is not installed.
-        let _ = peers::mosquitto("mosquitto")?;
+    fn new() -> Self {
         let folder = ScratchDir::new("migration");
         let mut authority = Authority::new("plant");
         let _path = write(&folder, "ca.crt", &authority.certificate_pem);
@@ -63,7 +59,7 @@ impl Place {
         let _path = write(&folder, "acl", RIGHTS);
         let file = folder.file("passwords");
         for (index, (name, password)) in PASSWORDS.iter().enumerate() {
-            let mut command = peers::mosquitto("mosquitto_passwd")?;
+            let mut command = peers::command("mosquitto_passwd");
             if index == 0 {
                 command.arg("-c");
             }
@@ -74,7 +70,7 @@ impl Place {
         let [plain, secure, certified, web] = [(); 4].map(|()| free_port());
         let place = Self { folder, plain, secure, certified, web };
         let _path = write(&place.folder, "mosquitto.conf", &place.mosquitto_conf());
-        Some(place)
+        place
     }
 
     /// Returns a typical configuration of mosquitto 2.
@@ -165,7 +161,7 @@ type Answer = (String, Option<i32>, String);
 
 /// Runs a mosquitto client.
 fn client(program: &str, words: &[&str]) -> Answer {
-    let mut command = peers::mosquitto(program).expect("mosquitto's clients");
+    let mut command = peers::command(program);
     let output = command.args(words).stdin(Stdio::null()).output().unwrap();
     let name = format!("{program} {}", words.join(" "));
     // Primer answers a wrong password with 0x86, as MQTT 5.0 defines, and mosquitto with 0x87, as without a password.
@@ -178,7 +174,7 @@ fn client(program: &str, words: &[&str]) -> Answer {
 
 /// Publishes with one client and subscribes with another. The result shows whether the message arrives.
 fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> Answer {
-    let mut command = peers::mosquitto("mosquitto_sub").expect("mosquitto's clients");
+    let mut command = peers::command("mosquitto_sub");
     let sub = command
         .args(subscribe)
         .args(["-V", "5", "-t", filter, "-t", "public/mark", "-q", "1", "-C", "1", "-W", "10", "-F", "%t %p", "-d"])
@@ -276,7 +272,7 @@ fn keep(place: &Place) -> Vec<Answer> {
 
 /// Adds the user that publishes the marks of [`arrives`], so that the ACL under test does not affect them.
 fn add_marker(place: &Place) {
-    let mut command = peers::mosquitto("mosquitto_passwd").expect("mosquitto_passwd");
+    let mut command = peers::command("mosquitto_passwd");
     let status = command.arg("-b").arg(place.arg("passwords")).args(["marker", "marks"]).stdout(Stdio::null()).status();
     assert!(status.unwrap().success());
     let mut acl = fs::OpenOptions::new().append(true).open(place.folder.file("acl")).unwrap();
@@ -285,10 +281,11 @@ fn add_marker(place: &Place) {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn primer_takes_mosquitto_s_place() {
-    let Some(place) = Place::new() else { return };
+    let place = Place::new();
     add_marker(&place);
-    let mut mosquitto = peers::mosquitto("mosquitto").unwrap();
+    let mut mosquitto = peers::command("mosquitto");
     mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
     let broker = Running::start(mosquitto, &place, "mosquitto.log");
     let before = (day_of_the_plant(&place), keep(&place));

@@ -34,10 +34,11 @@ fn shown(words: &[&str], filter: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn retained_messages_come_along_with_all_that_they_have() {
-    let Some(place) = Place::new() else { return };
+    let place = Place::new();
     add_marker(&place);
-    let mut mosquitto = peers::mosquitto("mosquitto").unwrap();
+    let mut mosquitto = peers::command("mosquitto");
     mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
     let broker = Running::start(mosquitto, &place, "mosquitto.log");
     let mut client = publisher(&place);

@@ -8,8 +8,9 @@ use primer_harness::{program, ran};
 use super::{Place, Running};
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn an_imported_site_is_a_service_s_and_its_operator_s() {
-    let Some(place) = Place::new() else { return };
+    let place = Place::new();
     let etc = place.folder.file("etc");
     fs::create_dir(&etc).unwrap();
     fs::write(etc.join("primer.toml"), "# the package's\n").unwrap();

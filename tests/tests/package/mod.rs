@@ -1,9 +1,11 @@
 //! Debian package: dpkg installs, upgrades, removes and purges it in a disposable copy of this machine.
 //!
 //! The copy is an overlay over the root folder, in a mount and network namespace of its own. It needs root, permission
-//! from the kernel, and Debian's tools; without them the test prints a notice and passes.
+//! from the kernel, and Debian's tools.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod wheel;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -75,30 +77,17 @@ fn package(folder: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root, dpkg, lintian, systemd and mosquitto"]
 fn a_package_is_installed_upgraded_removed_and_purged() {
     let folder = ScratchDir::new("package");
     fs::create_dir(folder.file("copy")).unwrap();
-    let can_mount = "mount -t tmpfs tmpfs \"$0\" && mkdir \"$0/u\" \"$0/w\" \"$0/r\" && \
-                     mount -t overlay overlay -o \"lowerdir=/,upperdir=$0/u,workdir=$0/w\" \"$0/r\"";
-    let can_mount = succeeds(Command::new("unshare").args(["-mn", "sh", "-c", can_mount]).arg(folder.file("copy")));
-    let has_tools = ["dpkg-deb", "adduser", "deb-systemd-helper", "setpriv", "ip"]
-        .iter()
-        .all(|tool| succeeds(Command::new("sh").args(["-c", &format!("command -v {tool}")])));
-    if !can_mount || !has_tools {
-        eprintln!(
-            "skipped: this machine cannot be copied, or it has no dpkg, adduser, init-system-helpers or iproute2"
-        );
-        return;
-    }
     let package = package(&folder);
-    if succeeds(Command::new("lintian").arg("--version")) {
-        let output = Command::new("lintian").args(LINTIAN).arg(&package).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    let output = peers::command("lintian").args(LINTIAN).arg(&package).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
     fs::rename(&package, folder.file("old.deb")).unwrap();
     folder.write("inside.sh", include_str!("inside.sh"));
     folder.write("site.sh", include_str!("site.sh"));
-    let mut namespaces = Command::new("unshare");
+    let mut namespaces = peers::command("unshare");
     namespaces.args(["-mn", "sh", "-eu", "-c", OUTSIDE, "sh"]).arg(folder.path()).args([
         "sh",
         "-eu",
@@ -112,12 +101,6 @@ fn a_package_is_installed_upgraded_removed_and_purged() {
 
 /// Follows the migration guide from mosquitto word by word, under the system's own systemd.
 fn move_a_site(folder: &Path) {
-    let systemd = Path::new("/lib/systemd/systemd");
-    let has_cgroup2 = fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("\tcgroup2\n"));
-    if peers::mosquitto("mosquitto").is_none() || !systemd.exists() || !has_cgroup2 {
-        eprintln!("skipped in part: there is no mosquitto, no systemd, or no cgroup2");
-        return;
-    }
     let mut namespaces = Command::new("timeout");
     namespaces.args(["-k", "5", "300", "unshare", "-mnpf", "--cgroup", "sh", "-eu", "-c", OUTSIDE, "sh"]).arg(folder);
     let systemd = ["env", "container=test", "/lib/systemd/systemd", "--system", "--unit=site.target"];

@@ -177,16 +177,16 @@ fn lists_come_page_by_page() {
     assert_eq!(names, (0..25).map(|number| json!(format!("q/{number:02}"))).collect::<Vec<_>>());
 }
 
-/// A client outside this machine's loopback may not send commands. If this machine has no other address, only the unit
-/// test of the decider covers this.
+/// A client outside this machine's loopback may not send commands.
 #[test]
+#[ignore = "needs a network address beside the loopback"]
 fn commands_of_others_are_refused() {
     let outward = || -> Option<SocketAddr> {
         let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
         socket.connect("192.0.2.1:9").ok()?; // nothing is sent
         socket.local_addr().ok().filter(|own| !own.ip().is_loopback() && !own.ip().is_unspecified())
     };
-    let Some(own) = outward() else { return };
+    let own = outward().expect("this machine has an address with a route");
     let ip = own.ip().to_string();
     let broker = Broker::with_args(&["--bind", &own.ip().to_string()]);
     let port = broker.port().to_string();

@@ -142,6 +142,7 @@ fn messages_are_moved_to_another_queue() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn more_than_the_window_is_taken_and_no_more_than_wanted() {
     let broker = Broker::start();
     let many: String = (0..2500).map(|number| format!("{number}\n")).collect();

@@ -143,6 +143,7 @@ fn a_queue_that_rejects_now_keeps_what_it_has() {
 
 /// The store evicts old messages only under the policy `drop_oldest`, so the store has to hear of the change.
 #[test]
+#[ignore = "slow"]
 fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
     let storage = "[storage]\ndirectory = 'data'\ndisk_limit = '36M'\n";
     let site = Site::start(storage);

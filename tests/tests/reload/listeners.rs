@@ -8,6 +8,7 @@ use std::{
 use primer_harness::{
     Client, Raw,
     http::Http,
+    peers,
     wire::{Version, connect},
 };
 
@@ -89,6 +90,7 @@ fn an_address_that_the_machine_lacks_does_not_replace_one_that_serves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
     let address = free_address();
     let site = Site::start(&tcp("plain", address, ""));
@@ -251,6 +253,7 @@ impl Drop for Killed {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     let place = crate::transports::fixture::Place::new();
     let write = |config: &str| std::fs::write(place.path().join("primer.toml"), config).unwrap();
@@ -259,7 +262,7 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     let [control, added] = [free_address(), free_address()];
     let others = tcp("control", control, "") + "[access]\nusers = ['van:secret']\nallow_anonymous = true\n";
     write(&format!("{others}[listeners.tcp.given]\n"));
-    let mut command = std::process::Command::new("python3");
+    let mut command = peers::command("python3");
     command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());
     command.args(["serve", "--no-http", "--config", &place.arg("primer.toml")]);
     command.env_remove("PRIMER_BIN").stdin(std::os::fd::OwnedFd::from(socket)).stderr(std::process::Stdio::null());

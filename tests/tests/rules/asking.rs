@@ -21,6 +21,7 @@ fn ask(broker: &Broker, words: &[&str]) -> Ran {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_script_is_applied_watched_changed_and_ended() {
     let broker = Broker::start();
     let place = Place::new();

@@ -22,6 +22,7 @@ fn good_files_are_listed_with_their_rules() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_wrong_is_shown_where_it_is() {
     let place = Place::new();
     for (name, script, words) in [

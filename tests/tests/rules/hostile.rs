@@ -72,11 +72,13 @@ fn others_go_on(stage: &str, feeds: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_of_harmful_rules_do_not_hold_others_up() {
     others_go_on("group", 20);
 }
 
 #[test]
+#[ignore = "slow"]
 fn harmful_rules_of_stage_ingress_rest() {
     others_go_on("ingress", 20);
 }

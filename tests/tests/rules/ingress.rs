@@ -116,6 +116,7 @@ fn rules_act_in_their_order_and_their_outputs_are_part_of_the_publish() {
 /// Found by an adversarial test: a refused publish left some of its outputs and state behind. The rule took the
 /// repeated publish for a duplicate, so the message was acknowledged and lost.
 #[test]
+#[ignore = "slow"]
 fn a_publish_that_is_refused_has_not_happened() {
     let folder = Place::with(
         "rules.rhai",
@@ -155,6 +156,7 @@ fn a_publish_that_is_refused_has_not_happened() {
 
 /// The same if the message itself does not fit, because the queue bound to its topic is full.
 #[test]
+#[ignore = "slow"]
 fn a_message_that_finds_no_room_leaves_none_of_its_outputs() {
     let folder = Place::with(
         "rules.rhai",
@@ -216,6 +218,7 @@ fn a_will_comes_by_the_rules_with_its_client() {
 /// gets the answer: otherwise the repeated message counts as a duplicate and is lost. The same holds for a full queue
 /// in memory.
 #[test]
+#[ignore = "slow"]
 fn what_a_rule_remembers_of_a_refused_publish_is_forgotten() {
     const RULE: &str = r#"rule("once", "in/x", #{ stage: "ingress" }, |msg| {
         if state.seen("ids", "the same", "1h") { return drop; }

@@ -98,6 +98,7 @@ fn counted(texts: &[String]) -> BTreeMap<&str, usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn outputs_are_there_once_after_kills() {
     let rounds = env("PRIMER_KILL_ROUNDS", 15);
     let seed = env("PRIMER_KILL_SEED", 11);

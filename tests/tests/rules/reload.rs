@@ -98,6 +98,7 @@ fn await_version(version: u64, control: &mut Client) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_change_under_load() {
     reloads(
         |version, folder, control| {
@@ -109,6 +110,7 @@ fn files_change_under_load() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn scripts_are_applied_under_load() {
     reloads(
         |version, _, control| {

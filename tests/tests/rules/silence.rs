@@ -39,6 +39,7 @@ fn a_dry_run_lets_time_pass_between_messages_and_after_them() {
 
 /// The gateway loses its power just after the sensor: the alarm still comes.
 #[test]
+#[ignore = "slow"]
 fn a_silence_is_told_though_the_broker_was_killed_in_it() {
     let place = Place::new();
     let data = Place::new();

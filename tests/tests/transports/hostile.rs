@@ -96,6 +96,7 @@ fn slow_bytes_do_not_help() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn noise_is_closed_on_every_transport() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
@@ -259,6 +260,7 @@ fn a_broken_off_exchange_is_no_success() {
 
 /// Many simultaneous connections allow no more attempts than a single one.
 #[test]
+#[ignore = "slow"]
 fn many_connections_are_no_help() {
     let place = Place::new();
     let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");

@@ -1,7 +1,5 @@
 //! `primer init`, on a switch without a default route.
 
-use std::process::Command;
-
 use primer_harness::{Client, Launch, peers, program, ran::against};
 
 use crate::transports::fixture::{Place, run};
@@ -25,14 +23,10 @@ primer cluster create
 "#;
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn the_printed_lines_work_without_a_default_route() {
-    let has_namespaces =
-        Command::new("unshare").args(["-rn", "ip", "link"]).output().is_ok_and(|ran| ran.status.success());
-    if !has_namespaces || peers::mosquitto("mosquitto_pub").and(peers::curl()).is_none() {
-        return eprintln!("skipped: no network namespaces, no mosquitto_pub or no curl");
-    }
     let place = Place::new();
-    let mut command = Command::new("unshare");
+    let mut command = peers::command("unshare");
     command.args(["-rn", "sh", "-ec", SCRIPT, "sh"]).arg(program::command().get_program());
     let ran = command.current_dir(place.path()).output().unwrap();
     let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();

@@ -1,8 +1,6 @@
 //! Listen addresses that the machine does not have yet when the broker starts.
 
-use std::process::{Command, Stdio};
-
-use primer_harness::{certificates::write, program};
+use primer_harness::{certificates::write, peers, program};
 
 use crate::transports::fixture::{Place, run};
 
@@ -25,18 +23,13 @@ echo served
 
 /// When a gateway boots, its VPN or DHCP lease comes up shortly after the broker. The other listeners serve meanwhile.
 #[test]
+#[ignore = "needs network namespaces"]
 fn a_listener_waits_for_its_address_while_the_others_serve() {
-    // A network namespace needs permission from the kernel, which a container may not have.
-    let can = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).stderr(Stdio::null()).status();
-    if !can.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: no network namespace can be made here");
-        return;
-    }
     let place = Place::new();
     let config = "[listeners.tcp.here]\nbind = '127.0.0.1:2883'\n[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
     let config = write(place.path(), "primer.toml", config);
     let program = program::command();
-    let mut command = Command::new("unshare");
+    let mut command = peers::command("unshare");
     command.args(["-rn", "sh", "-c", SCRIPT, "sh"]).arg(program.get_program()).arg(config).arg(place.arg("log"));
     let output = command.output().expect("unshare");
     let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();

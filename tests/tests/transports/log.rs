@@ -52,6 +52,7 @@ fn lines(broker: &Broker, text: &str) -> usize {
 
 /// Two devices with one client identifier disconnect each other endlessly, which wrote 11,000 log lines a second.
 #[test]
+#[ignore = "slow"]
 fn a_storm_of_clones_does_not_fill_the_log() {
     let broker = Broker::start();
     let mut last = Client::v311(broker.addr(), "clone");

@@ -8,6 +8,7 @@ use crate::transports::fixture::{Place, goes_through, port, run, stays_out};
 const CONFIG: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
+#[ignore = "slow"]
 fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);

@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use primer_harness::{Launch, TIMEOUT};
+use primer_harness::{Launch, TIMEOUT, peers};
 
 use crate::transports::fixture::{Place, goes_through};
 
@@ -43,6 +43,7 @@ fn the_service_manager_hears_how_the_broker_is() {
 /// Socket activation in the way of `systemd-socket-activate`: descriptor 3 listens already, and LISTEN_PID names the
 /// process.
 #[test]
+#[ignore = "needs Python"]
 fn a_socket_that_was_given_is_served() {
     let place = Place::new();
     let script = "import os, socket, sys\n\
@@ -53,7 +54,7 @@ fn a_socket_that_was_given_is_served() {
                   os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS='1', LISTEN_FDNAMES='primer.socket')\n\
                   os.execv(sys.argv[2], sys.argv[2:])\n";
     let program = primer_harness::program::command();
-    let mut command = std::process::Command::new("python3");
+    let mut command = peers::command("python3");
     command.args(["-c", script, &place.arg("port")]).arg(program.get_program()).arg("serve");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PRIMER_") {
@@ -84,17 +85,14 @@ fn a_socket_that_was_given_is_served() {
 /// The installed systemd supports the unit file. Debian 12's systemd ignored a service type that it did not support,
 /// and then did not wait for the broker.
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn the_unit_is_understood() {
     let place = Place::new();
     let unit = include_str!("../../../packaging/primer.service");
     let program = primer_harness::program::command();
     let unit = unit.replace("/usr/bin/primer", program.get_program().to_str().unwrap());
     let path = primer_harness::certificates::write(place.path(), "primer.service", &unit);
-    let Ok(output) = std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(path).output()
-    else {
-        eprintln!("skipped: there is no systemd-analyze");
-        return;
-    };
+    let output = peers::command("systemd-analyze").args(["verify", "--man=no"]).arg(path).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }
 

@@ -37,6 +37,7 @@ fn only_tls_1_3_where_that_is_said() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_identity_as_username = true\n"));
@@ -46,7 +47,7 @@ fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("m/#", 1);
     for (topic, more) in [("m/plain", &[][..]), ("m/certified", &certified[..])] {
-        let Some(mut command) = peers::mosquitto("mosquitto_pub") else { return };
+        let mut command = peers::command("mosquitto_pub");
         command.args(["-h", "localhost", "-p", &port, "--cafile", &authority, "-q", "1", "-t", topic, "-m", "x"]);
         let output = command.args(more).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -231,8 +232,9 @@ fn nobody_is_somebody_by_saying_so() {
 /// A device with 1 KiB for a record ended its connection when small retained messages arrived together in one record.
 /// Such a device states its limit (Maximum Fragment Length, RFC 6066).
 #[test]
+#[ignore = "needs openssl"]
 fn records_are_no_larger_than_a_small_device_takes() {
-    let Some(mut openssl) = peers::openssl() else { return };
+    let mut openssl = peers::command("openssl");
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
     let mut publisher = Client::v5(broker.addr(), "publisher");

@@ -44,13 +44,14 @@ fn bytes(socket: &mut Socket, count: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn clients_come_in_by_websocket_and_secure_websocket() {
     let (place, _) = Place::with_certificates();
     let tls = "certfile = 'server.pem'\nkeyfile = 'server.key'\n";
     let broker = place.serve(&format!("{CONFIG}[listeners.wss.default]\nbind = '127.0.0.1:0'\npath = '/x'\n{tls}"));
     goes_through(&broker, &["--ws", "-p", &port(&broker, "ws:default")]);
     let secure = port(&broker, "wss:default");
-    let Some(mut node) = peers::node_with_mqtt() else { return };
+    let mut node = peers::node_with_mqtt();
     let script = "const mqtt = require('mqtt'); const fs = require('fs');\
                   const ca = fs.readFileSync(process.argv[2]);\
                   const c = mqtt.connect(process.argv[1], { ca, reconnectPeriod: 0 });\
@@ -157,7 +158,7 @@ fn check_with_mqttjs(name: &str) {
     for version in ["4", "5"] {
         let place = Place::new();
         let broker = place.serve(CONFIG);
-        let Some(mut node) = peers::node_with_mqtt() else { return };
+        let mut node = peers::node_with_mqtt();
         let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/mqttjs_checks.js");
         let port = port(&broker, "ws:default");
         let output = node.arg(script).args([&*port, name, version, "ws"]).output().unwrap();
@@ -166,30 +167,35 @@ fn check_with_mqttjs(name: &str) {
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn mqttjs_sends_and_gets_messages_of_each_qos() {
     check_with_mqttjs("pubsub");
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn mqttjs_gets_a_thousand_messages_in_order() {
     check_with_mqttjs("many");
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn mqttjs_resumes_a_session() {
     check_with_mqttjs("session");
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn mqttjs_has_a_will() {
     check_with_mqttjs("will");
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn paho_speaks_websocket() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
-    let Some(mut python) = peers::python_with("paho.mqtt.client") else { return };
+    let mut python = peers::python_with("paho.mqtt.client");
     let script = "import sys, queue\n\
                   import paho.mqtt.client as mqtt\n\
                   got = queue.Queue()\n\

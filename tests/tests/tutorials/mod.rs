@@ -8,26 +8,31 @@ fn follow(page: &str) {
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_readme_works_as_written() {
     follow("README.md");
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_home_assistant_tutorial_works_as_written() {
     follow("docs/tutorials/home-assistant.md");
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_factory_tutorial_works_as_written() {
     follow("docs/tutorials/factory.md");
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_van_tutorial_works_as_written() {
     follow("docs/tutorials/van.md");
 }
 
 #[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_python_jobs_tutorial_works_as_written() {
     follow("docs/tutorials/python-jobs.md");
 }

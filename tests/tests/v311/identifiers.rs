@@ -94,6 +94,7 @@ fn a_qos_0_publish_has_no_identifier() {
 /// The broker's identifiers are never zero and never in use, even after all 65,535 have been used once while one of
 /// them was never freed [MQTT-2.3.1-4] [MQTT-4.3.2-1].
 #[test]
+#[ignore = "slow"]
 fn identifiers_of_the_broker_are_never_zero_and_never_in_use() {
     const BATCH: u16 = 200;
     const BATCHES: u16 = 330;

@@ -48,6 +48,7 @@ fn messages_under_way_have_identifiers_of_their_own() {
 
 /// With more messages than identifiers, identifiers are used again, but never while they are in use [MQTT-4.3.2-1].
 #[test]
+#[ignore = "slow"]
 fn identifiers_that_come_round_pass_over_those_in_use() {
     const TURN: usize = 65_535;
     let broker = broker();

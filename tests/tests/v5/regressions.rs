@@ -25,6 +25,7 @@ fn kept_messages_that_fill_the_buffer_come_without_a_word_of_the_client() {
 /// Each filter of a SUBSCRIBE searched the lookups of all filters before it while the session was locked: 65,535
 /// filters blocked the whole broker for seconds.
 #[test]
+#[ignore = "slow"]
 fn a_subscribe_with_sixty_thousand_filters_holds_nobody_up() {
     let broker = broker();
     let mut other = Client::v5(broker.addr(), &unique("many-other"));

@@ -91,6 +91,7 @@ fn a_session_without_expiry_ends_with_its_connection() {
 /// A session exists for its expiry interval and no longer [MQTT-3.1.2-23]. With 0xFFFFFFFF it never expires
 /// [MQTT5-3.1.2.11.2].
 #[test]
+#[ignore = "slow"]
 fn a_session_expires_when_its_time_is_over() {
     let broker = broker();
     for (id, expiry) in [("expires-not", 600), ("expires-never", u32::MAX)] {

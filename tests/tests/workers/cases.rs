@@ -76,7 +76,7 @@ pub(crate) fn one_job(site: &Site, kind: Kind) {
     let runs = if kind == Kind::Mosquitto { 20 } else { 5 };
     for run in 0..runs {
         let mut worker = if kind == Kind::Mosquitto {
-            let mut command = kind.interpreter().expect("mosquitto_sub");
+            let mut command = kind.interpreter();
             command.args(mosquitto_options(site.entrance().port(), site.version)).args(["-t", PLAIN, "-C", "1"]);
             Worker::of(command)
         } else {
@@ -185,9 +185,9 @@ pub(crate) fn producer(site: &Site, kind: Kind) {
     site.primer("log create l");
     let port = site.entrance().port();
     for (epoch, number, code) in [("a", "1", 0), ("a", "2", 0), ("a", "1", 0x10), ("b", "1", 0), ("a", "2", 0x10)] {
-        let mut command = kind.interpreter().expect("the client");
+        let mut command = kind.interpreter();
         if kind == Kind::Mosquitto {
-            command = peers::mosquitto("mosquitto_pub").expect("mosquitto_pub");
+            command = peers::command("mosquitto_pub");
             command.args(mosquitto_options(port, 5)).args(["-d", "-t", "$log/l", "-m", "x"]);
             for (name, value) in [("primer-producer", "p"), ("primer-epoch", epoch), ("primer-seq", number)] {
                 command.args(["-D", "publish", "user-property", name, value]);

@@ -14,10 +14,8 @@ const KILL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The queue has its default settings. mosquitto_sub takes no part: it acknowledges on receipt, and cannot answer.
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn of_1000_jobs_exactly_the_five_that_crash_their_workers_become_dead_letters() {
-    if !KINDS.iter().all(|kind| kind.is_installed()) {
-        return;
-    }
     let seed =
         std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(u64::from(std::process::id()));
     println!("PRIMER_SEED={seed}");

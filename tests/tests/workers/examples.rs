@@ -7,7 +7,7 @@ use crate::workers::worker::{Kind, Worker};
 
 /// Gives an example a good job and an empty one, and then another after a restart of the broker.
 fn check(kind: Kind, name: &str) {
-    let Some(mut command) = kind.interpreter() else { return };
+    let mut command = kind.interpreter();
     let mut site = Site::start(4, 1);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/workers").join(name);
     let port = site.entrance().port().to_string();
@@ -30,21 +30,25 @@ fn check(kind: Kind, name: &str) {
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn paho() {
     check(Kind::Paho, "paho_worker.py");
 }
 
 #[test]
+#[ignore = "needs Python with aiomqtt"]
 fn aiomqtt() {
     check(Kind::Aiomqtt, "aiomqtt_worker.py");
 }
 
 #[test]
+#[ignore = "needs MQTT.js"]
 fn mqttjs() {
     check(Kind::MqttJs, "mqttjs_worker.js");
 }
 
 #[test]
+#[ignore = "needs Node-RED"]
 fn node_red() {
     check(Kind::NodeRed, "node-red-flow.json");
 }

@@ -41,9 +41,6 @@ fn filters() -> BTreeSet<String> {
 }
 
 fn check(kind: Kind) {
-    if !kind.is_installed() {
-        return;
-    }
     let site = Site::start(5, 1);
     site.folder.write("heat.rhai", RULE);
     site.primer(&format!("rules apply {}", site.folder.arg("heat.rhai")));
@@ -68,11 +65,13 @@ fn check(kind: Kind) {
 }
 
 #[test]
+#[ignore = "needs paho-mqtt"]
 fn paho_gets_a_message_for_each_example() {
     check(Kind::Paho);
 }
 
 #[test]
+#[ignore = "needs Node-RED"]
 fn node_red_gets_a_message_for_each_example() {
     check(Kind::NodeRed);
 }

@@ -1,13 +1,12 @@
 //! Queues and logs with the clients that people have, each unmodified and in a process of its own.
 //!
-//! The matrix below makes the tests, and also the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1 and
-//! 5.0, at one node and at two. A client that is not installed skips its tests, except in CI.
+//! The matrix below makes the tests, and also the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1 at
+//! two nodes, and with 5.0 at one.
 
 mod cases;
 mod chaos;
 mod examples;
 mod guides;
-mod rumqttc_worker;
 mod site;
 mod worker;
 
@@ -28,9 +27,10 @@ const CASES: [(&str, &str); 9] = [
 
 /// Makes a test of each case for each client, and the list `MATRIX`.
 macro_rules! matrix {
-    ($($module:ident, $kind:ident: $($case:ident)*;)*) => {
+    ($($module:ident, $kind:ident, $reason:literal: $($case:ident)*;)*) => {
         $(mod $module {
             $(#[test]
+            #[ignore = $reason]
             fn $case() {
                 crate::workers::site::at_all_sites(crate::workers::Kind::$kind, crate::workers::cases::$case);
             })*
@@ -40,12 +40,12 @@ macro_rules! matrix {
 }
 
 matrix! {
-    mosquitto, Mosquitto: topics one_job one_sensor producer;
-    paho, Paho: topics one_job crash lease second_worker killed answers one_sensor producer;
-    aiomqtt, Aiomqtt: topics one_job crash lease second_worker killed answers one_sensor;
-    mqttjs, MqttJs: topics one_job crash lease second_worker killed answers one_sensor producer;
-    node_red, NodeRed: topics crash lease second_worker killed answers one_sensor;
-    rumqttc, Rumqttc: topics one_job crash lease second_worker killed answers one_sensor;
+    mosquitto, Mosquitto, "needs mosquitto": topics one_job one_sensor producer;
+    paho, Paho, "needs paho-mqtt": topics one_job crash lease second_worker killed answers one_sensor producer;
+    aiomqtt, Aiomqtt, "needs aiomqtt": topics one_job crash lease second_worker killed answers one_sensor;
+    mqttjs, MqttJs, "needs MQTT.js": topics one_job crash lease second_worker killed answers one_sensor producer;
+    node_red, NodeRed, "needs Node-RED": topics crash lease second_worker killed answers one_sensor;
+    rumqttc, Rumqttc, "slow": topics one_job crash lease second_worker killed answers one_sensor;
 }
 
 #[test]

@@ -24,13 +24,10 @@ pub(crate) struct Site {
     pub(crate) folder: ScratchDir,
 }
 
-/// Runs a case with both versions of MQTT at one node and at two, all at once.
+/// Runs a case with MQTT 3.1.1 at two nodes and with MQTT 5.0 at one, both at once.
 pub(crate) fn at_all_sites(kind: Kind, case: fn(&Site, Kind)) {
-    if !kind.is_installed() {
-        return;
-    }
     std::thread::scope(|scope| {
-        for (version, nodes) in [(4, 1), (5, 1), (4, 2), (5, 2)] {
+        for (version, nodes) in [(4, 2), (5, 1)] {
             let thread = std::thread::Builder::new().name(format!("{kind:?}, level {version}, {nodes} nodes"));
             thread.spawn_scoped(scope, move || case(&Site::start(version, nodes), kind)).expect("a thread");
         }

@@ -36,24 +36,20 @@ impl Kind {
         }
     }
 
-    pub(crate) fn is_installed(self) -> bool {
-        self.interpreter().is_some()
-    }
-
     /// Returns true if the client sends PUBACK before its program has the message, and can answer with a publish.
     pub(crate) const fn acknowledges_on_receipt(self) -> bool {
         matches!(self, Self::Aiomqtt | Self::NodeRed)
     }
 
     /// Returns the program that runs a script with this client.
-    pub(crate) fn interpreter(self) -> Option<Command> {
+    pub(crate) fn interpreter(self) -> Command {
         match self {
-            Self::Mosquitto => peers::mosquitto("mosquitto_sub"),
+            Self::Mosquitto => peers::command("mosquitto_sub"),
             Self::Paho => peers::python_with("paho.mqtt.client"),
             Self::Aiomqtt => peers::python_with("aiomqtt"),
             Self::MqttJs => peers::node_with_mqtt(),
             Self::NodeRed => peers::tool("node-red"),
-            Self::Rumqttc => std::env::current_exe().ok().map(Command::new),
+            Self::Rumqttc => Command::new(env!("CARGO_BIN_EXE_rumqttc-worker")),
         }
     }
 }
@@ -65,7 +61,7 @@ pub(crate) fn script(name: &str) -> PathBuf {
 
 impl Worker {
     pub(crate) fn start(kind: Kind, port: u16, version: u8, filters: &[&str], ledger: &Path) -> Self {
-        let mut command = kind.interpreter().expect("the client is installed");
+        let mut command = kind.interpreter();
         command.env("PORT", port.to_string()).env("VERSION", version.to_string());
         command.env("FILTERS", filters.join(" ")).env("LEDGER", ledger);
         match kind {
@@ -74,7 +70,7 @@ impl Worker {
             Kind::Paho => command.arg(script("paho_worker.py")),
             Kind::Aiomqtt => command.arg(script("aiomqtt_worker.py")),
             Kind::MqttJs => command.arg(script("mqttjs_worker.js")),
-            Kind::Rumqttc => command.args(["--exact", "workers::rumqttc_worker::work", "--ignored"]),
+            Kind::Rumqttc => &mut command,
         };
         Self::of(command)
     }

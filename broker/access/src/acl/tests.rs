@@ -287,6 +287,7 @@ proptest! {
 
     /// `All` means that every topic is readable, `None` that no topic is, and `may_read` agrees with the rules.
     #[test]
+    #[ignore = "slow"]
     fn reading_holds_for_every_topic(
         text in some_rules(),
         filter in some_filter(),

@@ -157,6 +157,7 @@ mod tests {
     /// Exchanges end in any order, and some never, while the identifiers wrap around many times:
     /// the table behaves like a map.
     #[test]
+    #[ignore = "slow"]
     fn it_is_a_map_whatever_ends_when() {
         for (seed, window) in [(1_u64, 1), (2, 10), (3, 512), (4, 60_000)] {
             let mut table = ByPacketId::default();

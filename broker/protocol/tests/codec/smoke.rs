@@ -94,6 +94,7 @@ fn stream(sender: Role, version: Version, random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mutated_packets_never_panic() {
     let mut random = Random(1);
     for _ in 0..MUTATIONS {

@@ -122,6 +122,7 @@ fn describe(packet: &Packet<'_>) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "camera").await;

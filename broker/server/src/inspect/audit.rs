@@ -230,6 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_flood_of_changes_pushes_out_only_its_own_entries() {
         let node = Node::builder().start().await.unwrap();
         let audit = Audit::default();

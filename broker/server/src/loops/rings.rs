@@ -251,6 +251,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_sensor_that_repeats_its_value_is_no_ring_at_any_pace() {
         for (period_ms, burst) in (1..1_500).step_by(13).flat_map(|period_ms| [(period_ms, 1), (period_ms, 20)]) {
             let mut rings = Rings::default();

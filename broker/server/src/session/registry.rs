@@ -97,6 +97,7 @@ mod tests {
 
     /// Regression: each list of the sessions kept all clients from connecting for several milliseconds.
     #[test]
+    #[ignore = "slow"]
     fn a_list_of_100_000_sessions_copies_few_under_each_lock() {
         let registry = Registry::default();
         let bounds = Arc::new(Options::default().queue);

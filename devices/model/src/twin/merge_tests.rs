@@ -57,6 +57,7 @@ fn copies() -> impl Strategy<Value = [Document; 3]> {
 
 proptest! {
     #[test]
+    #[ignore = "slow"]
     fn merging_is_a_semilattice([a, b, c] in copies()) {
         let merged = a.merge(&b);
         prop_assert_eq!(&merged, &b.merge(&a));
@@ -67,6 +68,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_update_wins_over_the_past_of_its_node([a, ..] in copies(), state in states()) {
         let next = run(Some(&a), ShadowOperation::Update, &state, 0, 0).document.unwrap();
         prop_assert_eq!(next.version(), a.version() + 1);
@@ -74,6 +76,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_stored_form_round_trips_and_survives_damage([a, b, _] in copies(), at: Index, byte: u8) {
         let merged = a.merge(&b);
         let mut bytes = merged.encode();

@@ -126,6 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn a_full_outbox_counts_further_events_and_keeps_the_earlier_ones() {
         let node = Node::builder().start().await.expect("a node");
         let (mut outbox, _) = Outbox::open(&node);

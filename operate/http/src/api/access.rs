@@ -5,7 +5,7 @@ use axum::{
     extract::{Path, Query},
     response::IntoResponse,
 };
-#[cfg(test)]
+#[cfg(feature = "openapi")]
 use primer_broker::accounts::commands::{Access, AclSubject};
 use primer_broker::accounts::commands::{
     AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, GetAccess, RemoveAclRule, SetPassword,
@@ -32,13 +32,13 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the users and the ACL rules that were made at run time.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList))))]
 async fn get_access(app: AppState) -> Answer<AccountList> {
     app.call(GetAccess {}).await
 }
 
 /// Creates a user at all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/access/users",
     request_body = CreateUser,
@@ -50,7 +50,7 @@ async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl Int
 
 /// Either a password or its hash.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewPassword {
     password: Option<String>,
@@ -59,7 +59,7 @@ struct NewPassword {
 }
 
 /// Changes the password of a user.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put,
     path = "/api/v5/access/users/{name}",
     request_body = NewPassword,
@@ -70,7 +70,7 @@ async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<N
 }
 
 /// Deletes a user, and disconnects the user's clients at all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
 ))]
 async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessChanged> {
@@ -78,7 +78,7 @@ async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessCh
 }
 
 /// Adds an ACL rule at all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/access/rules",
     request_body = AclRule,
@@ -89,7 +89,7 @@ async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResp
 }
 
 /// Removes the ACL rule that has exactly these fields.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     delete,
     path = "/api/v5/access/rules",
     params(
@@ -105,7 +105,7 @@ async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl Int
 }
 
 /// Makes a login or a rule necessary for all clients, or ends that.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put,
     path = "/api/v5/access/requirement",
     request_body = SetRequirement,

@@ -30,7 +30,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 struct BackupOptions {
     /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
@@ -38,7 +38,7 @@ struct BackupOptions {
 }
 
 /// Returns a backup of all nodes for `primer restore`. The header `x-missing-nodes` names nodes that it lacks.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))
 ))]

@@ -26,7 +26,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Banned {
     r#as: BanKind,
     who: String,
@@ -52,7 +52,7 @@ impl From<Ban> for Banned {
 
 /// Seconds since 1970, RFC 3339, or `infinity`.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Until {
     Seconds(u64),
@@ -60,7 +60,7 @@ enum Until {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct NewBan {
     r#as: BanKind,
     who: String,
@@ -86,7 +86,7 @@ async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
 }
 
 /// Lists the bans in force.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
 ))]
 async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
@@ -94,7 +94,7 @@ async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>>
 }
 
 /// Bans and disconnects a client, a user or an address, at all nodes. Operators may only ban a `clientid`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned))
 ))]
 async fn create_ban(
@@ -130,7 +130,7 @@ async fn create_ban(
 }
 
 /// Lifts a ban. Operators may only lift the ban of a `clientid`.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204))))]
 async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
     check_role(&caller, kind)?;
     let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)

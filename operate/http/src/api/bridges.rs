@@ -40,7 +40,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct BridgeRow {
     /// `mqtt` or `http`.
     r#type: &'static str,
@@ -65,14 +65,14 @@ impl BridgeRow {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct BridgeMetrics {
     /// Counters of this node under the names of EMQX.
     metrics: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Retrying {
     /// True to return the dead letters to the outbox as well.
     dead_letters: Option<bool>,
@@ -84,7 +84,7 @@ fn bare(id: &str) -> String {
 }
 
 /// Lists the bridges by name, with the counters of all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>))
 ))]
 async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
@@ -96,7 +96,7 @@ async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<B
 }
 
 /// Returns a bridge, with the counters of all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails))
 ))]
 async fn get_bridge(
@@ -113,7 +113,7 @@ async fn get_bridge(
 }
 
 /// Returns the counters of a bridge in the form for emqx-exporter.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
 ))]
 async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeMetrics> {
@@ -133,7 +133,7 @@ async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeM
 }
 
 /// Creates a bridge.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/bridges", request_body = CreateBridge,
     responses((status = 201, body = BridgeDetails))
 ))]
@@ -142,7 +142,7 @@ async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<i
 }
 
 /// Changes the given keys of a definition. `null` stands for the default.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put,
     path = "/api/v5/bridges/{name}",
     request_body = BTreeMap<String, Value>,
@@ -153,25 +153,25 @@ async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String,
 }
 
 /// Deletes a bridge. Lanes with messages stay as queues.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204))))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(DeleteBridge { name: bare(&name) }).await
 }
 
 /// Closes the connection. The outbox keeps filling.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204))))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(PauseBridge { name: bare(&name) }).await
 }
 
 /// Lets a paused bridge connect again.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204))))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(ResumeBridge { name: bare(&name) }).await
 }
 
 /// Ends the backoff, so that the next attempt is made at once.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/bridges/{name}/retry", params(Retrying),
     responses((status = 200, body = BridgeRetried))
 ))]
@@ -181,7 +181,7 @@ async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>)
 }
 
 /// Puts the retained messages of the outgoing topics into the outbox again.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
 ))]
 async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> {
@@ -189,7 +189,7 @@ async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> 
 }
 
 /// Tries each address, without disturbing the bridge's connection. A failed step is no error of the request.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
 ))]
 async fn test_bridge(app: AppState, name: Path<String>) -> Answer<BridgeTrial> {

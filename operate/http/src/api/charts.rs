@@ -44,7 +44,7 @@ impl NodeRequest for GetChart {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Latest {
     /// Seconds: an hour by default, and up to a day. Points are 10 seconds apart, and beyond an hour 2 minutes.
     latest: Option<u64>,
@@ -70,7 +70,7 @@ async fn gather(app: &App, scope: &Scope, request: GetChart) -> ClusterAnswer<Sl
 
 /// Messages during an interval, and the state at the end.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Point {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -86,7 +86,7 @@ struct Point {
 }
 
 /// Returns the history of the messages, oldest first. The newest point is 10 to 20 seconds old.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>))
 ))]
 async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
@@ -102,7 +102,7 @@ async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -
 
 /// Point of a chart.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct ChartPoint {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -116,7 +116,7 @@ struct ChartPoint {
 /// Returns the chart of a queue, a log, a bridge or a rule, oldest first. The newest point is 10 to 20 seconds old.
 ///
 /// `kind` is `queue`, `log`, `bridge` or `rule`. A chart outlasts its subject, so an unknown name has zeros.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
     params(Latest, Scope),

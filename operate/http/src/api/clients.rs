@@ -35,7 +35,7 @@ pub(super) fn add(all: &mut Routes) {
 
 /// Session with its client. With `fields`, only the named fields are present.
 #[derive(Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub(super) struct Client {
     clientid: String,
@@ -95,7 +95,7 @@ impl Client {
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum ConnState {
     Connected,
@@ -103,7 +103,7 @@ enum ConnState {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Filter {
     clientid: Option<String>,
     username: Option<String>,
@@ -111,9 +111,9 @@ struct Filter {
     like_clientid: Option<String>,
     /// Part of the user name.
     like_username: Option<String>,
-    #[cfg_attr(test, param(value_type = Option<String>))]
+    #[cfg_attr(feature = "openapi", param(value_type = Option<String>))]
     ip_address: Option<IpAddr>,
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     conn_state: Option<ConnState>,
     proto_ver: Option<u8>,
     clean_start: Option<bool>,
@@ -182,7 +182,7 @@ impl SessionList for Clients {
 }
 
 /// Lists the clients, node by node, and oldest session first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/clients",
     params(Paging, Filter, Scope),
@@ -210,7 +210,7 @@ async fn list_clients(
 }
 
 /// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/clients_v2",
     params(Paging, Filter, Scope),
@@ -238,13 +238,13 @@ impl ClientRequest for GetClient {
 }
 
 /// Returns a client of any node.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client))))]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
     at_its_node(&app, id.0, GetClient).await.map(Json)
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Discard {
     /// Also ends a persistent session, with all messages.
     discard: Option<bool>,
@@ -265,7 +265,7 @@ impl ClientRequest for Discard {
 }
 
 /// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204))))]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     at_its_node(&app, id.0, query.0).await?;
@@ -288,7 +288,7 @@ impl NodeRequest for DisconnectAll {
 }
 
 /// Disconnects the listed clients, at any node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204))
 ))]
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
@@ -298,7 +298,7 @@ async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl In
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Encoding {
     Base64,
@@ -307,17 +307,17 @@ enum Encoding {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Peek {
     /// `meta.position` of the page before.
     position: Option<String>,
     /// Encoding of payloads: Base64 by default.
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     payload: Option<Encoding>,
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Held {
     msgid: String,
     topic: String,
@@ -327,7 +327,7 @@ struct Held {
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct HeldMeta {
     count: usize,
     /// Beginning of the next page, or `end_of_data`.
@@ -335,7 +335,7 @@ struct HeldMeta {
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct HeldPage {
     data: Vec<Held>,
     meta: HeldMeta,
@@ -388,7 +388,7 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
 }
 
 /// Lists the unsent messages of a session.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/mqueue_messages",
     params(Paging, Peek),
@@ -399,7 +399,7 @@ async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, qu
 }
 
 /// Lists the unacknowledged messages of a session.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/inflight_messages",
     params(Paging, Peek),

@@ -24,7 +24,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the members and links. A broker without a cluster has none.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/cluster", responses((status = 200, body = Members))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/cluster", responses((status = 200, body = Members))))]
 async fn get_cluster(app: AppState) -> Answer<Members> {
     if app.console.node().cluster().is_none_or(Cluster::has_ended) {
         return Ok(Json::default());
@@ -33,13 +33,13 @@ async fn get_cluster(app: AppState) -> Answer<Members> {
 }
 
 /// Says whether the other nodes have caught up, so that this node may stop.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness))))]
 async fn get_readiness(app: AppState) -> Answer<Readiness> {
     app.call(Ready { node: None }).await
 }
 
 /// Lists the last heal reports.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/cluster/heals", params(Scope), responses((status = 200, body = Heals))
 ))]
 async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope>) -> ClusterAnswer<Heals> {
@@ -49,7 +49,7 @@ async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope
 }
 
 /// Removes a lost node for good, as `primer cluster forget` does. A node that is connected is refused.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204))))]
 async fn forget_node(app: AppState, Path(node): Path<String>) -> Done {
     app.run(Forget { node, force: false }).await
 }

@@ -7,7 +7,7 @@ use axum::{
     response::IntoResponse,
 };
 use primer::frontend::Command;
-#[cfg(test)]
+#[cfg(feature = "openapi")]
 use primer_registry::{
     commands::AddedDevices,
     status::{ClaimRow, DeviceSecret},
@@ -53,7 +53,7 @@ async fn run(app: &App, request: impl Command) -> Done {
 }
 
 /// Lists the devices in the order of their identifiers.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage))
 ))]
 async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answer<DevicePage> {
@@ -61,13 +61,13 @@ async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answ
 }
 
 /// Counts the devices.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts))))]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     call(&app, StatDevices {}).await
 }
 
 /// Returns a device with its counters, its products and the names of its twins.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails))
 ))]
 async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
@@ -76,7 +76,7 @@ async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<S
 }
 
 /// Registers all of the devices, or none. No other answer has their secrets.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/devices", request_body = AddDevices,
     responses((status = 201, body = AddedDevices))
 ))]
@@ -89,7 +89,7 @@ async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl 
 }
 
 /// Changes the given fields of a registered device. Disconnects the device, except for tags.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put, path = "/api/v5/devices/{id}", request_body = UpdateDevice,
     responses((status = 200, body = DeviceSecret))
 ))]
@@ -105,31 +105,31 @@ async fn update_device(
 }
 
 /// Removes a device with its secret, session, presence, twins, and its entities in Home Assistant.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204))))]
 async fn remove_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, RemoveDevice { id }).await
 }
 
 /// Lets a device that waits for approval have its credentials at its next request.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204))))]
 async fn approve_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, ApproveDevice { id }).await
 }
 
 /// Asks the Sparkplug edge node `GROUP/NODE` to repeat its births.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204))))]
 async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, Rebirth { id }).await
 }
 
 /// Lists the claims, without their secrets.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList))))]
 async fn list_claims(app: AppState) -> Answer<ClaimList> {
     call(&app, ListClaims {}).await
 }
 
 /// Creates a claim, with which new devices register themselves. No other answer has the claim's secret.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/claims", request_body = CreateClaim, responses((status = 201, body = ClaimRow))
 ))]
 async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<impl IntoResponse, ApiError> {
@@ -138,7 +138,7 @@ async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<imp
 }
 
 /// Deletes a claim. The devices that have come by the claim stay.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204))))]
 async fn delete_claim(app: AppState, Path(key): Path<String>) -> Done {
     run(&app, DeleteClaim { key }).await
 }

@@ -47,7 +47,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct NodeRow {
     node: String,
     version: String,
@@ -118,7 +118,7 @@ impl NodeRequest for GetNode {
 }
 
 /// Lists the nodes. The node that is asked comes first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>))
 ))]
 async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<NodeRow>> {
@@ -134,7 +134,7 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 }
 
 /// Returns a node.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow))))]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
     let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
     rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
@@ -142,7 +142,7 @@ async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
 
 /// Numbers by name.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Numbers {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
@@ -151,7 +151,7 @@ struct Numbers {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum PerNode {
     Sum(Numbers),
@@ -159,7 +159,7 @@ enum PerNode {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Aggregate {
     /// Gives an object in place of a list of nodes.
     aggregate: Option<bool>,
@@ -214,7 +214,7 @@ async fn per_node(app: &App, query: &Aggregate, scope: &Scope, request: GetNumbe
 }
 
 /// Returns the gauges. A session and its subscriptions count at the node that serves the session.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
 ))]
 async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
@@ -222,7 +222,7 @@ async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) 
 }
 
 /// Returns the counters.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode))
 ))]
 async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
@@ -230,19 +230,19 @@ async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>
 }
 
 /// Returns the gauges of a node.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers))))]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
 }
 
 /// Returns the counters of a node.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers))))]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
 
 /// Returns some gauges, and the messages per second over the last 10 to 20 seconds.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
 ))]
 async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
@@ -250,7 +250,7 @@ async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Number
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct Listener {
     node: String,
     id: String,
@@ -263,7 +263,7 @@ pub(super) struct Listener {
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct ListenerStatus {
     running: bool,
     current_connections: u64,
@@ -285,7 +285,7 @@ impl NodeRequest for ListListeners {
 }
 
 /// Lists the listeners, with a row for each address of each node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>))
 ))]
 async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
@@ -312,7 +312,7 @@ fn own_listeners(app: &App) -> Vec<Listener> {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Alarm {
     /// First of the nodes that raise the alarm. `details.nodes` has all of them.
     node: String,
@@ -327,7 +327,7 @@ struct Alarm {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct ListAlarms {
     /// `false` gives the last 100 ended alarms of each node.
     activated: Option<bool>,
@@ -369,7 +369,7 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
 }
 
 /// Lists the alarms.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/alarms",
     params(Paging, ListAlarms, Scope),
@@ -396,13 +396,13 @@ async fn list_alarms(
 }
 
 /// Lists the authenticators of EMQX: none.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>))))]
 async fn list_authenticators() -> Json<Value> {
     Json(json!([]))
 }
 
 /// Lists the authorization sources of EMQX: none.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object))))]
 async fn list_authorizers() -> Json<Value> {
     Json(json!({"sources": []}))
 }

@@ -23,7 +23,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Verbose {
     /// Adds a line for each check, with any value.
     verbose: Option<String>,
@@ -44,7 +44,7 @@ impl Verbose {
 }
 
 /// Checks that the timers of the broker run.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/livez",
     params(Verbose),
@@ -55,7 +55,7 @@ async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
 }
 
 /// Checks that the node takes clients and messages. Other nodes do not count.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/readyz",
     params(Verbose),
@@ -66,7 +66,7 @@ async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
 }
 
 /// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
-#[cfg_attr(test, utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String))))]
 async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     match emqx::nodes(&app.console) {
         [1, 0] => "alone\n".to_owned(),
@@ -82,14 +82,14 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Format {
     /// `json`, or text by default.
     format: Option<String>,
 }
 
 /// Says that the broker runs, in the words of EMQX.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/status",
     params(Format),
@@ -109,7 +109,7 @@ pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Respon
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum Names {
     Primer,
@@ -117,14 +117,14 @@ enum Names {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Naming {
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     names: Option<Names>,
 }
 
 /// Returns the metrics for Prometheus.
-#[cfg_attr(test, utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String))))]
 async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
@@ -136,7 +136,7 @@ async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> 
 }
 
 /// Returns the metrics for Prometheus under the names of EMQX.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String))))]
 async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
     emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)
 }

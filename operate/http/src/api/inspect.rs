@@ -40,16 +40,16 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct View {
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     sort: Option<Sort>,
     /// Part of a name.
     filter: Option<String>,
 }
 
 /// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview))
 ))]
 async fn get_overview(
@@ -71,7 +71,7 @@ async fn get_overview(
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct TopicSearch {
     /// Part of a topic.
     filter: Option<String>,
@@ -80,7 +80,7 @@ struct TopicSearch {
 /// Lists the topics to which clients of any node have published in the last 5 seconds, each with its last message.
 ///
 /// The nodes take samples for 10 seconds after each request, so the first answer is empty.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/live/topics",
     params(Paging, TopicSearch, Scope),
@@ -106,14 +106,14 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Question {
     client: String,
     topic: Option<String>,
 }
 
 /// Follows a message to a client, up to the first step at which the message would stop.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why))))]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
     let Question { client, topic } = question.0;
     let mut why = app.call(AskWhy { client, topic }).await?.0;
@@ -128,9 +128,9 @@ async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Whose {
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     kind: Option<Kind>,
     client: Option<String>,
 }
@@ -138,7 +138,7 @@ struct Whose {
 /// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
 ///
 /// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/incidents",
     params(Paging, Whose, Scope),
@@ -157,15 +157,15 @@ async fn list_incidents(
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct AuditQuery {
-    #[cfg_attr(test, param(inline))]
+    #[cfg_attr(feature = "openapi", param(inline))]
     kind: Option<AuditKind>,
     user: Option<String>,
 }
 
 /// Lists the audit trail, newest first.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/audit",
     params(Paging, AuditQuery, Scope),
@@ -189,7 +189,7 @@ async fn list_audit(
 
 /// Bytes written for a cause.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
     cause: String,
@@ -198,7 +198,7 @@ struct WriteCause {
 
 /// Figures since the start. Those of several nodes are sums, and for times and wear the highest.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct Store {
     /// Data directory of the first node.
     directory: String,
@@ -265,7 +265,7 @@ impl NodeRequest for GetStore {
 }
 
 /// Returns the figures of the stores.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store))))]
 async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);

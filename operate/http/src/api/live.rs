@@ -135,7 +135,7 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Watch {
     /// `figures` (the default), `flows`, and last `trace:CLIENT`, with commas between.
     watch: Option<String>,
@@ -189,7 +189,7 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
 ///
 /// `figures` has an `Overview` without flows, `flows` a list of `Flow`, and `trace` the packets of a client, for
 /// operators. `ping` comes while nothing else does.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/live",
     params(Watch, Scope),

@@ -48,7 +48,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewPosition {
     /// `earliest`, `latest`, an offset, a time as in RFC 3339, or an age such as `1h`.
@@ -56,7 +56,7 @@ struct NewPosition {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Reading {
     /// `earliest`, an offset, a time as in RFC 3339, or an age such as `1h`.
     from: Option<String>,
@@ -73,7 +73,7 @@ struct Reading {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct LastReading {
     /// Topic filter.
     topic: Option<String>,
@@ -86,7 +86,7 @@ struct LastReading {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Export {
     /// `earliest`, `last` for the last record of each topic, an offset, a time as in RFC 3339, or an age such as `1h`.
     from: Option<String>,
@@ -97,14 +97,14 @@ struct Export {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct GroupFilter {
     /// Topic filter of the group, if it has one.
     topic: Option<String>,
 }
 
 /// Creates a log.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/logs", request_body = CreateLog, responses((status = 201, body = LogInfo))
 ))]
 async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<impl IntoResponse, ApiError> {
@@ -112,7 +112,7 @@ async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<imp
 }
 
 /// Lists the logs by name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<LogInfo>))
 ))]
 async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>> {
@@ -125,13 +125,13 @@ async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>
 }
 
 /// Returns a log.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo))))]
 async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
     app.call(GetLog { name }).await
 }
 
 /// Changes the given fields of a definition.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put, path = "/api/v5/logs/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = LogInfo))
 ))]
@@ -140,13 +140,13 @@ async fn update_log(app: AppState, Path(name): Path<String>, body: Json<Definiti
 }
 
 /// Deletes a log with all records.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204))))]
 async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
     app.run(DeleteLog { name }).await
 }
 
 /// Removes the records before a position.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/logs/{name}/trim", request_body = NewPosition,
     responses((status = 200, body = LogInfo))
 ))]
@@ -155,7 +155,7 @@ async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewP
 }
 
 /// Returns a page of records.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/logs/{name}/records", params(Reading),
     responses((status = 200, body = LogRecords))
 ))]
@@ -168,7 +168,7 @@ async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Read
 }
 
 /// Returns the last record of each topic, in the order of the topics.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/logs/{name}/last", params(LastReading),
     responses((status = 200, body = LastRecords))
 ))]
@@ -178,7 +178,7 @@ async fn read_last_records(app: AppState, Path(name): Path<String>, query: Query
 }
 
 /// Returns records as CSV, with a column for each field of the JSON payloads.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/logs/{name}/csv", params(Export),
     responses((status = 200, body = String, content_type = "text/csv"))
 ))]
@@ -252,7 +252,7 @@ async fn next_record(reader: &mut Reader) -> Result<Option<Record>, LogError> {
 }
 
 /// Moves the position of a group, or creates the group.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put,
     path = "/api/v5/logs/{name}/groups/{group}",
     params(GroupFilter),
@@ -270,7 +270,7 @@ async fn reset_log_group(
 }
 
 /// Removes a group with its position.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     delete, path = "/api/v5/logs/{name}/groups/{group}", params(GroupFilter), responses((status = 204))
 ))]
 async fn delete_log_group(

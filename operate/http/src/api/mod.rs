@@ -15,8 +15,8 @@ mod health;
 mod inspect;
 mod live;
 mod logs;
-#[cfg(test)]
-mod openapi_tests;
+#[cfg(feature = "openapi")]
+pub(crate) mod openapi;
 mod page;
 mod publish;
 mod queues;
@@ -36,7 +36,7 @@ use axum::{Extension, Router, http::header::CONTENT_TYPE, middleware, routing::g
 use self::gather::ListRange;
 use crate::{app::App, guard, options::Role, web};
 
-/// The OpenAPI document. `cargo test --workspace openapi` brings the file up to date.
+/// The OpenAPI document. `cargo xtask slow openapi_json` brings the file up to date.
 const OPENAPI: &str = include_str!("../../openapi.json");
 
 fn all_routes() -> routes::Routes {

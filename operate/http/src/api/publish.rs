@@ -42,7 +42,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 enum PayloadEncoding {
     #[default]
@@ -51,14 +51,14 @@ enum PayloadEncoding {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Publish {
     topic: String,
     payload: String,
     #[serde(default)]
     payload_encoding: PayloadEncoding,
     #[serde(default)]
-    #[cfg_attr(test, schema(maximum = 2))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
     qos: u8,
     #[serde(default)]
     retain: bool,
@@ -67,9 +67,9 @@ struct Publish {
 }
 
 #[derive(Default, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Properties {
-    #[cfg_attr(test, schema(maximum = 1))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
     payload_format_indicator: Option<u8>,
     /// Seconds.
     message_expiry_interval: Option<u32>,
@@ -81,7 +81,7 @@ struct Properties {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged)]
 enum Published {
     Accepted {
@@ -227,7 +227,7 @@ async fn send(
 /// Publishes a message.
 ///
 /// 200 and 202 mean accepted; with 202 nobody subscribes. After 503, try again later.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/publish",
     request_body = Publish,
@@ -242,7 +242,7 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
 /// Publishes up to 1,000 messages in order.
 ///
 /// After 202, read each outcome: a `reason_code` of 128 or more is a refusal.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/publish/bulk",
     request_body = Vec<Publish>,

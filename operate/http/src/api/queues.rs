@@ -42,7 +42,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the queues by name.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/queues", params(Paging, Scope),
     responses((status = 200, body = Page<QueueDetails>))
 ))]
@@ -65,7 +65,7 @@ async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails>
 }
 
 /// Returns a queue.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/queues/{name}", params(Scope), responses((status = 200, body = QueueDetails))
 ))]
 async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>) -> ClusterAnswer<QueueDetails> {
@@ -74,7 +74,7 @@ async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>)
 }
 
 /// Creates a queue.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/queues", request_body = CreateQueue,
     responses((status = 201, body = QueueDetails))
 ))]
@@ -83,7 +83,7 @@ async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result
 }
 
 /// Changes the given fields of a definition.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put, path = "/api/v5/queues/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = QueueDetails))
 ))]
@@ -92,7 +92,7 @@ async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<Defini
 }
 
 /// Deletes a queue with all messages.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages))
 ))]
 async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
@@ -100,7 +100,7 @@ async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<Removed
 }
 
 /// Removes all messages.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages))
 ))]
 async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
@@ -108,19 +108,19 @@ async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedM
 }
 
 /// Pauses the deliveries.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204))))]
 async fn pause_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(PauseQueue { name }).await
 }
 
 /// Resumes the deliveries.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204))))]
 async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(ResumeQueue { name }).await
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Move {
     /// Target. Without a target, dead letters return to their queues.
@@ -129,7 +129,7 @@ struct Move {
 }
 
 /// Moves messages to another queue.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/queues/{name}/move", request_body = Move,
     responses((status = 200, body = MovedMessages))
 ))]
@@ -138,7 +138,7 @@ async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json
 }
 
 /// Returns a group.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup))
 ))]
 async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
@@ -148,13 +148,13 @@ async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -
 }
 
 /// Removes a group with its progress.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204))))]
 async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
     app.run(RemoveGroup { name, group }).await
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Browse {
     /// `oldest` (the default), `newest`, a position, or `meta.cursor` of the page before.
     from: Option<String>,
@@ -169,14 +169,14 @@ struct Browse {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct MessagePage {
     data: Vec<QueuedMessage>,
     meta: BrowseMeta,
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct BrowseMeta {
     hasnext: bool,
     cursor: Option<String>,
@@ -185,7 +185,7 @@ struct BrowseMeta {
 }
 
 /// Lists messages without consuming them.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/queues/{name}/messages",
     params(Browse),

@@ -35,7 +35,7 @@ const PREVIEW_BYTES_MAX: usize = 256;
 const PUBLISHERS_MAX: usize = 100;
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Retained {
     topic: String,
     qos: u8,
@@ -96,7 +96,7 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Filter {
     /// Topic filter: `#` by default.
     topic: Option<String>,
@@ -105,7 +105,7 @@ struct Filter {
 }
 
 /// Lists the retained messages, without payloads.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/mqtt/retainer/messages",
     params(Paging, Filter),
@@ -140,7 +140,7 @@ fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
 }
 
 /// Returns a retained message.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained))
 ))]
 async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
@@ -150,7 +150,7 @@ async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
 }
 
 /// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204))))]
 async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
     find(&app, &topic)?;
     app.console.delete_retained(&topic).await?;
@@ -158,7 +158,7 @@ async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Below {
     /// Beginning of the topics, with the final `/`.
     prefix: Option<String>,
@@ -167,7 +167,7 @@ struct Below {
 }
 
 #[derive(Default, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Level {
     prefixes: Vec<String>,
     messages: Vec<Retained>,
@@ -175,7 +175,7 @@ struct Level {
 }
 
 /// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level))
 ))]
 async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {

@@ -2,7 +2,7 @@
 //!
 //! A handler states its method and its path in the attribute `utoipa::path`. A test writes them into `openapi.json`,
 //! and the program reads them from there, so that a user's build does not compile utoipa and its generated code.
-//! After a change of an attribute, run `cargo test --workspace openapi`.
+//! After a change of an attribute, run `cargo xtask slow openapi`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,7 +29,7 @@ macro_rules! route {
         $crate::api::routes::Route {
             operation_id: stringify!($handler),
             handler: || $crate::api::routes::erase($handler),
-            #[cfg(test)]
+            #[cfg(feature = "openapi")]
             description: || utoipa_axum::routes!($handler),
         }
     };
@@ -42,7 +42,7 @@ pub(super) struct Route {
     pub(super) operation_id: &'static str,
     pub(super) handler: fn() -> ErasedHandler,
     /// Part of the OpenAPI document, which a test generates.
-    #[cfg(test)]
+    #[cfg(feature = "openapi")]
     pub(super) description: fn() -> utoipa_axum::router::UtoipaMethodRouter<Arc<App>>,
 }
 

@@ -6,7 +6,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-#[cfg(test)]
+#[cfg(feature = "openapi")]
 use primer_mapping::commands::{Applied, Difference};
 use primer_mapping::commands::{
     ApplyScript, GetHistory, GetScript, GetState, GetStats, ListRules, RemoveScript, ResetState, RollbackScript,
@@ -49,7 +49,7 @@ pub(super) fn add(all: &mut Routes) {
 
 /// Rule, with the fields of EMQX.
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Rule {
     name: String,
     enable: bool,
@@ -73,7 +73,7 @@ fn unknown() -> ApiError {
 }
 
 /// Lists the active rules, with the counters of all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>))
 ))]
 async fn list_rules(
@@ -87,7 +87,7 @@ async fn list_rules(
 }
 
 /// Returns a rule, with the counters of all nodes.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule))))]
 async fn get_rule(
     app: AppState,
     caller: Extension<Caller>,
@@ -100,17 +100,17 @@ async fn get_rule(
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct RuleMetrics {
     id: String,
-    #[cfg_attr(test, schema(value_type = BTreeMap<String, f64>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, f64>))]
     metrics: Value,
-    #[cfg_attr(test, schema(value_type = Vec<Object>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Object>))]
     node_metrics: Value,
 }
 
 /// Returns the counters of a rule at this node, under the names of EMQX.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics))))]
 async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
     let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
@@ -133,7 +133,7 @@ async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleM
 }
 
 /// Returns the state of a rule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 200, body = StateEntries))
 ))]
 async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> ClusterAnswer<StateEntries> {
@@ -142,20 +142,20 @@ async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Clus
 }
 
 /// Clears the state of a rule.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204))))]
 async fn delete_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Result<impl IntoResponse, ApiError> {
     let cleared = app.call(ResetState { rule: id.0, node: scope.0.node }).await?;
     Ok((StatusCode::NO_CONTENT, missing_header(&cleared.missing), ()))
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Last {
     last: Option<usize>,
 }
 
 /// Returns the last messages of a rule.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory))
 ))]
 async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<RuleHistory> {
@@ -163,7 +163,7 @@ async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Wanted {
     topic: Option<String>,
     calls: Option<usize>,
@@ -172,7 +172,7 @@ struct Wanted {
 }
 
 /// Waits for the next calls of a rule, and returns their steps.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls))
 ))]
 async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<RuleCalls> {
@@ -181,7 +181,7 @@ async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> An
 }
 
 /// Lists the scripts.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>))
 ))]
 async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Script>> {
@@ -189,13 +189,13 @@ async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Scrip
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
 struct WhichVersion {
     version: Option<u32>,
 }
 
 /// Returns the text of a script.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/scripts/{name}",
     params(WhichVersion),
@@ -206,7 +206,7 @@ async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion
 }
 
 /// Lists the versions of a script.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script))))]
 async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
@@ -214,21 +214,21 @@ async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct Check {
     /// Only checks the text, with any value but `false`.
     check: Option<String>,
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewText {
     text: String,
 }
 
 /// Activates a text as the next version of a script.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put,
     path = "/api/v5/scripts/{name}",
     params(Check),
@@ -247,7 +247,7 @@ async fn apply_script(
 }
 
 /// Activates another version: the version before by default.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204))
 ))]
 async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> Done {
@@ -255,13 +255,13 @@ async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) 
 }
 
 /// Removes a script and its rules.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204))))]
 async fn delete_script(app: AppState, name: Path<String>) -> Done {
     app.run(RemoveScript { name: name.0 }).await
 }
 
 /// Compares a text with the active version on the last real messages. Changes nothing.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/scripts/{name}/dry-run",
     request_body = TryScript,

@@ -16,7 +16,7 @@ use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
     routes::{Routes, route},
 };
-#[cfg(test)]
+#[cfg(feature = "openapi")]
 use crate::auth::commands::CreatedKey;
 use crate::{
     app::{App, AppState},
@@ -48,7 +48,7 @@ pub(super) fn add(all: &mut Routes) {
 
 /// Node that a request about the configuration is for.
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct OneNode {
     /// Name of a node; by default the node that is asked.
     node: Option<String>,
@@ -91,7 +91,7 @@ impl NodeRequest for ReloadNode {
 }
 
 /// Lists the keys of a node's configuration with their origins, without secrets.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/config", params(OneNode), responses((status = 200, body = Vec<Setting>))
 ))]
 async fn list_settings(app: AppState, Query(node): Query<OneNode>) -> Answer<Vec<Setting>> {
@@ -110,7 +110,7 @@ struct FailedReload {
 /// Makes a node read its configuration again, like SIGHUP.
 ///
 /// If only a part fails, the status is 400, and the error also has the fields of the usual answer.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/reload", params(OneNode), responses((status = 200, body = Reloaded))
 ))]
 async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, ApiError> {
@@ -123,13 +123,13 @@ async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, 
 }
 
 /// Returns the log levels of the nodes.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels))))]
 async fn get_log_level(app: AppState, Query(Scope { node }): Query<Scope>) -> ClusterAnswer<LogLevels> {
     app.call(GetLevel { node }).await.map(gathered)
 }
 
 /// Sets the log level of the nodes for a while.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     put, path = "/api/v5/log", params(Scope), request_body = LogLevel,
     responses((status = 200, body = LogLevels))
 ))]
@@ -143,27 +143,27 @@ fn gathered(Json(body): Json<LogLevels>) -> Gathered<LogLevels> {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct User {
     username: String,
     role: Role,
 }
 
 /// Lists the users with a role.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>))))]
 async fn list_users(app: AppState) -> Json<Vec<User>> {
     Json(app.policy.read().users.clone().into_iter().map(|(username, role)| User { username, role }).collect())
 }
 
 /// Lists the API keys.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>))))]
 async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
     let Json(list) = app.call(ListKeys {}).await?;
     Ok(Json(list.keys))
 }
 
 /// Creates an API key for all nodes.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/keys", request_body = CreateKey, responses((status = 200, body = CreatedKey))
 ))]
 async fn create_key(app: AppState, Json(request): Json<CreateKey>) -> Result<impl IntoResponse, ApiError> {
@@ -171,7 +171,7 @@ async fn create_key(app: AppState, Json(request): Json<CreateKey>) -> Result<imp
 }
 
 /// Deletes an API key.
-#[cfg_attr(test, utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204))))]
 async fn delete_key(app: AppState, Path(name): Path<String>) -> Done {
     app.run(DeleteKey { name }).await
 }

@@ -33,14 +33,14 @@ pub(super) fn add(all: &mut Routes) {
 type ShadowAnswer = Result<Response, ApiError>;
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct ShadowName {
     /// Name of a named shadow; by default the classic shadow.
     name: Option<String>,
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase")]
 struct ShadowPaging {
     /// Value of `nextToken` in the previous page.
@@ -57,7 +57,7 @@ async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = 
 }
 
 /// Returns a shadow, as AWS's `GetThingShadow`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
         (status = 200, body = BTreeMap<String, Value>),
@@ -71,7 +71,7 @@ async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<Shado
 }
 
 /// Merges a document into a shadow, as AWS's `UpdateThingShadow`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/things/{thing}/shadow", params(ShadowName),
     request_body(content = BTreeMap<String, Value>, example = json!({"state": {"desired": {"on": true}}})),
     responses(
@@ -94,7 +94,7 @@ async fn update_shadow(
 }
 
 /// Deletes a shadow, as AWS's `DeleteThingShadow`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     delete, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
         (status = 200, body = BTreeMap<String, Value>),
@@ -108,7 +108,7 @@ async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<Sh
 }
 
 /// Lists the names of a thing's named shadows, as AWS's `ListNamedShadowsForThing`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/things/shadow/ListNamedShadowsForThing/{thing}", params(ShadowPaging),
     responses((status = 200, body = BTreeMap<String, Value>), (status = 400, body = BTreeMap<String, Value>))
 ))]

@@ -32,14 +32,14 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Login {
     username: String,
     password: String,
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct SignedIn {
     /// Token for `Authorization: Bearer`. Ends after 12 hours without use, and at a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,7 +54,7 @@ fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn>
 }
 
 /// Signs in a user of the broker who has a role in `[http]`.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn))
 ))]
 async fn login(
@@ -84,13 +84,13 @@ async fn login(
 }
 
 /// Returns the caller.
-#[cfg_attr(test, utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn))))]
+#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn))))]
 async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
     signed_in(&caller.actor, caller.role, None)
 }
 
 /// Ends the session.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/logout", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/logout", responses((status = 204))))]
 async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
     if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
         app.sessions.take(token);

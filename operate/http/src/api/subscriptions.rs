@@ -40,7 +40,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct Subscription {
     node: String,
     clientid: String,
@@ -73,7 +73,7 @@ fn leader(console: &Console, client: &str) -> String {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
@@ -108,7 +108,7 @@ impl SessionList for Filter {
 }
 
 /// Lists the subscriptions, node by node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/subscriptions",
     params(Paging, Filter, Scope),
@@ -144,7 +144,7 @@ impl ClientRequest for ListSubscriptions {
 }
 
 /// Lists the first 1,000 subscriptions of a client of any node.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/subscriptions",
     responses((status = 200, body = Vec<Subscription>))
@@ -154,20 +154,20 @@ async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Ve
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Subscribe {
     topic: String,
     #[serde(default)]
-    #[cfg_attr(test, schema(maximum = 2))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
     qos: u8,
     #[serde(default)]
-    #[cfg_attr(test, schema(maximum = 1))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
     nl: u8,
     #[serde(default)]
-    #[cfg_attr(test, schema(maximum = 1))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
     rap: u8,
     #[serde(default)]
-    #[cfg_attr(test, schema(maximum = 2))]
+    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
     rh: u8,
 }
 
@@ -206,7 +206,7 @@ impl ClientRequest for SetSubscription {
 }
 
 /// Subscribes on behalf of a client, within the rights of the client.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/subscribe",
     request_body = Subscribe,
@@ -222,13 +222,13 @@ async fn subscribe(
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Unsubscribe {
     topic: String,
 }
 
 /// Unsubscribes on behalf of a client.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/unsubscribe",
     request_body = Unsubscribe,
@@ -245,14 +245,14 @@ async fn unsubscribe(
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub(super) struct Route {
     topic: String,
     node: String,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(super) struct Exact {
     topic: Option<String>,
 }
@@ -274,7 +274,7 @@ impl SessionList for Exact {
 }
 
 /// Lists the filters with subscribers, with a row for each node of these.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/topics",
     params(Paging, Exact, Scope),
@@ -290,7 +290,7 @@ async fn list_topics(
 }
 
 /// Looks up a filter.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
 ))]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {

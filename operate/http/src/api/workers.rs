@@ -32,7 +32,7 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct PullRequest {
     /// Consumer group, which is created if needed: `default` by default.
@@ -46,7 +46,7 @@ struct PullRequest {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct Pulled {
     data: Vec<PulledMessage>,
     /// Time for each message, which begins when all earlier messages of the pull are answered.
@@ -54,7 +54,7 @@ struct Pulled {
 }
 
 #[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct PulledMessage {
     /// Token for `/api/v5/leases/{token}/...`.
     token: String,
@@ -75,7 +75,7 @@ struct PulledMessage {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Nack {
     /// Time before the next delivery: the retry delay by default.
@@ -83,7 +83,7 @@ struct Nack {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct Rejection {
     /// Reason for the people who inspect the dead letter.
@@ -91,7 +91,7 @@ struct Rejection {
 }
 
 #[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct LeaseExtension {
     /// Time from now until the end of the lease: the usual lease by default.
@@ -164,7 +164,7 @@ impl PulledMessage {
 }
 
 /// Takes messages from a queue. Each comes again unless it is answered within its lease.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
 ))]
@@ -182,7 +182,7 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
 }
 
 /// Takes records of a log for a group. Each comes again unless it is answered within its lease.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
 ))]
@@ -236,13 +236,13 @@ fn lend(
 }
 
 /// Acknowledges a pulled message: it is handled.
-#[cfg_attr(test, utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204))))]
+#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204))))]
 async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
     answer(&app, &caller, &token, WorkerAnswer::Ack).await
 }
 
 /// Returns a pulled message for another attempt.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204))
 ))]
 async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
@@ -251,7 +251,7 @@ async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, bod
 }
 
 /// Moves a pulled message to the dead letters.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
     responses((status = 204))
 ))]
@@ -261,7 +261,7 @@ async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, b
 }
 
 /// Extends the lease of a pulled message.
-#[cfg_attr(test, utoipa::path(
+#[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/leases/{token}/extend", request_body = Option<LeaseExtension>,
     responses((status = 204))
 ))]

@@ -21,7 +21,7 @@ pub(crate) struct Key {
 
 /// API key.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyRow {
     /// User name for Basic authentication.
     pub name: String,

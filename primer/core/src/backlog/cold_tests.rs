@@ -251,6 +251,7 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     /// Messages arrive and leave in any order, as in a cluster. The model says whether each position is leased.
     #[test]
+    #[ignore = "slow"]
     fn access_by_position_agrees_with_a_map(acts in proptest::collection::vec((change(), 0..40_u64), 0..200)) {
         let mut queue = queue(100);
         let mut letters = BTreeMap::<u64, Letter>::new();

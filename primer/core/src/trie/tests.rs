@@ -280,6 +280,7 @@ fn many_wildcard_filters_are_told_apart() {
 
 /// Hashes have 32 bits. Among this many nodes, a few have equal hashes and must not be confused.
 #[test]
+#[ignore = "slow"]
 fn nodes_with_equal_hashes_are_told_apart() {
     const PARENTS: usize = 200_000;
     const LEVELS: [&str; 3] = ["x", "y", "z"];

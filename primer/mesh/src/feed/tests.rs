@@ -156,6 +156,7 @@ fn a_replaced_deletion_takes_no_memory() {
 /// Regression: deletions were limited by their number alone, and the oldest went first. A client that cleared long
 /// topics filled the memory, and one that cleared many made the cluster forget the deletion of an API key.
 #[test]
+#[ignore = "slow"]
 fn the_deletions_of_one_table_push_out_only_their_own() {
     let mut feed = Feed::<u32>::new(origin(1, 1));
     feed.write_at(1, b"key", None, feed.stamp(1));
@@ -365,6 +366,7 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn feeds_become_equal_and_have_the_newest_values() {
     for seed in 0..3_000 {
         let (feeds, newest) = run(seed, false);
@@ -377,6 +379,7 @@ fn feeds_become_equal_and_have_the_newest_values() {
 
 /// An older value can return if its writer was away until the deletion was forgotten. Then it returns on every node.
 #[test]
+#[ignore = "slow"]
 fn feeds_become_equal_when_deletions_are_forgotten() {
     for seed in 0..3_000 {
         let (feeds, _) = run(seed, true);

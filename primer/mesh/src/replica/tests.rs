@@ -335,6 +335,7 @@ fn message_ids() -> impl Strategy<Value = MessageIdSet> {
 
 proptest! {
     #[test]
+    #[ignore = "slow"]
     fn any_reports_and_message_ids_of_a_peer_survive_the_wire_and_do_no_harm(
         steps in prop::collection::vec((0..9_usize, message_ids(), message_ids(), number(), number()), 0..20),
     ) {

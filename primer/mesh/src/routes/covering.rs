@@ -224,6 +224,7 @@ mod tests {
     proptest! {
         /// Every topic that matches a filter matches a route, also while the other nodes apply the changes one by one.
         #[test]
+        #[ignore = "slow"]
         fn no_message_is_missed(
             steps in prop::collection::vec((any::<bool>(), r"(\$s|[ab]|\+)(/([a-f]|\+)){0,3}(/#)?"), 1..60),
             topics in prop::collection::vec(r"(\$s|[ab])(/[a-f]){0,4}", 20),

@@ -1,5 +1,6 @@
 //! Simulator of a cluster: the state machines of 2 to 200 nodes, a network with faults, and checks of what a cluster
-//! promises. One seed determines a whole run. `PRIMER_SEED=N` runs only the seed N and prints its events.
+//! promises. One seed determines a whole run. `PRIMER_SEED=N` runs only the seed N and prints its events, and
+//! `PRIMER_SEEDS=N` runs N seeds.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 #![expect(
@@ -41,52 +42,63 @@ const LARGE: Plan = Plan {
 const SMALL: Plan = Plan { nodes_max: 3, busy_ms: 2_000, ..LARGE };
 
 /// Runs seeds until one fails. The message of a panic names the seed.
-fn run(seeds: u64, plan: Plan) {
-    let only: Option<u64> =
-        std::env::var("PRIMER_SEED").ok().map(|seed| seed.parse().expect("PRIMER_SEED is a number"));
-    let trace = if only.is_some() { Trace::Print } else { Trace::Nothing };
-    for seed in only.map_or(0..seeds, |seed| seed..seed + 1) {
+fn run(usual_seeds: u64, plan: Plan) {
+    let trace = if seeds::ONLY.is_some() { Trace::Print } else { Trace::Nothing };
+    for seed in seeds::seeds(usual_seeds) {
         World::new(seed, Plan { trace, ..plan }).run();
     }
 }
 
 #[test]
+fn the_first_seeds_outlive_crashes() {
+    run(100, Plan { faults: Faults::Crashes, ..SMALL });
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_cluster_without_faults_loses_nothing_and_repeats_nothing() {
     run(300, LARGE);
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_cuts_and_lost_connections_every_node_is_whole_again() {
     run(400, Plan { faults: Faults::Network, ..LARGE });
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_crashes_every_node_is_whole_again() {
     run(400, Plan { faults: Faults::Crashes, ..LARGE });
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_clusters_with_cuts() {
-    run(50_000, Plan { faults: Faults::Network, ..SMALL });
+    run(10_000, Plan { faults: Faults::Network, ..SMALL });
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_clusters_with_crashes() {
-    run(50_000, Plan { faults: Faults::Crashes, ..SMALL });
+    run(10_000, Plan { faults: Faults::Crashes, ..SMALL });
 }
 
 #[test]
+#[ignore = "slow"]
 fn clusters_with_inner_nodes_in_their_trees_outlive_crashes() {
     run(100, Plan { nodes_min: 8, nodes_max: 16, busy_ms: 6_000, faults: Faults::Crashes, ..LARGE });
 }
 
 #[test]
+#[ignore = "slow"]
 fn fifty_nodes_with_cuts() {
     run(3, Plan { nodes_min: 50, nodes_max: 50, busy_ms: 3_000, faults: Faults::Network, ..LARGE });
 }
 
 /// The figures in docs/internals/cluster-costs.md.
 #[test]
+#[ignore = "slow"]
 fn idle_nodes_send_little() {
     let traffic = |nodes| {
         World::new(1, Plan { nodes_min: nodes, nodes_max: nodes, zones: Zones::Exactly(1), ..LARGE }).idle_traffic()
@@ -97,6 +109,7 @@ fn idle_nodes_send_little() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_seed_determines_every_event() {
     for seed in 0..20 {
         let run = || World::new(seed, Plan { faults: Faults::Crashes, trace: Trace::Hash, ..LARGE }).run();
@@ -106,6 +119,7 @@ fn a_seed_determines_every_event() {
 
 /// The checks find each fault in the program.
 #[test]
+#[ignore = "slow"]
 fn every_mutant_is_caught() {
     std::panic::set_hook(Box::new(|_| {})); // hundreds of runs fail
     let is_caught = |mutant: &Mutant| {

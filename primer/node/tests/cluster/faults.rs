@@ -109,6 +109,7 @@ async fn run(seed: u64) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn failing_disks_and_dying_nodes_lose_nothing() {
     let runs: JoinSet<usize> = (seed(0)..seed(0) + 12).map(run).collect();
     let acknowledged: usize = runs.join_all().await.into_iter().sum();

@@ -117,6 +117,7 @@ async fn saved_rows_and_deletions_survive_a_restart() {
 /// With `Sync::Each`, the store would give each new row a commit of its own. With `Sync::Never`, a saving would count
 /// as durable at once.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_crash_anywhere_leaves_one_whole_saving() {
     for sync in [Sync::Never, Sync::Group, Sync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
@@ -213,6 +214,7 @@ async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
 
 /// Writes twice the disk budget. Each segment keeps some rows that never change, so the store has to move them.
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_rewrites_do_not_grow_the_files() {
     let process = Process::on(SimDisk::new()).await;
     let mut random = Random(seed(2));
@@ -230,6 +232,7 @@ async fn many_rewrites_do_not_grow_the_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_nodes_converge() {
     let listeners = Listeners::default();
     let one = Process::on(SimDisk::new()).await;

@@ -469,6 +469,7 @@ fn the_farewell_is_over_when_the_answer_to_the_last_pingreq_is_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_odd_broker_is_an_error_and_never_a_panic() {
     let stamp = Stamp { run: RUN, publisher: 0, sequence: 0, due_ns: 0 }.to_bytes();
     let publish = publish_bytes(Version::V311, QoS::AtMostOnce, &stamp);

@@ -79,6 +79,7 @@ fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
 /// Regression: a leader with a bad card refused the messages for its sessions, so that the publishers at all nodes were
 /// refused, and its connected clients got nothing.
 #[test]
+#[ignore = "slow"]
 fn the_sessions_of_a_node_with_a_bad_card_go_on() {
     each(&[2, 3], |world, error| {
         let mut present = [1, 2].map(|qos| world.connect(SICK, persistent(&format!("{qos}")), &[("n/1", qos)]));
@@ -108,6 +109,7 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
 
 /// A message that a node has only in memory is no copy, and must not count as done after the node's restart.
 #[test]
+#[ignore = "slow"]
 fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
     each(&[2, 3], |world, error| {
         let silent = world.connect(SICK, persistent("meter"), &[("n/1", 1)]);
@@ -128,6 +130,7 @@ fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
 /// Regression: a node with a bad card cannot stand in for a silent follower. It refused the messages for its members of
 /// a share group, and the publishers of other nodes were refused although the group had further members.
 #[test]
+#[ignore = "slow"]
 fn a_message_that_a_bad_card_has_refused_goes_to_another_member_of_the_group() {
     each(&[4], |world, error| {
         let filter = [("$share/g/n/1", 1)];
@@ -196,6 +199,7 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
 
 /// Regression: the will waited in memory for the card, and ended when the operator pulled the plug to change the card.
 #[test]
+#[ignore = "slow"]
 fn a_will_that_a_bad_card_has_refused_outlives_its_node() {
     each(&[2, 3], |world, error| {
         let will = Will::new("n/1", b"dead").qos(1);

@@ -131,6 +131,7 @@ fn restart(world: &mut World, at: usize) {
 /// Regression: the client held an identifier of the other side, and its present leader restarted. That leader began
 /// with the same identifier, so the client took the new message for a repetition, and dropped it (decision 0051).
 #[test]
+#[ignore = "slow"]
 fn a_leader_never_uses_a_packet_identifier_of_a_former_leader_that_is_out_of_reach() {
     for (nodes, former, present) in [(2, 0, 1), (2, 1, 0), (3, 2, 1)] {
         let (mut world, _at_the_first_node) = start(nodes);
@@ -169,6 +170,7 @@ fn a_leader_does_not_reuse_a_packet_identifier_that_a_lost_follower_may_resume()
 /// Regression: a leader that had gone back to an older image took its exchanges from the first node that told any. That
 /// was a former follower, whose exchanges then replaced the later ones of the present follower.
 #[test]
+#[ignore = "slow"]
 fn a_leader_on_an_old_image_takes_the_latest_exchanges_that_any_node_has() {
     for (former_follower, present_follower) in [(1, 2), (2, 1)] {
         let (mut world, mut meter) = start(3);
@@ -216,6 +218,7 @@ fn keep_busy(world: &mut World, lamp: &mut Connection) {
 /// Regression: the leader had stored that the message was gone, and not yet that it was done. The follower had stored
 /// the exchange, and not yet the message. As the next leader, it waited for ever for a message that nobody had.
 #[test]
+#[ignore = "slow"]
 fn a_follower_that_knows_an_exchange_without_its_message_sends_the_pubrel_after_a_power_cut_of_all() {
     for (origin, follower, steps) in (1..=5).flat_map(|steps| [(1, 2, steps), (2, 1, steps)]) {
         let (mut world, mut meter) = start(3);

@@ -11,6 +11,7 @@ fn candidate(world: &World, at: usize) -> Consumer {
 /// Regression: a node that restarted took itself for elected until it had heard about the queue. Its bridge connected
 /// for a moment, and the remote closed the connection of the real bridge, which then paused for up to a minute.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_restarts_is_not_elected_beside_another_one() {
     for nodes in [2, 3] {
         let mut world = World::start(0, nodes);

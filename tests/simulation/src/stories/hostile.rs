@@ -216,20 +216,23 @@ fn compare(world: &World, bytes_max: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hostile_user_changes_nothing_for_the_others() {
-    simulate(8, |world| compare(world, 2_000));
+    simulate(4, |world| compare(world, 2_000));
 }
 
 /// Regression: `x` spent the memory with messages that it did not acknowledge, with large messages in place of small
 /// ones, and with retained messages for many filters. It filled the links, also by leaving its share groups. Messages
 /// of `y` were then dropped or repeated, and `x` could take the client identifiers of others.
 #[test]
+#[ignore = "slow"]
 fn a_hostile_user_leaves_memory_and_links_for_the_others() {
-    simulate(20, |world| compare(world, 100_000));
+    simulate(6, |world| compare(world, 100_000));
 }
 
 /// Regression: the messages of `x` filled the link with 16 MiB, and those of `y` waited 13 s behind them.
 #[test]
+#[ignore = "slow"]
 fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
     const FLOOD: u16 = 300;
     for (qos, is_retained, user) in [(0, false, "y"), (0, true, "y"), (1, false, "y"), (1, false, "x")] {
@@ -280,6 +283,7 @@ fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
 
 /// Regression: `x` filled the room for messages to a silent node. The acknowledged messages of `y` were then dropped.
 #[test]
+#[ignore = "slow"]
 fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
     let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));

@@ -8,6 +8,7 @@ use crate::world::{SECOND, World, request};
 /// Regression: a node left before it had heard who keeps the token of a new queue. It took the token itself, and kept
 /// messages that the other node dispatched as well.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_leaves_keeps_no_at_most_once_message_of_a_new_queue() {
     for seed in 0..40 {
         let mut world = World::start(seed, 2);

@@ -55,6 +55,7 @@ fn pauses_s(world: &mut World, at: usize) -> Vec<f64> {
 
 /// Regression: the replacement of the only voter needed `promote --accept-loss`, although nothing was lost.
 #[test]
+#[ignore = "slow"]
 fn either_of_two_boxes_is_replaced_without_a_command() {
     for dead in [0, 1] {
         let world = &mut two_nodes_with_a_log();
@@ -73,6 +74,7 @@ fn either_of_two_boxes_is_replaced_without_a_command() {
 
 /// Regression: the replacement learnt of its predecessor and forgot it at once, and the other box never heard of that.
 #[test]
+#[ignore = "slow"]
 fn a_replacement_can_start_before_the_other_box() {
     let world = &mut two_nodes_with_a_log();
     append(world, 0, 1..=10);
@@ -93,6 +95,7 @@ fn a_replacement_can_start_before_the_other_box() {
 /// Regression: the head had not stored the watermark of its last record. After a power cut of both boxes it could not
 /// ask the other one, and its readers missed an acknowledged record.
 #[test]
+#[ignore = "slow"]
 fn a_box_that_returns_alone_shows_its_last_record() {
     for dead in [0, 1] {
         let world = &mut two_nodes_with_a_log();
@@ -122,6 +125,7 @@ fn a_box_that_returns_alone_shows_its_last_record() {
 
 /// Regression: the chain had gone on without a full disk. When the voter died, readers there got nothing new.
 #[test]
+#[ignore = "slow"]
 fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
     for sick in [0, 1] {
         let world = &mut two_nodes_with_a_log();
@@ -144,6 +148,7 @@ fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
 
 /// Regression: all records of an outage had the time of the first node's return.
 #[test]
+#[ignore = "slow"]
 fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
     for dead in [0, 1] {
         let world = &mut two_nodes_with_a_log();
@@ -163,6 +168,7 @@ fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
 
 /// Regression: a frozen head found a request in its socket, and gave the record the time at which it woke up.
 #[test]
+#[ignore = "slow"]
 fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
     for seed in 0..4 {
         let world = &mut World::start_with(seed, 2, [Workload::Log].into(), Observers::default());
@@ -181,6 +187,7 @@ fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
 
 /// Regression: a log acknowledged records with one copy, whatever `cluster.short` said.
 #[test]
+#[ignore = "slow"]
 fn a_log_with_too_few_copies_obeys_short() {
     const QUOTA_EXCEEDED: u8 = 0x97;
     // The voter goes on with a chain of one, and the other node with its outbox.
@@ -259,6 +266,7 @@ pub(super) fn voter(world: &World) -> usize {
 
 /// Regression: readers and groups got nothing new until the first of two boxes was back.
 #[test]
+#[ignore = "slow"]
 fn readers_and_groups_go_on_without_the_first_box_and_get_nothing_twice() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
         let world = &mut two_nodes_with_a_log();
@@ -359,6 +367,7 @@ fn a_group_that_begins_and_leaves_without_the_first_box_keeps_its_position() {
 
 /// Regression: the two replicas had different records under the same offsets for good, and no alarm said so.
 #[test]
+#[ignore = "slow"]
 fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
     // With fewer and with more records than the image has missed.
     for (last, restarts) in [(25, 0), (70, 0), (70, 2)] {
@@ -399,6 +408,7 @@ fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
 
 /// Regression: the reader kept its offset from the history that had lost, and never got the records below it.
 #[test]
+#[ignore = "slow"]
 fn a_reader_that_is_away_while_two_histories_merge_gets_both() {
     for returns_at in [0, 1] {
         let world = &mut two_nodes_with_a_log();

@@ -61,6 +61,7 @@ fn merge_slowly(world: &mut World) {
 /// Regression: in another zone, a message came before its row. The first value of each topic was then sent twice. If
 /// the row was late, subscribers got the old value again after the new one.
 #[test]
+#[ignore = "slow"]
 fn a_retained_message_does_not_overtake_its_row() {
     // One of the two nodes of the far zone gets its rows through the other.
     for at in [1, 3] {
@@ -84,6 +85,7 @@ fn a_retained_message_does_not_overtake_its_row() {
 
 /// Regression: the subscriber's node did not know the command yet, and took its deletion for a needless one.
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
     for (at, qos) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
         let world = &mut World::start(TWO_ZONES, 4);
@@ -104,6 +106,7 @@ fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
 
 /// Regression: the store said `closed`, and subscribers got the losing `open` last. At QoS 0 they never got `closed`.
 #[test]
+#[ignore = "slow"]
 fn each_kind_of_subscriber_ends_with_the_retained_value() {
     for (winner, publisher_qos) in [("closed", 1), ("closed", 0), ("", 1)] {
         let world = &mut World::start(0, 2);
@@ -144,6 +147,7 @@ fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
 
 /// Regression: the row of a retained message arrived, and its node died before the message itself had crossed the link.
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies() {
     let mut last_values = BTreeSet::new();
     for steps in (0..SECOND).step_by(10) {
@@ -220,6 +224,7 @@ fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
 
 /// Regression: the box went on from the time of its power cut, so its later value lost against one from its absence.
 #[test]
+#[ignore = "slow"]
 fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value() {
     for is_clock_set_in_cut in [false, true] {
         let world = &mut World::start(0, 2);
@@ -277,6 +282,7 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
 
 /// Regression: the box ended idle groups with their messages, and removed the bans of the others.
 #[test]
+#[ignore = "slow"]
 fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
     const DAY_S: u64 = 24 * 3600;
     let world = &mut World::start_with(0, 2, [Workload::Devices].into(), Observers::default());
@@ -303,6 +309,7 @@ fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
 
 /// Regression: the box dated the will by its start, and the will beat what the device had said elsewhere since.
 #[test]
+#[ignore = "slow"]
 fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
     for has_battery in [true, false] {
         let world = &mut World::start(0, 2);
@@ -349,6 +356,7 @@ fn a_new_subscriber_gets_a_fresh_retained_value_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
     let world = &mut World::start(0, 2);
     world.connect(1, persistent("panel"), &[("valve", 1)]).send(&wire::disconnect());
@@ -364,6 +372,7 @@ fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_without_a_conflict_repeats_nothing() {
     let world = &mut World::start(0, 2);
     let subscribers = [clean("clean"), persistent("persistent")].map(|one| world.connect(1, one, &[("valve", 1)]));
@@ -396,6 +405,7 @@ fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
 
 /// Regression: a will was withdrawn only if it arrived within 2 s of the reunion, at a node with a sound disk.
 #[test]
+#[ignore = "slow"]
 fn a_connected_device_is_online_after_a_slow_merge() {
     for fault in [None, Some(FULL)] {
         let world = &mut World::start(0, 2);
@@ -414,6 +424,7 @@ fn a_connected_device_is_online_after_a_slow_merge() {
 
 /// Regression: the full disk still had the will of the first cut, so that the second one seemed to replace nothing.
 #[test]
+#[ignore = "slow"]
 fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
     let world = &mut World::start(0, 2);
     let mut device = world.connect(0, clean("pump").will(Will::new("status", b"offline").retain()), &[]);
@@ -436,6 +447,7 @@ fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
 
 /// Regression: the far side ended the session after its 5 s, and dropped the messages that it had acknowledged.
 #[test]
+#[ignore = "slow"]
 fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
     for first_node in [0, 1] {
         let world = &mut World::start(0, 2);
@@ -530,6 +542,7 @@ fn numbers_of(payloads: &[String]) -> Vec<u16> {
 
 /// Regression: a second cut during the fetch gave the order 0-119, 500-509, 120-499.
 #[test]
+#[ignore = "slow"]
 fn a_publisher_stays_in_order_over_an_interrupted_merge() {
     for does_restart in [false, true] {
         let (mut world, mut subscriber, mut got) = interrupted_merge();
@@ -550,6 +563,7 @@ fn a_publisher_stays_in_order_over_an_interrupted_merge() {
 
 /// Regression: the restarted node restored the waiting messages as part of its queue, and sent them at once.
 #[test]
+#[ignore = "slow"]
 fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge() {
     let (mut world, _, mut got) = interrupted_merge();
     let world = &mut world;
@@ -567,6 +581,7 @@ fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge(
 
 /// Regression: the leader had taken later messages first, and could sort them only with two more copies elsewhere.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
     let world = &mut World::start(0, 2);
     drop(world.connect(1, persistent("historian"), &[("meter", 1)]));
@@ -586,6 +601,7 @@ fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
     let (mut world, mut subscriber, _) = interrupted_merge();
     world.cut_power(0);
@@ -597,6 +613,7 @@ fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
 /// overtook them. After the cut the node asked for them, before the other node counted it as steady. The answer was
 /// dropped, and the client got nothing for 30 s.
 #[test]
+#[ignore = "slow"]
 fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
     for (awake, cut) in (1..=4).flat_map(|awake| [150, 157, 164].map(|cut| (awake, cut))) {
         let world = &mut World::start(0, 2);

@@ -63,6 +63,7 @@ fn leave_second_box_behind(world: &mut World, first: usize) {
 
 /// Regression: `primer log follow` passed over the records of a box that was off for half a minute, and never got them.
 #[test]
+#[ignore = "slow"]
 fn the_command_that_follows_a_log_gets_the_records_of_a_box_that_returns() {
     let world = &mut two_nodes_with_a_log();
     let first = voter(world);
@@ -90,6 +91,7 @@ fn the_command_that_follows_a_log_gets_the_records_of_a_box_that_returns() {
 /// Regression: the second box had not fetched the last records when the first one went back to an image. The new
 /// records of that box filled the hole, and a group that had had the real ones never got them.
 #[test]
+#[ignore = "slow"]
 fn records_of_an_old_image_do_not_take_the_offsets_of_records_that_are_lost() {
     let world = &mut two_nodes_with_a_log();
     let first = voter(world);
@@ -160,6 +162,7 @@ fn a_box_joins_the_chain_as_soon_as_its_link_is_free() {
 /// Regression: the first box died before the second one had fetched the records of a cut. Readers and groups there
 /// waited for these records for ever, and got nothing new.
 #[test]
+#[ignore = "slow"]
 fn readers_and_groups_do_not_wait_for_ever_for_records_that_only_a_dead_box_has() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
         let world = &mut two_nodes_with_a_log();
@@ -179,6 +182,7 @@ fn readers_and_groups_do_not_wait_for_ever_for_records_that_only_a_dead_box_has(
 /// Regression: the record was in the tail of the surviving head, and in its outbox. A reader got it a second time when
 /// the log was back, after newer records.
 #[test]
+#[ignore = "slow"]
 fn a_record_that_is_under_way_when_the_first_box_dies_comes_once() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
         let world = &mut two_nodes_with_a_log();

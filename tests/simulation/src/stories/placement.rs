@@ -81,6 +81,7 @@ fn messages_at(world: &World, nodes: &[usize]) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
     let world = &mut five_nodes(Definition::default());
     for at in world.all() {
@@ -95,6 +96,7 @@ fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_holders_are_in_two_zones() {
     for seed in [3, 7, 11, 15] {
         let (holders, _) = holders_and_others(&cluster_with(seed, 6, Definition::default()));
@@ -148,6 +150,7 @@ fn a_page_of_large_messages_comes_in_parts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_without_the_messages_deletes_them_and_starts_a_group_behind_them() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -183,6 +186,7 @@ fn a_full_queue_refuses_at_every_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_repeated_publish_at_a_node_without_the_first_one_counts_once() {
     let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(60), ..Definition::default() });
     let (_, others) = holders_and_others(world);
@@ -201,6 +205,7 @@ fn a_repeated_publish_at_a_node_without_the_first_one_counts_once() {
 
 /// The stand-in gets the messages twice. It must not take them for duplicates of those that it has given away.
 #[test]
+#[ignore = "slow"]
 fn another_node_stands_in_for_a_dead_holder_until_that_returns() {
     let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() });
     let (holders, others) = holders_and_others(world);
@@ -224,6 +229,7 @@ fn another_node_stands_in_for_a_dead_holder_until_that_returns() {
 
 /// The only other copy of these messages is in the memory of the returning holder, until it is asked to store them.
 #[test]
+#[ignore = "slow"]
 fn a_stand_in_keeps_its_copies_while_the_disk_of_a_holder_hangs() {
     let world = &mut five_nodes(Definition::default());
     let (holders, _) = holders_and_others(world);
@@ -240,6 +246,7 @@ fn a_stand_in_keeps_its_copies_while_the_disk_of_a_holder_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -259,6 +266,7 @@ fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
     let world = &mut World::start_with(0, 3, [].into(), Observers::default());
     let names = || (0..40).map(|number| format!("q{number}"));
@@ -287,6 +295,7 @@ fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
     let world = &mut five_nodes(Definition { short: Some(UnderReplicated::Reject), ..Definition::default() });
     let (holders, _) = holders_and_others(world);
@@ -327,6 +336,7 @@ fn a_move_whose_leader_falls_silent_says_so() {
 
 /// Regression: bridges and rules deleted a former queue that looked empty, and its holders lost the group.
 #[test]
+#[ignore = "slow"]
 fn a_queue_is_not_taken_for_empty_after_a_start_or_without_its_holders() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -344,6 +354,7 @@ fn a_queue_is_not_taken_for_empty_after_a_start_or_without_its_holders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_purge_without_any_holder_is_an_error() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -356,6 +367,7 @@ fn a_purge_without_any_holder_is_an_error() {
 
 /// Regression: the purge was refused, and a node without a copy showed an empty queue.
 #[test]
+#[ignore = "slow"]
 fn a_queue_that_has_outlived_both_holders_is_browsed_and_purged() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -372,6 +384,7 @@ fn a_queue_that_has_outlived_both_holders_is_browsed_and_purged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -390,6 +403,7 @@ fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
 
 /// Regression: the drain ended as soon as the other holder had confirmed, which then had the only copy.
 #[test]
+#[ignore = "slow"]
 fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
@@ -403,6 +417,7 @@ fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
 
 /// Regression: a worker with a large window held its whole backlog, and so seemed to keep up.
 #[test]
+#[ignore = "slow"]
 fn a_worker_that_falls_behind_is_an_alarm_at_every_node() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);

@@ -23,6 +23,7 @@ fn restart(world: &mut World, load: &mut Load, at: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rolling_restarts_under_load_lose_nothing() {
     simulate(6, |world| {
         let mut load = Load::begin(world);

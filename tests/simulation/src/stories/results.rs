@@ -87,6 +87,7 @@ impl Outage {
 
 /// Regression: the other node deleted the jobs before it had their results, and the leader's death lost both.
 #[test]
+#[ignore = "slow"]
 fn a_node_keeps_finished_jobs_while_it_lacks_their_results() {
     for keeper in KEEPERS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(0), JOB_COUNT);
@@ -94,6 +95,7 @@ fn a_node_keeps_finished_jobs_while_it_lacks_their_results() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_lets_finished_jobs_go_once_it_has_their_results() {
     for keeper in KEEPERS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(40), 0);
@@ -102,12 +104,14 @@ fn a_node_lets_finished_jobs_go_once_it_has_their_results() {
 
 /// The backlog takes longer than 100 seconds.
 #[test]
+#[ignore = "slow"]
 fn a_node_keeps_finished_jobs_for_a_minute_at_most() {
     assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(50), JOB_COUNT);
     assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(70), 0);
 }
 
 #[test]
+#[ignore = "slow"]
 fn finished_jobs_do_not_fill_the_queue_at_the_other_node() {
     let mut outage = Outage::new(bind_queue, THIN_BYTES);
     for round in 1..=5 {

@@ -26,6 +26,7 @@ fn replay_seed(seed: u64) {
 
 /// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
 #[test]
+#[ignore = "slow"]
 fn a_group_waits_for_the_records_of_a_node_that_returns_from_an_old_image() {
     let faults = [
         (Fault::SyncFails, 0, 900..974),
@@ -39,6 +40,7 @@ fn a_group_waits_for_the_records_of_a_node_that_returns_from_an_old_image() {
 /// The node with the full disk handed the wills of the far side to a third node at once, which took the clients for
 /// dead.
 #[test]
+#[ignore = "slow"]
 fn refused_wills_from_a_cut_wait_until_the_rows_have_merged() {
     let faults = [
         (Fault::BootsWith(WrongTime::MonthAhead), 0, 900..956),
@@ -51,6 +53,7 @@ fn refused_wills_from_a_cut_wait_until_the_rows_have_merged() {
 
 /// The will was in the outbox of the log, on one disk, when the other node was told that it was published.
 #[test]
+#[ignore = "slow"]
 fn a_will_stays_in_its_row_until_the_log_has_it() {
     let faults = [(Fault::OldImage, 1, 900..1386), (Fault::JumpsTo(WrongTime::Year1970), 1, 1350..1426)];
     replay(129_755, 2, &[Workload::Log, Workload::Wills], &faults);
@@ -59,6 +62,7 @@ fn a_will_stays_in_its_row_until_the_log_has_it() {
 /// The other replica had a hole where the histories had parted. New records filled the place of the real ones, which
 /// the reader had passed.
 #[test]
+#[ignore = "slow"]
 fn records_from_an_old_image_do_not_fill_a_hole_of_the_real_history() {
     let faults = [
         (Fault::Sleep, 0, 900..2108),
@@ -71,6 +75,7 @@ fn records_from_an_old_image_do_not_fill_a_hole_of_the_real_history() {
 
 /// The head had many requests of the outbox in its uncommitted tail, and readers got the later ones from there first.
 #[test]
+#[ignore = "slow"]
 fn provisional_records_keep_their_order_over_two_restarts_of_the_head() {
     let faults = [
         (Fault::NeverReturns, 1, 900..992),
@@ -82,6 +87,7 @@ fn provisional_records_keep_their_order_over_two_restarts_of_the_head() {
 
 /// The node with the missing messages returned just before the end of the search, which then gave the messages up.
 #[test]
+#[ignore = "slow"]
 fn a_search_asks_a_node_that_returns_at_its_end() {
     let faults =
         [(Fault::NeverReturns, 2, 900..983), (Fault::Sleep, 0, 1500..1683), (Fault::LargePacketsLost, 0, 1650..1831)];
@@ -91,6 +97,7 @@ fn a_search_asks_a_node_that_returns_at_its_end() {
 
 /// Only the far side knew the subscription. The UNSUBSCRIBE was confirmed from memory, and a restart undid it.
 #[test]
+#[ignore = "slow"]
 fn a_failed_disk_in_a_cut_confirms_no_unsubscribe() {
     let faults =
         [(Fault::DiskReadOnly, 0, 1693..2135), (Fault::Kill, 0, 2134..2231), (Fault::LargePacketsLost, 0, 850..2827)];
@@ -100,6 +107,7 @@ fn a_failed_disk_in_a_cut_confirms_no_unsubscribe() {
 
 /// The connection outlived a short cut. The status said `connected` while a subscription of that time was on its way.
 #[test]
+#[ignore = "slow"]
 fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
     let faults = [
         (Fault::BootsWith(WrongTime::MonthAhead), 1, 1042..1119),
@@ -112,6 +120,7 @@ fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
 
 /// The clock was set while the start waited for the disk. The node told the new time, and its rows had the old one.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
     let faults = [
         (Fault::Blackout, 0, 900..2077),
@@ -123,6 +132,7 @@ fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
 
 /// The start set a sound file aside, and the node counted as a new disk. With it, two of three voters were gone.
 #[test]
+#[ignore = "slow"]
 fn one_failed_sync_at_a_start_costs_no_vote() {
     let faults =
         [(Fault::NeverReturns, 0, 1787..1848), (Fault::PowerCut, 1, 2903..3101), (Fault::SyncFails, 1, 3006..3163)];
@@ -131,6 +141,7 @@ fn one_failed_sync_at_a_start_costs_no_vote() {
 
 /// A former head took a record at an offset that a reader had passed in the lost history, and then took the vote.
 #[test]
+#[ignore = "slow"]
 fn a_restarted_head_takes_no_record_before_it_has_heard_its_chain() {
     let faults = [(Fault::DiskSmall(3), 0, 900..2276), (Fault::OldImage, 1, 1806..1903), (Fault::Kill, 0, 2265..2319)];
     replay(149_371, 2, &[Workload::Sessions, Workload::BriefSession, Workload::Log, Workload::Rule], &faults);
@@ -138,6 +149,7 @@ fn a_restarted_head_takes_no_record_before_it_has_heard_its_chain() {
 
 /// Only the follower had stored an open exchange. It forgot that when it heard of the client's next connection.
 #[test]
+#[ignore = "slow"]
 fn a_follower_reports_the_exchanges_that_a_leader_has_lost() {
     let faults = [(Fault::DiskFull, 0, 900..1372), (Fault::PowerCut, 0, 1336..1393), (Fault::PowerCut, 1, 1377..1980)];
     replay(148_687, 2, &[Workload::Sessions, Workload::Queues], &faults);
@@ -145,6 +157,7 @@ fn a_follower_reports_the_exchanges_that_a_leader_has_lost() {
 
 /// The disk had no room for the messages of two wills, but took their removal. The next restart ended them.
 #[test]
+#[ignore = "slow"]
 fn a_refused_will_stays_in_the_store() {
     let faults = [(Fault::Kill, 0, 900..2334), (Fault::DiskSmall(5), 0, 2315..2730), (Fault::Kill, 0, 3059..3115)];
     replay(149_708, 1, &[Workload::Log, Workload::Rule, Workload::Bridge, Workload::Wills, Workload::Devices], &faults);
@@ -152,6 +165,7 @@ fn a_refused_will_stays_in_the_store() {
 
 /// The node with the failed disk took the wills of the other node out of their rows, and lost them with its power.
 #[test]
+#[ignore = "slow"]
 fn a_refused_will_stays_in_its_row() {
     let faults = [(Fault::Kill, 1, 1930..2399), (Fault::Blackout, 1, 2600..2655), (Fault::DiskReadOnly, 0, 850..3539)];
     replay(1_002_920, 2, &[Workload::Bridge, Workload::Wills], &faults);
@@ -159,6 +173,7 @@ fn a_refused_will_stays_in_its_row() {
 
 /// The dead node had numbered jobs for a member that it could not store. Later jobs waited ten minutes for these.
 #[test]
+#[ignore = "slow"]
 fn the_jobs_of_a_share_group_do_not_wait_for_a_dead_node() {
     let faults = [
         (Fault::ThinLinks(SLOW_BYTES), 1, 1607..1805),
@@ -171,6 +186,7 @@ fn the_jobs_of_a_share_group_do_not_wait_for_a_dead_node() {
 
 /// The node went on from a time before its last stored row. Its first write passed for a stored one.
 #[test]
+#[ignore = "slow"]
 fn the_first_write_after_a_start_is_later_than_the_stored_rows() {
     let faults = [
         (Fault::Isolation, 1, 900..1299),
@@ -184,6 +200,7 @@ fn the_first_write_after_a_start_is_later_than_the_stored_rows() {
 
 /// The node with the members fell silent. The wills came back to their node, whose disk had become full meanwhile.
 #[test]
+#[ignore = "slow"]
 fn a_will_that_comes_back_to_a_full_disk_is_published_again() {
     let faults = [(Fault::Isolation, 0, 900..971), (Fault::DiskFull, 0, 934..999), (Fault::PowerCut, 1, 968..1054)];
     replay(1_006_315, 2, &[Workload::Sessions, Workload::Log, Workload::Wills], &faults);
@@ -191,6 +208,7 @@ fn a_will_that_comes_back_to_a_full_disk_is_published_again() {
 
 /// The node woke up, and took its client back after 1.5 s. The thin link brought that after the session had expired.
 #[test]
+#[ignore = "slow"]
 fn a_session_outlives_its_expiry_until_a_node_that_wakes_up_has_taken_it_back() {
     let faults =
         [(Fault::Sleep, 0, 1671..3082), (Fault::Sleep, 0, 3231..3716), (Fault::ThinLinks(SLOW_BYTES), 0, 3735..4123)];
@@ -199,6 +217,7 @@ fn a_session_outlives_its_expiry_until_a_node_that_wakes_up_has_taken_it_back() 
 
 /// The leader with the failed disk cancelled a fetch when its client reconnected, and gave the messages up.
 #[test]
+#[ignore = "slow"]
 fn a_fetch_outlives_a_reconnect_at_a_failed_disk() {
     let faults = [
         (Fault::Isolation, 1, 900..1396),
@@ -211,6 +230,7 @@ fn a_fetch_outlives_a_reconnect_at_a_failed_disk() {
 
 /// A refused message replaced an acknowledged deletion in the store. After a restart, an older message came back.
 #[test]
+#[ignore = "slow"]
 fn a_deletion_stays_stored_behind_a_refused_message() {
     let boot = Fault::BootsWith(WrongTime::Year1970);
     let faults = [
@@ -224,6 +244,7 @@ fn a_deletion_stays_stored_behind_a_refused_message() {
 
 /// The node went back to an old image, took the session over again, and chose the same packet identifiers as before.
 #[test]
+#[ignore = "slow"]
 fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
     let faults =
         [(Fault::OldImage, 1, 1918..2403), (Fault::LargePacketsLost, 2, 2303..2363), (Fault::Sleep, 2, 2341..2731)];
@@ -232,6 +253,7 @@ fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
 
 /// Two other nodes held what node 2 had taken in the first split. The second split left it with the client alone.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
     let faults = [(Fault::Split, 2, 900..2179), (Fault::ThinLinks(1250), 2, 2179..2429), (Fault::Split, 1, 2379..2593)];
     replay(187_046, 4, &[Workload::Sessions, Workload::Bulk], &faults);
@@ -240,18 +262,21 @@ fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
 /// The client changed sides before its PUBREL. Its former leader died, and the follower forgot the exchange in the
 /// merge.
 #[test]
+#[ignore = "slow"]
 fn a_follower_reports_the_exchanges_of_a_leader_that_has_died_in_a_cut() {
     replay_seed(200_470);
 }
 
 /// The will went to another node, and overtook the row that had released it on its way through a third one.
 #[test]
+#[ignore = "slow"]
 fn a_refused_will_does_not_overtake_its_row() {
     replay_seed(200_383);
 }
 
 /// A value reached a node that had slept, before any row of its topic. The only row that followed was the deletion.
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
     let faults = [(Fault::Sleep, 4, 900..1084), (Fault::Sleep, 4, 1058..2343), (Fault::Kill, 3, 2329..2384)];
     replay(207_983, 6, &[Workload::Retained], &faults);
@@ -259,18 +284,21 @@ fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
 
 /// Both disks had refused the will, so it waited at its node and at the successor. Each left it to the other.
 #[test]
+#[ignore = "slow"]
 fn a_will_that_waits_at_two_nodes_is_published_by_one() {
     replay_seed(213_143);
 }
 
 /// The node had heard the others, and not their rows. The stored will of a client that had moved on got a new stamp.
 #[test]
+#[ignore = "slow"]
 fn a_will_from_an_old_image_loses_against_rows_that_are_still_on_their_way() {
     replay_seed(225_570);
 }
 
 /// The will was in the outbox of the log when that disk failed, and the other nodes were told that it was published.
 #[test]
+#[ignore = "slow"]
 fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
     replay_seed(226_486);
 }
@@ -278,6 +306,7 @@ fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
 /// The head had never been silent for long, but its link was too thin. The second box therefore did not wait to rejoin
 /// the chain, and emptied its outbox into the first box, whose disk then went back.
 #[test]
+#[ignore = "slow"]
 fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
     replay_seed(228_868);
 }
@@ -285,6 +314,7 @@ fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
 /// In a merge, the deletion of a retained value arrived as a message before its row. A client that subscribed in
 /// between got the old value and kept it, because the other subscribers already had the new one.
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_between_a_deletion_and_its_row_gets_the_deletion() {
     replay_seed(234_248);
 }
@@ -292,6 +322,7 @@ fn a_subscriber_between_a_deletion_and_its_row_gets_the_deletion() {
 /// After a cut on a thin link, a rule finished messages whose results had one copy. The other box was told, and deleted
 /// the messages also from the old image to which the first box then went back.
 #[test]
+#[ignore = "slow"]
 fn a_message_outlives_its_rule_until_the_result_has_its_copies() {
     replay_seed(231_784);
 }
@@ -299,6 +330,7 @@ fn a_message_outlives_its_rule_until_the_result_has_its_copies() {
 /// The link from the rule's node to the holder of its results had stuck, and the link to the holder of its inputs had
 /// not. Nobody had a backlog, so the ends of the inputs were told at once.
 #[test]
+#[ignore = "slow"]
 fn a_message_outlives_its_rule_while_one_link_is_stuck() {
     replay_seed(240_510);
 }
@@ -306,6 +338,7 @@ fn a_message_outlives_its_rule_while_one_link_is_stuck() {
 /// The head started with a clock that was a month ahead, and forgot all appenders for their age. An outbox then
 /// repeated a request that the log had taken.
 #[test]
+#[ignore = "slow"]
 fn a_head_with_a_wrong_date_takes_no_request_twice() {
     replay_seed(243_251);
 }
@@ -313,6 +346,7 @@ fn a_head_with_a_wrong_date_takes_no_request_twice() {
 /// A full disk held up a batch of the head, and the other box took the repeated request. That box then went back to an
 /// old image. The former head committed its batch by force, and the reconciliation appended the record again.
 #[test]
+#[ignore = "slow"]
 fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
     replay_seed(305_813);
 }
@@ -320,36 +354,42 @@ fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
 /// An old image had a record above its stored watermark, and the only replica that answered had not fetched it. The
 /// node took it for one that it had written on the old image, and appended it again.
 #[test]
+#[ignore = "slow"]
 fn the_last_record_of_an_old_image_is_not_appended_again() {
     replay_seed(313_640);
 }
 
 /// A node had adopted a short session, and restarted just as the client's node woke up. It ended the session at once.
 #[test]
+#[ignore = "slow"]
 fn a_restarted_node_lets_a_waking_one_take_its_session_back() {
     replay_seed(323_837);
 }
 
 /// The only replica started on an old image, and emptied its outbox a second time before it heard of that.
 #[test]
+#[ignore = "slow"]
 fn the_outbox_of_an_old_image_is_not_appended_again() {
     replay_seed(324_551);
 }
 
 /// The hello of the other node had waited for 6 s while the disk hung. The node dated its new rows by that old time.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_starts_on_a_hung_disk_learns_the_present_time() {
     replay_seed(333_746);
 }
 
 /// The node had not heard that the chain had gone on without it, and its reader went straight to the outbox.
 #[test]
+#[ignore = "slow"]
 fn the_outbox_does_not_overtake_the_records_of_a_node_that_was_left_out_unawares() {
     replay_seed(345_963);
 }
 
 /// A fault of the simulator: it looked for expired messages a moment after the waking node had accepted them.
 #[test]
+#[ignore = "slow"]
 fn messages_that_a_waking_node_reads_late_expire() {
     replay_seed(331_796);
     replay_seed(338_111);

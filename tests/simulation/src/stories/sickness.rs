@@ -34,6 +34,7 @@ fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
     let ills: [(&str, Illness); 3] = [
@@ -166,6 +167,7 @@ fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
 /// Regression: the copies of a queue left as fast as a thin link took them, so each answer was prompt. The publisher
 /// waited longer and longer, and the status said that all is well.
 #[test]
+#[ignore = "slow"]
 fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
     let world = &mut World::start(0, 2);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -183,6 +185,7 @@ fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
 
 /// Regression: each publish made the leader fetch a page of the backlog, for which it had no place.
 #[test]
+#[ignore = "slow"]
 fn a_leader_with_a_hung_disk_fetches_no_backlog() {
     const MESSAGES: u16 = 100;
     const BYTES: usize = 1_000;

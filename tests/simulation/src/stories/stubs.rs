@@ -65,6 +65,7 @@ fn three_of_five_nodes_keep_a_stub_and_pass_their_messages_on_in_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
     let world = &mut five_nodes();
     let alone = stubs(world)[0];
@@ -81,6 +82,7 @@ fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
 
 /// Regression: a restarted node forgot that its copies were only spare ones, and sent them before older messages.
 #[test]
+#[ignore = "slow"]
 fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
     let world = &mut five_nodes();
     let [keeper, absent, _] = stubs(world)[..] else { panic!("three stubs") };
@@ -97,6 +99,7 @@ fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_start_makes_no_node_a_holder() {
     let world = &mut five_nodes();
     let before = stubs(world);
@@ -107,6 +110,7 @@ fn a_start_makes_no_node_a_holder() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn former_holders_become_stubs_and_go_on_with_the_order_of_their_publishers() {
     let world = &mut five_nodes();
     let before = stubs(world);

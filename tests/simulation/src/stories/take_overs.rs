@@ -25,6 +25,7 @@ fn cut_power(world: &mut World, load: &mut Load, at: usize) {
 
 /// Each box in turn dies with its disk, and an empty box takes its name. Only the copies keep a message then.
 #[test]
+#[ignore = "slow"]
 fn boxes_that_are_replaced_one_after_another_lose_nothing() {
     simulate(6, |world| {
         let mut load = Load::begin(world);
@@ -47,6 +48,7 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
 /// One node at a time loses its power or sleeps, and returns with its disk. Wills count as messages at QoS 2, so
 /// each comes once.
 #[test]
+#[ignore = "slow"]
 fn single_faults_repeat_nothing_at_qos_2() {
     simulate(6, |world| {
         let mut load = Load::begin(world);

@@ -94,6 +94,7 @@ fn count_wills(world: &mut World, mut watcher: Connection) -> usize {
 
 /// Regression: two survivors had not heard each other for a second, and each took itself for the successor.
 #[test]
+#[ignore = "slow"]
 fn a_short_silence_between_the_survivors_doubles_no_will() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, 3);
@@ -112,6 +113,7 @@ fn a_short_silence_between_the_survivors_doubles_no_will() {
 /// Regression: a node gave the others 1.5 s to say what they had done while it was frozen. Their news took longer, and
 /// the node published the will again, also that of a client that had been back in time.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_wakes_up_waits_for_late_news_about_its_wills() {
     for (expiry_s, is_back) in [(0, false), (0, true), (3600, false), (3600, true)] {
         let world = &mut World::start(0, 2);

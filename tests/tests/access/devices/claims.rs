@@ -126,13 +126,13 @@ fn with_manual_approval_a_device_waits_for_the_operator() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
-    let Some(_) = peers::openssl() else { return };
     let place = Place::new();
     let port = free_port();
     let request = |name: &str, key: &str, words: &str| {
         let words = format!("req -nodes -newkey {key} -keyout {name}.key -out {name}.pem {words}");
-        let output = peers::openssl().expect("openssl").current_dir(&place.0).args(words.split(' ')).output();
+        let output = peers::command("openssl").current_dir(&place.0).args(words.split(' ')).output();
         assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
     };
     let curve = "ec -pkeyopt ec_paramgen_curve:P-256";

@@ -84,6 +84,7 @@ fn a_new_subscriber_gets_all_devices_through_a_small_window() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
     for is_crash in [true, false] {
         let place = Place::new();
@@ -113,6 +114,7 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
 
 /// Four devices come and go as fast as they can, while the broker is killed again and again.
 #[test]
+#[ignore = "slow"]
 fn the_queue_gets_each_number_once_over_crashes() {
     let place = Place::new();
     let mut broker = start(&place, "[devices]\ngrace = '1s'\n[log]\nlevel = 'warn'");
@@ -182,6 +184,7 @@ fn the_unregistered_clients_seen_last_are_remembered() {
 
 /// Regression: a client with ever new identifiers pushed all other devices out of the registry.
 #[test]
+#[ignore = "slow"]
 fn a_user_with_most_of_the_remembered_clients_loses_first() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nremember = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");

@@ -74,6 +74,7 @@ fn a_new_secret_or_group_disconnects_the_device_and_a_tag_does_not() {
 
 /// Regression: each new secret and each new group dropped the acknowledged delayed messages of the device.
 #[test]
+#[ignore = "slow"]
 fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
     let place = place();
     let broker = start(&place, CONFIG);
@@ -105,10 +106,11 @@ fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their_devices() {
     let place = place();
     let service = Service::start(Reply::With(200, json!({"result": "allow"}).to_string()));
-    let Some(signer) = Signer::with_secret(&place, SECRET) else { return };
+    let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
     let secret = add(&broker, "p1 --group pumps");
     let token = |user| signer.token(&json!({"sub": user}));
@@ -165,6 +167,7 @@ fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lists_select_and_page_over_registered_and_seen_devices() {
     let place = Place::new();
     let mut broker = start(&place, "");

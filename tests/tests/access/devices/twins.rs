@@ -51,6 +51,7 @@ fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
 
 /// Regression: the PUBACK came before the messages of the update were stored.
 #[test]
+#[ignore = "slow"]
 fn the_messages_of_an_acknowledged_update_outlive_a_crash() {
     const UPDATES: u64 = 10;
     let place = Place::new();

@@ -44,6 +44,7 @@ fn invite(node: &Broker) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     log(&nodes[1], "create l --copies 3 --replication parallel");
@@ -55,6 +56,7 @@ fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn history_producers_and_positions_outlive_both_first_replicas() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let chain = create(&nodes, "--max-bytes 1M");
@@ -82,6 +84,7 @@ fn history_producers_and_positions_outlive_both_first_replicas() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
     let mut sites = Sites::start(2);
     create(&sites.nodes, "");
@@ -110,6 +113,7 @@ fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_promoted_node_goes_on_and_the_old_voter_follows() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "");
@@ -138,6 +142,7 @@ fn publish_noise(node: &Broker) {
 
 /// Regression: a head without room raised the trim point, and all replicas deleted acknowledged records.
 #[test]
+#[ignore = "slow"]
 fn records_stay_for_as_long_as_any_replica_has_room() {
     for (limit, has_room) in [("500M", true), ("36M", false)] {
         let head = lone(0, &["--disk-limit", "36M"]);
@@ -156,6 +161,7 @@ fn records_stay_for_as_long_as_any_replica_has_room() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_without_replicas_waits_for_the_operator() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let head = create(&nodes, "--copies 1")[0];
@@ -171,6 +177,7 @@ fn a_log_without_replicas_waits_for_the_operator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
     let mut first = lone(0, &[]);
     let second = lone(1, &[]);
@@ -195,6 +202,7 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
 
 /// Regression: the records that the node had taken alone never reached the log of the cluster.
 #[test]
+#[ignore = "slow"]
 fn a_node_that_has_adopted_its_files_brings_its_new_records_into_the_cluster() {
     let mut first = lone(0, &[]);
     let second = lone(1, &["--join", &invite(&first)]);
@@ -228,6 +236,7 @@ fn the_only_voter_hands_over_before_it_leaves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_block_and_an_old_disk_are_repaired() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "--max-bytes 256k");
@@ -253,6 +262,7 @@ fn a_damaged_block_and_an_old_disk_are_repaired() {
 /// Regression: a node sent an append before it heard that its disk was an old copy. The answer was for the incarnation
 /// that had ended, and the publisher waited ten seconds for a retry.
 #[test]
+#[ignore = "slow"]
 fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
     let mut sites = Sites::start(2);
     create(&sites.nodes, "");
@@ -270,6 +280,7 @@ fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn groups_have_consumers_anywhere_and_outlive_the_head() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let head = create(&nodes, "")[0];
@@ -306,6 +317,7 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
 
 /// The outbox once lost both: the record as a retry of a lower number, and the delayed message as refused.
 #[test]
+#[ignore = "slow"]
 fn acknowledged_publishes_wait_for_a_log_while_their_producer_goes_on_elsewhere() {
     let sites = Sites::start(2);
     create(&sites.nodes, "");
@@ -341,6 +353,7 @@ fn a_record_has_to_fit_the_smallest_store() {
 
 /// Such a node once left, and deleted its outbox.
 #[test]
+#[ignore = "slow"]
 fn a_node_with_an_outbox_is_not_ready_to_go() {
     let mut nodes = Cluster::start_with(4, DATA).nodes;
     let head = create(&nodes, "--copies 1")[0];
@@ -358,6 +371,7 @@ fn a_node_with_an_outbox_is_not_ready_to_go() {
 /// Regression: the other box had taken the vote, so the log counted as one that it had never known. The log stayed
 /// out of reach for ever, and could not be removed.
 #[test]
+#[ignore = "slow"]
 fn a_deleted_log_stays_deleted_when_the_first_box_returns_on_an_old_image() {
     let mut cluster = Cluster::start_with(2, DATA);
     create(&cluster.nodes, "");

@@ -94,6 +94,7 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
     let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
     let mut sites = Sites::start(3);

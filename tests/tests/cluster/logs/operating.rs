@@ -42,6 +42,7 @@ fn commands_say_what_they_did_and_what_is_wrong() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retention_removes_the_oldest_records_and_their_files() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 32k");
@@ -59,6 +60,7 @@ fn retention_removes_the_oldest_records_and_their_files() {
 
 /// Regression: without its store, a broker only advised to delete the files of its logs.
 #[test]
+#[ignore = "slow"]
 fn a_broker_that_has_lost_its_store_adopts_the_files_of_its_log() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 1M --bind plant/#");
@@ -74,6 +76,7 @@ fn a_broker_that_has_lost_its_store_adopts_the_files_of_its_log() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn logs_give_way_at_the_disk_limit() {
     let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
     log(&broker, "create l");
@@ -93,6 +96,7 @@ fn logs_give_way_at_the_disk_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 256k");
@@ -119,6 +123,7 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dump_has_records_groups_producers_and_positions() {
     let mut old = Broker::with_args(DATA);
     let mut new = Broker::with_args(DATA);

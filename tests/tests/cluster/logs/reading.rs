@@ -78,6 +78,7 @@ fn wrong_names_starts_and_rights_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_session_keeps_its_position_and_no_messages() {
     let mut broker = Broker::with_args(&["--data", "data", "--max-queued-messages", "10"]);
     log(&broker, "create l");
@@ -117,6 +118,7 @@ fn a_session_keeps_its_position_and_no_messages() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn retries_and_groups_outlive_the_process() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l");
@@ -141,6 +143,7 @@ fn retries_and_groups_outlive_the_process() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
     const COUNT: u32 = 30_000;
     let broker = Broker::with_args(&["--data", "data", "--memory-limit", "16M"]);
@@ -155,6 +158,7 @@ fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rules_append_and_consume() {
     let broker = Broker::with_args(DATA);
     let scratch = ScratchDir::new("logs");

@@ -20,6 +20,7 @@ fn printed(node: &Broker, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_command_line_filters_finds_last_records_and_exports() {
     let broker = Broker::start();
     log(&broker, "create l --bind p/#");
@@ -139,6 +140,7 @@ fn one_name_with_two_filters_is_two_groups() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn records_that_a_group_gives_up_are_dead_letters_at_any_node() {
     let nodes = Cluster::start_with(2, DATA);
     let [first, second] = [&nodes.nodes[0], &nodes.nodes[1]];

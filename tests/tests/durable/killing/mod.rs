@@ -77,6 +77,7 @@ const SUBSCRIBERS: [(&str, Version, u8, Habit); 7] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9() {
     let rounds = number("PRIMER_KILL_ROUNDS").unwrap_or(60);
     run(&Plan {
@@ -90,6 +91,7 @@ fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_with_a_commit_for_each_message_and_with_a_gather_window() {
     let incarnation = Duration::from_millis(300);
     run(&Plan { name: "each", args: &["--sync", "each"], rounds: 10, incarnation, term_each: 5, messages_min: 5 });

@@ -58,6 +58,7 @@ const CONSUMERS: [(&str, Version, u8, &str, Habit); 10] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn queues_keep_their_promises_over_kill_9() {
     let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);

@@ -1,11 +1,11 @@
 //! Limits on connections: their number, their rate, and the time until a complete CONNECT.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Packet, Will, prop};
-use primer_harness::{Broker, Client, Raw, Received, Version};
+use primer_harness::{Broker, Client, Raw, Received, Version, peers};
 
 use super::{longest_stall_during, resident_bytes, resident_megabytes};
 
@@ -77,7 +77,7 @@ fn a_connection_without_a_whole_connect_is_closed_in_time() {
 /// Raises the limit on open files of this process, as `ulimit -n` does in a shell. Returns the resulting limit.
 fn raise_open_files(wanted: u32) -> usize {
     let pid = std::process::id().to_string();
-    let mut prlimit = Command::new("prlimit");
+    let mut prlimit = peers::command("prlimit");
     prlimit.args(["--pid", &pid, &format!("--nofile={wanted}:")]).stderr(Stdio::null());
     let _ = prlimit.status(); // without prlimit, or if it fails, the limit stays
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
@@ -86,6 +86,7 @@ fn raise_open_files(wanted: u32) -> usize {
 }
 
 #[test]
+#[ignore = "needs prlimit"]
 fn two_thousand_idle_connections_are_held_at_once() {
     let count = 2_000.min(raise_open_files(8_192).saturating_sub(300));
     assert!(count >= 500, "this machine allows too few open files to say anything");
@@ -117,6 +118,7 @@ fn two_thousand_idle_connections_are_held_at_once() {
 
 /// Regression: after one message each way, a connection kept its empty queues, and took over 3 kB for good.
 #[test]
+#[ignore = "needs prlimit"]
 fn a_connection_gives_its_memory_back_between_rare_messages() {
     const COUNT: usize = 3_000;
     assert!(raise_open_files(8_192) >= 2 * COUNT, "this machine allows too few open files to say anything");
@@ -140,6 +142,7 @@ fn a_connection_gives_its_memory_back_between_rare_messages() {
 
 /// Regression: the keep alive was checked before the sockets were read, so all clients were disconnected.
 #[test]
+#[ignore = "slow"]
 fn a_frozen_broker_keeps_the_clients_that_have_pinged_in_time() {
     let mut broker = Broker::start();
     let connect = |n| Client::v5_with(broker.addr(), &format!("sensor-{n}"), |connect| connect.keep_alive(3));

@@ -53,6 +53,7 @@ fn receive_each_once(client: &mut Client, what: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_hundred_thousand_retained_messages_come_once_each_and_stall_nobody() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -70,6 +71,7 @@ fn a_hundred_thousand_retained_messages_come_once_each_and_stall_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_subscriber_that_does_not_read_its_retained_messages_stalls_nobody() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");

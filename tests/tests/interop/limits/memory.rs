@@ -152,6 +152,7 @@ fn packets_that_never_end_are_held_to_the_limit() {
 
 /// A consumer that had read most of its outbox still took the memory of the whole outbox, but was charged for the rest.
 #[test]
+#[ignore = "slow"]
 fn what_a_consumer_has_read_is_given_back_before_it_has_read_all() {
     const CONSUMERS: usize = 6;
     let broker = Broker::with_args(&["--max-outbox", "16M"]);

@@ -48,6 +48,7 @@ fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_a_slow_consumer_does_not_read_is_dropped_and_counted() {
     let small = waited_for_a_slow_consumer("64K");
     let large = waited_for_a_slow_consumer("16M");
@@ -56,6 +57,7 @@ fn what_a_slow_consumer_does_not_read_is_dropped_and_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_consumer_does_not_slow_another() {
     let broker = Broker::with_args(&["--max-outbox", "1M"]);
     let mut slow = Client::v5(broker.addr(), "slow");
@@ -112,6 +114,7 @@ fn send_until_closed(client: &mut Client, packet: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_client_that_never_reads_its_answers_is_closed() {
     for (version, packet) in
         [(Version::V311, wire::pingreq()), (Version::V5, wire::subscribe(Version::V5, 1, &[("a", 0); 64]))]

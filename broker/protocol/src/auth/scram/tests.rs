@@ -79,6 +79,7 @@ fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, bool),
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_and_passwords_of_any_text_agree() {
     for name in ["user", "a,b=c", "=2C", "=", ",", "é", "名前", "x y"] {
         for password in ["", "pencil", "пароль", ",=,"] {

@@ -343,6 +343,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn nothing_is_said_yes_to_without_a_commit(
         version in (0..VERSIONS.len()).prop_map(|index| VERSIONS[index]),
         moves in proptest::collection::vec(next_move(), 1..150),

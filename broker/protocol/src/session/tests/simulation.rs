@@ -37,6 +37,7 @@ fn run(seed: u64) -> (Vec<u8>, Tally) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_promise_is_kept_whatever_is_cut() {
     let mut sum = Tally::default();
     let seeds = seeds();

@@ -122,6 +122,7 @@ async fn a_retained_message_stays_when_the_next_one_is_refused() {
 
 /// A message is refused between two accepted messages. The last message stays, and nothing else is left in the store.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
@@ -144,6 +145,7 @@ async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before()
 
 /// Due messages that the store refuses are published a second later, or after the next start.
 #[tokio::test]
+#[ignore = "slow"]
 async fn delayed_messages_and_wills_are_published_again() {
     for waits in [true, false] {
         let place = ScratchDir::new("refused");

@@ -26,21 +26,25 @@ fn run_all(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_of_the_first_quarter_keep_all_promises() {
     run_all(0..25_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_of_the_second_quarter_keep_all_promises() {
     run_all(25_000..50_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_of_the_third_quarter_keep_all_promises() {
     run_all(50_000..75_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn schedules_of_the_last_quarter_keep_all_promises() {
     run_all(75_000..100_000);
 }

@@ -30,6 +30,7 @@ fn dead(dispatcher: &Dispatcher<u64>) -> Vec<(u64, Death, u32)> {
 proptest! {
     /// Consumers acknowledge, give back and leave at random, while dispatchers die and start from the last commit.
     #[test]
+    #[ignore = "slow"]
     fn promises_hold(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
         let mut stored = Progress { is_at_most_once, is_by_key: true, ..Progress::default() };
         let mut dispatcher = Dispatcher::new(stored.clone(), END);

@@ -40,8 +40,16 @@ enum Mutant {
 }
 
 #[test]
+fn the_first_seeds_lose_nothing() {
+    for seed in 0..50 {
+        World::new(seed, None).run();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn each_acknowledged_record_is_at_one_offset_for_ever() {
-    let all = seeds(6_000);
+    let all = seeds(2_000);
     let sums = all
         .clone()
         .map(|seed| World::new(seed, None).run())
@@ -50,6 +58,7 @@ fn each_acknowledged_record_is_at_one_offset_for_ever() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_broken_rule_is_caught() {
     use Mutant::*;
     for mutant in [

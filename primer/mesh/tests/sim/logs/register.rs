@@ -148,11 +148,13 @@ fn is_safe(mutant: Option<Mutant>) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_order_of_votes_decides_two_values() {
     assert!(is_safe(None));
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_broken_rule_is_caught() {
     use Mutant::*;
     for mutant in [MinorityDecides, PromiseForgotten, BallotReused, AcceptedIgnored, BaseIgnored] {

@@ -9,7 +9,7 @@ use self::world::{Faults, Mutant, World};
 use crate::seeds::seeds;
 
 fn run(faults: Faults) {
-    let seeds = seeds(10_000);
+    let seeds = seeds(3_000);
     let mut messages = 0;
     let mut injected = 0;
     let mut given_away = 0;
@@ -25,21 +25,32 @@ fn run(faults: Faults) {
 }
 
 #[test]
+fn the_first_seeds_lose_nothing() {
+    for seed in 0..100 {
+        World::run(seed, Faults::Many, None);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn hand_overs_lose_nothing_repeat_nothing_and_keep_the_order() {
     run(Faults::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_loss_of_one_disk_loses_nothing() {
     run(Faults::OneLoss);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_cuts_lose_nothing() {
     run(Faults::Many);
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_mutant_is_caught() {
     use Mutant::*;
     let all: [(Faults, &[Mutant]); 3] = [

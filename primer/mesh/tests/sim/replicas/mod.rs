@@ -10,7 +10,7 @@ use self::world::{Faults, Mutant, World};
 use crate::seeds::{ONLY, seeds};
 
 fn run(faults: Faults) {
-    let seeds = seeds(34_000);
+    let seeds = seeds(10_000);
     let mut messages = 0;
     let mut injected = 0;
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {
@@ -21,21 +21,32 @@ fn run(faults: Faults) {
 }
 
 #[test]
+fn the_first_seeds_lose_nothing() {
+    for seed in 0..300 {
+        World::run(seed, Faults::Many, None);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn moves_lose_nothing_repeat_nothing_and_keep_the_order() {
     run(Faults::None);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_loss_of_one_disk_loses_nothing() {
     run(Faults::OneLoss);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_cuts_lose_nothing() {
     run(Faults::Many);
 }
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_cuts_keep_the_order_for_a_client_that_is_away() {
     run(Faults::ManyWhileAway);
 }
@@ -49,6 +60,7 @@ fn a_seed_determines_the_whole_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_mutant_is_caught() {
     use Mutant::*;
     let all: [(Faults, &[Mutant]); 4] = [

@@ -23,20 +23,9 @@ struct Document;
 /// Errors of any operation.
 const ERRORS: [&str; 10] = ["400", "401", "403", "404", "405", "413", "415", "421", "429", "503"];
 
-#[test]
-fn the_served_document_describes_the_present_routes() {
-    let present = document();
-    if serde_json::from_str::<Value>(super::OPENAPI).is_ok_and(|served| served == present) {
-        return;
-    }
-    // About one line for each path and each schema keeps the file small, and its changes readable.
-    let text =
-        present.to_string().replace("},\"/", "},\n\"/").replace("\"type\":\"object\"},", "\"type\":\"object\"},\n");
-    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), text + "\n").expect("the file is writable");
-    panic!("openapi.json was out of date, and has been written again: commit it");
-}
-
-fn document() -> Value {
+/// Returns the OpenAPI document of the present routes.
+#[must_use]
+pub fn openapi_document() -> Value {
     let mut router = OpenApiRouter::with_openapi(Document::openapi());
     for (access, route) in super::all_routes().0 {
         let (schemas, mut paths, handler) = (route.description)();

@@ -1,4 +1,4 @@
-//! Worker with rumqttc and manual acknowledgements. The test program starts itself to run it.
+//! Worker with rumqttc and manual acknowledgements. The tests in `tests/workers` start it.
 
 use std::io::Write;
 use std::time::Duration;
@@ -50,12 +50,9 @@ macro_rules! run {
     }};
 }
 
-#[test]
-#[ignore = "is no test: `Worker::start` runs it as a process"]
-fn work() {
-    let Ok(ledger) = std::env::var("LEDGER") else { return };
+fn main() {
     let setting = |name| std::env::var(name).expect(name);
-    let ledger = std::fs::File::options().create(true).append(true).open(ledger).expect("the ledger");
+    let ledger = std::fs::File::options().create(true).append(true).open(setting("LEDGER")).expect("the ledger");
     let note = |line: String| (&ledger).write_all(line.as_bytes()).expect("a line");
     let port = setting("PORT").parse().expect("a port");
     let filters = setting("FILTERS");

@@ -1,1 +1,0 @@
-//! Tests that run the real program. Each folder of `tests/tests` covers one subject.

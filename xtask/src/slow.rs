@@ -1,0 +1,53 @@
+//! `cargo xtask slow`: runs the tests that `cargo test` lists as ignored. `.config/nextest.toml` schedules them.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::{build, workspace::Workspace};
+
+/// Profile in which the busy crates are optimised.
+pub(crate) const PROFILE: &str = "slow";
+
+/// Each build in that profile has to ask for the same features, or cargo builds most crates again.
+pub(crate) const FEATURES: &str = "--features=primer-admin/openapi,primer-tests/rumqttd";
+
+/// Exit code of nextest if no test has matched.
+const NO_TESTS: i32 = 4;
+
+/// Runs the slow tests whose names contain one of the `filters`, or all.
+pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
+    let has_nextest = workspace.cargo(&["nextest", "--version"]).output()?.status.success();
+    ensure!(has_nextest, "cargo-nextest is missing: `.ci/install` installs it, and all that the slow tests need");
+    let mut cargo = workspace.cargo(&["build", "--profile", PROFILE, FEATURES]);
+    build::run(cargo.args(["--bin=primer", "--bin=primer-bench", "--test=*"]))?;
+    let program = workspace.target_directory()?.join(PROFILE).join("primer");
+
+    let optimised = |options: &[&str]| -> Command {
+        let mut nextest = workspace.cargo(&["nextest", "run", "--cargo-profile", PROFILE, FEATURES, "--test=*"]);
+        nextest.args(options).env("PRIMER_BIN", &program);
+        nextest
+    };
+    // To optimise the unit tests would take longer than to run them.
+    let unit = workspace.cargo(&["nextest", "run", "--lib", "--bins", "--run-ignored=only"]);
+    let integration = optimised(&["--run-ignored=only"]);
+    let mut twin = optimised(&["--profile=twin", "--run-ignored=all"]);
+    twin.env("PRIMER_TEST_TWIN", "1");
+
+    let mut has_run = false;
+    let mut failed = Vec::new();
+    for (name, mut nextest) in [("unit tests", unit), ("clients over two nodes", twin), ("other tests", integration)] {
+        println!("== {name} ==");
+        let status = nextest.args(filters).status()?;
+        if status.code() == Some(NO_TESTS) && !filters.is_empty() {
+            continue;
+        }
+        has_run = true;
+        if !status.success() {
+            failed.push(name);
+        }
+    }
+    ensure!(has_run, "no slow test has {filters:?} in its name");
+    ensure!(failed.is_empty(), "failures among: {}. `cargo xtask slow NAME` repeats a test", failed.join(", "));
+    Ok(())
+}
