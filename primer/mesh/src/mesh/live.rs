@@ -20,7 +20,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let mut by_entry: BTreeMap<NodeId, Vec<(NodeId, Audience)>> = BTreeMap::new();
         for (to, mut audience) in receivers {
             audience.after_row = self.row_before_message(to);
-            if !self.is_in_other_zone(to) {
+            if self.is_in_own_zone(to) {
                 self.send_directly(to, audience, content.clone());
             } else if let Some(entry) = self.entry_for(to) {
                 by_entry.entry(entry).or_default().push((to, audience));
@@ -77,15 +77,18 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         is_in_order
     }
 
-    /// Returns true if a node is known to be in another zone.
-    fn is_in_other_zone(&self, node: NodeId) -> bool {
+    /// Returns true if a node is known to be in the zone of this one.
+    fn is_in_own_zone(&self, node: NodeId) -> bool {
         let zones = self.plumtree.zone_of(self.origin.node).zip(self.plumtree.zone_of(node));
-        zones.is_some_and(|(own, other)| own != other)
+        zones.is_some_and(|(own, other)| own == other)
     }
 
-    /// Returns the entry for a node of another zone; `None` if there is no way.
+    /// Returns the entry for a node whose zone is another or unknown; `None` if there is no way.
     fn entry_for(&mut self, to: NodeId) -> Option<NodeId> {
-        let zone = self.plumtree.zone_of(to)?;
+        let Some(zone) = self.plumtree.zone_of(to) else {
+            // Earlier or later messages may go through an entry, so this one needs its number too.
+            return self.has_path_to(to).then_some(to);
+        };
         let is_fit = |entry: &NodeId| {
             self.plumtree.contains(*entry) && self.plumtree.zone_of(*entry) == Some(zone) && self.has_path_to(*entry)
         };

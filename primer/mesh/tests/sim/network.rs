@@ -97,6 +97,10 @@ impl Network {
         if end.is_multiple_of(2) { ends.1 } else { ends.0 }
     }
 
+    pub(crate) fn is_open(&self, end: u64) -> bool {
+        self.connections.contains_key(&(end / 2))
+    }
+
     /// Returns the time of the next arrival, if no direction is cut.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let directions = self.connections.values().flat_map(|connection| &connection.directions);

@@ -108,7 +108,8 @@ struct NamedSeed(u64);
 impl Drop for NamedSeed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("this was seed {0}: PRIMER_SEED={0} cargo test -p primer-mesh --test sim -- --nocapture", self.0);
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            eprintln!("this was seed {0}: PRIMER_SEED={0} cargo test --test sim {test} -- --include-ignored", self.0);
         }
     }
 }
@@ -380,8 +381,14 @@ impl World {
         if is_passed_on && self.plan.faults != Faults::None && self.random.once_in(20) {
             return;
         }
+        let to = self.network.other_end(end);
+        self.note(format_args!("{from} sends to {to}: {frame:?}"));
+        let crosses_zones = self.network.is_open(end) && self.nodes[from].zone != self.nodes[to].zone;
+        // A live frame has no number, so nobody would notice if it overtook one that goes through the zone's entry.
+        let crosses_unnumbered = matches!(frame, Frame::Live(..)) && crosses_zones;
+        assert!(!crosses_unnumbered, "seed {}: node {from} sends {frame:?} to another zone", self.seed);
         if let Some(sent) = &mut self.sent {
-            sent.push((from, self.network.other_end(end), frame.clone()));
+            sent.push((from, to, frame.clone()));
         }
         // The encoding is part of one run in eight, because it takes most of the time.
         if self.seed.is_multiple_of(8) {
