@@ -7,13 +7,6 @@ use anyhow::{Context, Result, bail};
 use crate::workspace::Workspace;
 use crate::{advisories, conformance, embeddable, tidy};
 
-/// Selects whether the last step runs. The caller may have run the tests already.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tests {
-    Run,
-    Skip,
-}
-
 /// A step, and the command that repeats only this step.
 struct Step {
     name: &'static str,
@@ -28,14 +21,12 @@ const STEPS: &[Step] = &[
     Step { name: "embeddable", repeat: "cargo xtask embeddable", run: embeddable::check },
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },
     Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
+    Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
 ];
 
-const TEST: Step = Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) };
-
 /// Runs the steps.
-pub(crate) fn run(workspace: &Workspace, tests: Tests) -> Result<()> {
-    let last = (tests == Tests::Run).then_some(&TEST);
-    for step in STEPS.iter().chain(last) {
+pub(crate) fn run(workspace: &Workspace) -> Result<()> {
+    for step in STEPS {
         println!("== {} ==", step.name);
         let begun = Instant::now();
         let outcome = (step.run)(workspace);

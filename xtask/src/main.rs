@@ -26,7 +26,7 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check [--no-tests]   the gate: formatting, tidy, conformance, deny, clippy, the quick tests
+cargo xtask check                the gate: formatting, tidy, conformance, deny, clippy, the quick tests
 cargo xtask tidy                 edges between crates, rings of imports, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
@@ -55,8 +55,7 @@ fn main() -> ExitCode {
 fn run(args: &[String]) -> Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {
-        ["check"] => check::run(&Workspace::find()?, check::Tests::Run),
-        ["check", "--no-tests"] => check::run(&Workspace::find()?, check::Tests::Skip),
+        ["check"] => check::run(&Workspace::find()?),
         ["tidy"] => tidy::run(&Workspace::find()?),
         ["conformance"] => conformance::run(&Workspace::find()?),
         ["slow", ref filters @ ..] => slow::run(&Workspace::find()?, filters),

@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use primer_scratch::ScratchDir;
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
 use crate::port::{free_port, is_listening};
 use crate::{TIMEOUT, peers, program, twin};
@@ -409,8 +409,7 @@ impl Broker {
         if self.child.try_wait().expect("the state of the process").is_some() {
             return;
         }
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, signal).expect("a signal to the broker");
+        program::signal(&self.child, signal);
     }
 
     fn wait_until_it_accepts(&mut self) -> Result<(), String> {

@@ -12,6 +12,8 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
 
 /// Returns a command for `primer` without arguments. `PRIMER_*` variables are removed from the environment.
 ///
@@ -133,6 +135,12 @@ fn build(profile_dir: &Path) -> Result<()> {
         bail!("cargo cannot build the program:\n{}", String::from_utf8_lossy(&output.stderr));
     }
     Ok(())
+}
+
+/// Sends a signal to a process for which nobody has waited yet.
+#[track_caller]
+pub fn signal(child: &std::process::Child, signal: Signal) {
+    kill_process(Pid::from_child(child), signal).expect("a signal to a child");
 }
 
 /// Returns the root of the workspace, two folders above this package.

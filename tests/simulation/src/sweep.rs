@@ -20,9 +20,6 @@ use crate::{
 /// Number of seeds in the slow tier. `cargo xtask sim` asks for more.
 const SEEDS: u64 = 150;
 
-/// Number of seeds from which a run that begins at 0 also takes the higher seeds in the list of known failures.
-const FULL_SWEEP: u64 = 500;
-
 const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
 
 /// Returns the number in an environment variable.
@@ -81,12 +78,13 @@ fn chosen_seeds() -> BTreeSet<u64> {
     let first = number_from("PRIMER_FIRST_SEED").unwrap_or(0);
     let count = number_from("PRIMER_SEEDS").unwrap_or(SEEDS);
     let mut seeds: BTreeSet<u64> = (first..first + count).collect();
-    if first == 0 && count >= FULL_SWEEP {
+    if first == 0 && count >= SEEDS {
         seeds.extend(known_failures().into_iter().map(|(seed, _)| seed));
     }
     seeds
 }
 
+/// `cargo xtask sim` finds this test by its name.
 #[test]
 #[ignore = "slow"]
 fn seeds_keep_all_invariants_except_for_the_known_failures() {

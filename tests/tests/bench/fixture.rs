@@ -1,11 +1,12 @@
 //! Runs `primer-bench` as a process with a time limit.
 
 use std::io::Read;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use primer_harness::program;
+use primer_harness::program::{Signal, signal};
 use serde_json::Value;
 
 /// Maximum time of a run. Some runs wait 5 s for messages that never arrive.
@@ -58,8 +59,7 @@ impl Running {
     /// Sends SIGINT, as Ctrl-C does.
     #[track_caller]
     pub(crate) fn interrupt(&self) {
-        let kill = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status().expect("kill");
-        assert!(kill.success());
+        signal(&self.child, Signal::INT);
     }
 
     /// Waits until the process exits.

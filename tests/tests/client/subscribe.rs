@@ -1,17 +1,12 @@
 //! Tests of `primer sub`: when the client exits, which messages it leaves out, and how it handles a lost broker.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command};
 
+use primer_harness::program::{Signal, signal};
 use primer_harness::{Broker, Client};
 
 use crate::client::fake::{self, CONNECT, SUBSCRIBE};
 use crate::client::fixture::{await_subscription, end, ours, publish, run, start, subscribe};
-
-fn signal(child: &Child, name: &str) {
-    let status = Command::new("kill").args([name, &child.id().to_string()]).status().expect("kill");
-    assert!(status.success(), "no {name}");
-}
 
 #[test]
 fn messages_are_printed_at_each_qos_and_version() {
@@ -53,13 +48,13 @@ fn an_interrupt_ends_it_cleanly() {
     let broker = Broker::start();
     let mut listener = Client::v5(broker.addr(), "listener");
     listener.subscribe("will", 1);
-    for name in ["-INT", "-TERM"] {
+    for ending in [Signal::INT, Signal::TERM] {
         let child = subscribe(&broker, &["-t", "a", "--will-topic", "will", "--will-payload", "bye"]);
-        signal(&child, name);
+        signal(&child, ending);
         assert_eq!(end(child, b"").text(), "");
         listener.expect_no_publish_before_ping();
         let child = subscribe(&broker, &["-V", "5", "-t", "a", "--will-topic", "will", "--will-payload", "bye"]);
-        signal(&child, name);
+        signal(&child, ending);
         assert_eq!(end(child, b"").text(), "");
         assert_eq!(listener.recv().payload, b"bye", "MQTT 5.0 can ask for the will, and mosquitto_sub does");
     }
@@ -176,7 +171,7 @@ fn the_rate_is_printed_instead_of_messages() {
         sum += next();
     }
     assert_eq!(sum, 3);
-    signal(&child, "-TERM");
+    signal(&child, Signal::TERM);
     assert_eq!(child.wait().expect("its end").code(), Some(0));
 }
 

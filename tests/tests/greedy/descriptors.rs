@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use primer_harness::port::free_port;
+use primer_harness::program::{Signal, signal};
 use primer_harness::{Client, ScratchDir, TIMEOUT, program};
 
 /// A broker whose standard error was a pipe without a reader stopped after 349 connections.
@@ -61,8 +62,7 @@ struct Running(Child);
 
 impl Running {
     fn stop(&mut self) {
-        // The process may have ended.
-        let _ = Command::new("kill").arg(self.0.id().to_string()).status();
+        signal(&self.0, Signal::TERM);
         assert!(self.0.wait().expect("its end").success());
     }
 }

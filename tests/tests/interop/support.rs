@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use primer_harness::ScratchDir;
+use primer_harness::program::{Signal, signal};
 
 /// Time limit of a third-party program. Its start alone may take a second on a busy machine.
 pub(crate) const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,11 +98,10 @@ impl Program {
             .collect()
     }
 
-    /// Requests an orderly end with SIGTERM, through the program `kill`.
+    /// Requests an orderly end with SIGTERM.
     #[track_caller]
     pub(crate) fn terminate(&self) {
-        let status = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status().expect("kill");
-        assert!(status.success(), "SIGTERM was not sent");
+        signal(&self.child, Signal::TERM);
     }
 
     fn stdout_lossy(&self) -> String {

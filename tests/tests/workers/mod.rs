@@ -1,7 +1,7 @@
 //! Queues and logs with the clients that people have, each unmodified and in a process of its own.
 //!
 //! The matrix below makes the tests, and also the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1 at
-//! two nodes, and with 5.0 at one.
+//! one node, and with 5.0 at two.
 
 mod cases;
 mod chaos;

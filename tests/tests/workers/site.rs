@@ -24,10 +24,10 @@ pub(crate) struct Site {
     pub(crate) folder: ScratchDir,
 }
 
-/// Runs a case with MQTT 3.1.1 at two nodes and with MQTT 5.0 at one, both at once.
+/// Runs a case with MQTT 3.1.1 at one node and with MQTT 5.0 at two, both at once.
 pub(crate) fn at_all_sites(kind: Kind, case: fn(&Site, Kind)) {
     std::thread::scope(|scope| {
-        for (version, nodes) in [(4, 2), (5, 1)] {
+        for (version, nodes) in [(4, 1), (5, 2)] {
             let thread = std::thread::Builder::new().name(format!("{kind:?}, level {version}, {nodes} nodes"));
             thread.spawn_scoped(scope, move || case(&Site::start(version, nodes), kind)).expect("a thread");
         }

@@ -455,7 +455,6 @@ pub struct AuditPage {
     /// Number of entries on all pages.
     pub count: usize,
     /// Nodes that have not answered in time. Their sign-ins and refusals are missing.
-    #[serde(default)]
     pub missing: Vec<String>,
 }
 

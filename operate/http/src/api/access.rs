@@ -32,7 +32,10 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Lists the users and the ACL rules that were made at run time.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))
+)]
 async fn get_access(app: AppState) -> Answer<AccountList> {
     app.call(GetAccess {}).await
 }

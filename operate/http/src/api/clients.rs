@@ -238,7 +238,10 @@ impl ClientRequest for GetClient {
 }
 
 /// Returns a client of any node.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))
+)]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
     at_its_node(&app, id.0, GetClient).await.map(Json)
 }
@@ -265,7 +268,10 @@ impl ClientRequest for Discard {
 }
 
 /// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))
+)]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     at_its_node(&app, id.0, query.0).await?;

@@ -33,7 +33,10 @@ async fn get_cluster(app: AppState) -> Answer<Members> {
 }
 
 /// Says whether the other nodes have caught up, so that this node may stop.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness)))
+)]
 async fn get_readiness(app: AppState) -> Answer<Readiness> {
     app.call(Ready { node: None }).await
 }

@@ -61,7 +61,10 @@ async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answ
 }
 
 /// Counts the devices.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))
+)]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     call(&app, StatDevices {}).await
 }
@@ -123,7 +126,10 @@ async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
 }
 
 /// Lists the claims, without their secrets.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList)))
+)]
 async fn list_claims(app: AppState) -> Answer<ClaimList> {
     call(&app, ListClaims {}).await
 }

@@ -134,7 +134,10 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 }
 
 /// Returns a node.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))
+)]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
     let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
     rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
@@ -230,13 +233,19 @@ async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>
 }
 
 /// Returns the gauges of a node.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))
+)]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
 }
 
 /// Returns the counters of a node.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))
+)]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
@@ -396,13 +405,19 @@ async fn list_alarms(
 }
 
 /// Lists the authenticators of EMQX: none.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>)))
+)]
 async fn list_authenticators() -> Json<Value> {
     Json(json!([]))
 }
 
 /// Lists the authorization sources of EMQX: none.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object)))
+)]
 async fn list_authorizers() -> Json<Value> {
     Json(json!({"sources": []}))
 }

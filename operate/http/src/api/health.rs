@@ -66,7 +66,10 @@ async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
 }
 
 /// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))
+)]
 async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     match emqx::nodes(&app.console) {
         [1, 0] => "alone\n".to_owned(),
@@ -124,7 +127,10 @@ struct Naming {
 }
 
 /// Returns the metrics for Prometheus.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))
+)]
 async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
@@ -136,7 +142,10 @@ async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> 
 }
 
 /// Returns the metrics for Prometheus under the names of EMQX.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))
+)]
 async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
     emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)
 }

@@ -113,7 +113,10 @@ struct Question {
 }
 
 /// Follows a message to a client, up to the first step at which the message would stop.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))
+)]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
     let Question { client, topic } = question.0;
     let mut why = app.call(AskWhy { client, topic }).await?.0;
@@ -265,7 +268,10 @@ impl NodeRequest for GetStore {
 }
 
 /// Returns the figures of the stores.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))
+)]
 async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);

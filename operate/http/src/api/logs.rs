@@ -125,7 +125,10 @@ async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>
 }
 
 /// Returns a log.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo)))
+)]
 async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
     app.call(GetLog { name }).await
 }

@@ -148,7 +148,10 @@ async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -
 }
 
 /// Removes a group with its progress.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))
+)]
 async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
     app.run(RemoveGroup { name, group }).await
 }

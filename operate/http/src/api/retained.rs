@@ -150,7 +150,10 @@ async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
 }
 
 /// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))
+)]
 async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
     find(&app, &topic)?;
     app.console.delete_retained(&topic).await?;

@@ -87,7 +87,10 @@ async fn list_rules(
 }
 
 /// Returns a rule, with the counters of all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))
+)]
 async fn get_rule(
     app: AppState,
     caller: Extension<Caller>,
@@ -110,7 +113,10 @@ struct RuleMetrics {
 }
 
 /// Returns the counters of a rule at this node, under the names of EMQX.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))
+)]
 async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
     let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
@@ -142,7 +148,10 @@ async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Clus
 }
 
 /// Clears the state of a rule.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204)))
+)]
 async fn delete_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Result<impl IntoResponse, ApiError> {
     let cleared = app.call(ResetState { rule: id.0, node: scope.0.node }).await?;
     Ok((StatusCode::NO_CONTENT, missing_header(&cleared.missing), ()))
@@ -206,7 +215,10 @@ async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion
 }
 
 /// Lists the versions of a script.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))
+)]
 async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);

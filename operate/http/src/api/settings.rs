@@ -123,7 +123,10 @@ async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, 
 }
 
 /// Returns the log levels of the nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels)))
+)]
 async fn get_log_level(app: AppState, Query(Scope { node }): Query<Scope>) -> ClusterAnswer<LogLevels> {
     app.call(GetLevel { node }).await.map(gathered)
 }
@@ -156,7 +159,10 @@ async fn list_users(app: AppState) -> Json<Vec<User>> {
 }
 
 /// Lists the API keys.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>))))]
+#[cfg_attr(
+    feature = "openapi",
+    utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))
+)]
 async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
     let Json(list) = app.call(ListKeys {}).await?;
     Ok(Json(list.keys))

@@ -77,6 +77,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// message, get it at another node.
     pub(super) fn on_answer(&mut self, by: NodeId, number: u64, reply: &Reply) {
         let Some(mut parcel) = self.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
+        // A node that has failed as a whole names no group. A message for one group only can still move on.
         let (mut answer, returned) = match (reply.answer, &parcel.audience.groups[..]) {
             (Err(code), [group]) if parcel.audience.is_one_group() => (Ok(()), vec![(Arc::clone(group), code)]),
             _ => (reply.answer, reply.returned.clone()),

@@ -84,7 +84,8 @@ impl Plumtree {
         Self { own, zones: BTreeMap::new(), reachable: BTreeMap::new(), trees: BTreeMap::new() }
     }
 
-    /// Records the state of a member, which can be the local node. `zone` is `None` if it is unknown, or the node has left.
+    /// Records the state of a member, which can be the local node. `zone` is `None` if it is unknown, or if the node
+    /// has left.
     pub fn set_member(&mut self, node: NodeId, zone: Option<&str>, is_reachable: bool) {
         if self.zone_of(node) == zone && self.contains(node) == (is_reachable && zone.is_some()) {
             return;

@@ -44,7 +44,8 @@ pub enum WireError {
     Damaged(u8),
 }
 
-/// Version of the protocol. Nodes of different versions refuse each other.
+/// Version of the protocol. Nodes of different versions refuse each other. A new kind of frame or row that other nodes
+/// may ignore needs no new version.
 pub const VERSION: u8 = 3;
 
 /// First bytes of each direction of a connection. The version follows.

@@ -32,7 +32,6 @@ pub struct LogInfo {
     pub lacks_room: bool,
     /// True if this node has found in the last hour that it had run on an old image of its disk, and has appended the
     /// records of that time again.
-    #[serde(default)]
     pub has_diverged: bool,
     /// Offset of the oldest record.
     pub first_offset: u64,
@@ -55,8 +54,6 @@ pub struct LogInfo {
     /// Chain, the head first.
     pub replicas: Vec<ReplicaInfo>,
     /// Number of messages in the queue `$dead/$log/NAME`.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required))]
     pub dead_letters: u64,
     /// Consumer groups.
     pub groups: Vec<LogGroupInfo>,

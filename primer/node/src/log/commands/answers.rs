@@ -51,10 +51,8 @@ pub struct LogRecords {
     /// Number of records in a gap that the page has crossed.
     pub skipped: Option<u64>,
     /// Number of records that the caller may not read.
-    #[serde(default)]
     pub hidden: u64,
     /// True if records wait in the outbox.
-    #[serde(default)]
     pub has_provisional: bool,
     /// Place among these records for the next page, if the request has one.
     pub provisional: Option<String>,
