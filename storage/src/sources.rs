@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use crate::{
     limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, READ_CACHE_BYTES},
+    offline::View,
     recover::OpenError,
     reserve,
     salvage::{self, Salvaged},
@@ -34,8 +35,24 @@ pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
     OpenError::UnknownFormat { file: file.to_owned(), found, reads: segment::FORMAT }
 }
 
+/// Checks the format of the segments through a view, because redb writes to each file that it opens.
+fn check_formats(opener: &Opener, numbers: &[u64]) -> Result<(), OpenError> {
+    let view = View::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
+    let opener = Opener { disk: Arc::new(view), stats: Arc::default(), ..*opener };
+    for number in numbers {
+        if let Err(SegmentError::UnknownFormat { found }) = opener.open_verified(*number, READ_CACHE_BYTES) {
+            return Err(unknown_format(&segment::name_of(*number), found));
+        }
+    }
+    Ok(())
+}
+
 /// Opens all segments. Takes the store's salt from the segments if `known` is `None`.
 pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64]) -> Result<Sources, OpenError> {
+    // The file that has the salt also vouches for the format.
+    if known.is_none() && !numbers.is_empty() {
+        check_formats(opener, numbers)?;
+    }
     let mut opened = BTreeMap::new();
     let mut bad: Vec<(String, String)> = Vec::new();
     for number in numbers {

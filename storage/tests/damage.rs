@@ -315,7 +315,14 @@ fn assert_left_alone(format: u8) {
     let crc = crc32c::crc32c(&bytes[..24]);
     bytes[24..28].copy_from_slice(&crc.to_le_bytes());
     identity.put("STORE", &bytes);
-    for (folder, file) in [(foreign, name.as_str()), (broken, &name), (identity, "STORE")] {
+    let mut nameless = foreign.clone();
+    nameless.lose("STORE");
+    for mut folder in [nameless.clone(), identity.clone()] {
+        let disk = SimDisk::of(folder.clone());
+        assert!(open(&disk, &small()).is_err());
+        assert!(disk.snapshot().file(&name).bytes() == folder.file(&name).bytes(), "the segment was written");
+    }
+    for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
             Err(OpenError::UnknownFormat { file: told, found, reads: 2 }) => {
