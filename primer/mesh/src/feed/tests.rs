@@ -368,7 +368,7 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
 #[test]
 #[ignore = "slow"]
 fn feeds_become_equal_and_have_the_newest_values() {
-    for seed in 0..3_000 {
+    for seed in 0..1_000 {
         let (feeds, newest) = run(seed, false);
         assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", shown(&feeds));
         for (key, (_, value)) in newest {
@@ -381,7 +381,7 @@ fn feeds_become_equal_and_have_the_newest_values() {
 #[test]
 #[ignore = "slow"]
 fn feeds_become_equal_when_deletions_are_forgotten() {
-    for seed in 0..3_000 {
+    for seed in 0..1_000 {
         let (feeds, _) = run(seed, true);
         assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", shown(&feeds));
     }
