@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 
 use crate::{
     bridge::database::Database,
-    cluster::fixture::{Cluster, DATA, Sites, eventually, expect_numbers, json, publish_numbers, worker},
+    cluster::fixture::{
+        Cluster, DATA, Sites, await_messages, eventually, expect_numbers, json, publish_numbers, worker,
+    },
 };
 
 /// Returns the bridge as one node sees it; `null` while the node does not know the bridge.
@@ -72,12 +74,13 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
     publish_numbers(&cluster.nodes[asked], "a/1", 10..15);
     eventually("the sum of two nodes", || shown(&cluster)["counters"]["acknowledged"] == 15);
     assert_eq!(shown(&cluster)["node"], format!("node{pinned}"));
+    // Messages whose ends have reached only the killed node would cross again.
+    for node in &cluster.nodes {
+        await_messages(node, "bridge/up", 0);
+    }
     cluster.nodes[first].kill9();
     against(&cluster.nodes[asked], "bridge ls").printed(0, &[&format!("no answer from node{first}")]);
-    // The last five cross again if their ends had reached only the killed node.
-    let acknowledged = status_at(&cluster.nodes, pinned)["counters"]["acknowledged"].clone();
-    assert!(matches!(acknowledged.as_u64(), Some(5..=10)), "{acknowledged}");
-    let listed = http.expect("GET bridges", 200, &[&format!(r#""acknowledged":{acknowledged},"#)]);
+    let listed = http.expect("GET bridges", 200, &[r#""acknowledged":5"#]);
     assert_eq!(listed.header("x-missing-nodes"), format!("node{first}"));
 }
 
