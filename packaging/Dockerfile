@@ -6,6 +6,7 @@
 
 # There is no mkdir or chown here, and the owner of a new WORKDIR depends on the builder. COPY --chown does not.
 FROM scratch AS skeleton
+WORKDIR /skeleton/run/primer
 WORKDIR /skeleton/data
 # Some builders create a WORKDIR only when a later step writes a layer.
 COPY primer /primer
@@ -15,10 +16,13 @@ FROM scratch
 COPY --from=skeleton --chown=10001:10001 /skeleton/ /
 COPY primer /usr/local/bin/primer
 ENV PATH=/usr/local/bin PRIMER_DATA=/data
+# Commands in the container use this socket, and need no password.
+ENV PRIMER_LISTENERS__UNIX__OPERATORS__BIND=/run/primer/primer.sock PRIMER_LISTENERS__UNIX__OPERATORS__OPERATORS=true
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-EXPOSE 1883
+EXPOSE 1883 8883 18083
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["primer"]
-CMD ["serve", "--bind", "0.0.0.0"]
+# Nothing outside the container can connect until `init` has written /data/primer.toml.
+CMD ["serve"]

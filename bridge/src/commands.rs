@@ -13,8 +13,8 @@ primer::commands! {
     Reads "listBridges": ListBridges => BridgeList;
     Reads "listAlarms": ListAlarms => Vec<Finding>;
     Reads "getBridge": GetBridge => BridgeDetails;
-    Privileged "createBridge": CreateBridge => BridgeDetails;
-    Privileged "updateBridge": UpdateBridge => BridgeDetails;
+    Changes "createBridge": CreateBridge => BridgeDetails;
+    Changes "updateBridge": UpdateBridge => BridgeDetails;
     Changes "deleteBridge": DeleteBridge => BridgeDetails;
     Changes "pauseBridge": PauseBridge => BridgeDetails;
     Changes "resumeBridge": ResumeBridge => BridgeDetails;

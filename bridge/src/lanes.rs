@@ -11,7 +11,7 @@ use primer::{
     frontend::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
-use primer_core::limits::PRIORITY_DEFAULT;
+use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 use tokio::time::Instant;
 
 use crate::{
@@ -56,7 +56,7 @@ pub(crate) fn prepare(
     bridge: &str,
     plan: &Plan,
 ) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
-    let main = format!("bridge/{bridge}");
+    let main = format!("{OF_BRIDGES}{bridge}");
     let node = broker.node();
     let mut lanes = Vec::<LaneSpec>::new();
     let mut lane_of = |(lane, priority): (Option<&str>, u8)| -> Result<LaneSpec, QueueError> {

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use primer_core::{
     address::{DELAYED, QUEUE},
+    queue::name::{OF_BRIDGES, OF_RULES},
     topic,
 };
 
 /// Beginnings of the names of dead letters, of outboxes, and of the queues of rules.
-const OWN_QUEUES: [&str; 3] = ["$", "bridge/", "rules/"];
+const OWN_QUEUES: [&str; 3] = ["$", OF_BRIDGES, OF_RULES];
 
 /// A filter, and the pattern for the topics that the filter matches.
 ///

@@ -42,6 +42,8 @@ pub(crate) struct Call {
     pub(crate) origin: Arc<Origin>,
     pub(crate) outputs: Vec<Output>,
     pub(crate) failed: Option<(Fault, Position)>,
+    /// True if the state has refused a value. The script may catch that error, and go on.
+    pub(crate) found_state_full: bool,
     pub(crate) fan_out: usize,
     memory_left: usize,
     variables_max: usize,
@@ -67,6 +69,7 @@ impl Call {
             origin: Arc::default(),
             outputs: Vec::new(),
             failed: None,
+            found_state_full: false,
             fan_out: 0,
             memory_left: 0,
             variables_max: 0,
@@ -84,6 +87,7 @@ impl Call {
         self.origin = Arc::clone(origin);
         self.outputs.clear();
         self.failed = None;
+        self.found_state_full = false;
         self.fan_out = limits.fan_out;
         self.memory_left = limits.memory_bytes;
         self.variables_max = limits.variables;

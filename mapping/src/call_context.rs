@@ -91,7 +91,10 @@ pub(crate) fn call(rule: &Rule, message: &Msg, state: &mut RuleState, how: How) 
     };
     let (verdict, changed) = match result {
         Ok(ended) => ended,
-        Err(failure) => {
+        Err(mut failure) => {
+            if call.found_state_full && failure.reason == FailureReason::Error {
+                failure.reason = FailureReason::State;
+            }
             // The context may be inconsistent after an error, so it is dropped.
             state.rollback();
             return failed(failure, Some(ran));

@@ -12,8 +12,8 @@ primer::commands! {
     handler COMMANDS;
     Reads "listRules": ListRules => RuleList;
     Reads "getScript": GetScript => ScriptText;
-    Privileged "applyScript": ApplyScript => Applied;
-    Privileged "rollbackScript": RollbackScript => RolledBack;
+    Changes "applyScript": ApplyScript => Applied;
+    Changes "rollbackScript": RollbackScript => RolledBack;
     Changes "removeScript": RemoveScript => Empty;
     Reads "dryRun": TryScript => Difference;
     Reads "listResting": ListResting => Resting;

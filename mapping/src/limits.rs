@@ -27,7 +27,7 @@ pub(crate) const LOAD_WALL: Duration = Duration::from_secs(2);
 pub struct Limits {
     /// Rhai operations per call.
     pub operations: u64,
-    /// Wall-clock time per call.
+    /// Time per call. The time for which other threads keep the call from running hardly counts.
     pub wall: Duration,
     /// Depth of nested function calls.
     pub call_depth: usize,

@@ -9,12 +9,16 @@ use std::{
 };
 
 use rhai::Dynamic;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use crate::{failure::FailureReason, limits::PRINTS_MAX};
 
 /// Number of operations between two deadline checks. Reading the clock costs about as much as one operation.
 const OPERATIONS_A_LOOK: u64 = 256;
+/// Multiple of its time after which a call ends even if it only waits, as in a function of the program.
+const WAITING_FACTOR: u32 = 50;
+
 /// Maximum number of bytes kept of a printed line.
 const PRINT_BYTES_MAX: usize = 1_024;
 
@@ -26,7 +30,7 @@ thread_local! {
             over: Cell::new(None),
             operations: Cell::new(u64::MAX),
             wall: Cell::new(Duration::MAX),
-            begun: Cell::new(None),
+            begun: Cell::new(None), late_at: Cell::new(None),
             prints: RefCell::new(Vec::new()),
         }
     };
@@ -42,6 +46,8 @@ struct Meter {
     operations: Cell<u64>,
     wall: Cell<Duration>,
     begun: Cell<Option<Instant>>,
+    /// Processor time of the thread when half of the call's time was over.
+    late_at: Cell<Option<Duration>>,
     prints: RefCell<Vec<String>>,
 }
 
@@ -53,6 +59,7 @@ pub(crate) struct Guard {
     operations: u64,
     wall: Duration,
     begun: Option<Instant>,
+    late_at: Option<Duration>,
     prints: Vec<String>,
 }
 
@@ -65,6 +72,7 @@ pub(crate) fn enter(operations: u64, wall: Duration, begun: Instant) -> Guard {
         operations: meter.operations.replace(operations),
         wall: meter.wall.replace(wall),
         begun: meter.begun.replace(Some(begun)),
+        late_at: meter.late_at.take(),
         prints: meter.prints.take(),
     })
 }
@@ -95,6 +103,7 @@ impl Drop for Guard {
             meter.operations.set(self.operations);
             meter.wall.set(self.wall);
             meter.begun.set(self.begun);
+            meter.late_at.set(self.late_at);
             meter.prints.replace(std::mem::take(&mut self.prints));
         });
     }
@@ -121,12 +130,11 @@ pub(crate) fn look_now() -> Option<FailureReason> {
 
 #[cold]
 fn look(meter: &Meter, count: u64) -> Option<FailureReason> {
-    let is_late = || meter.begun.get().is_some_and(|begun| begun.elapsed() > meter.wall.get());
     let over = meter.over.get().or_else(|| {
         if count > meter.operations.get() {
             Some(FailureReason::Operations)
         } else {
-            is_late().then_some(FailureReason::Time)
+            is_late(meter).then_some(FailureReason::Time)
         }
     });
     meter.over.set(over);
@@ -134,6 +142,22 @@ fn look(meter: &Meter, count: u64) -> Option<FailureReason> {
         meter.next.set(count.saturating_add(OPERATIONS_A_LOOK).min(meter.operations.get().saturating_add(1)));
     }
     over
+}
+
+/// Returns true if the call has used up its time.
+///
+/// The second half is counted in processor time, so that the load of other clients fails no call. That clock costs a
+/// system call, which a call of the usual length is spared.
+fn is_late(meter: &Meter) -> bool {
+    let elapsed = meter.begun.get().map_or(Duration::ZERO, |begun| begun.elapsed());
+    let half = meter.wall.get() / 2;
+    if elapsed <= half {
+        return false;
+    }
+    let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+    let late_at = meter.late_at.get().unwrap_or(now);
+    meter.late_at.set(Some(late_at));
+    now.saturating_sub(late_at) > half || elapsed / WAITING_FACTOR > meter.wall.get()
 }
 
 /// Print hook of Rhai. Keeps the printed line for the trace.

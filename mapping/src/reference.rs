@@ -94,7 +94,8 @@ fn put_section(page: &mut String, title: &str, text: &str, functions: &[(String,
 fn put_limits(page: &mut String, host: &Host) {
     page.push_str(
         "\n## Limits\n\nA call that exceeds a limit fails for that message only. Its outputs and state changes \
-         are discarded, and `on_error` decides what happens to the message.\n\n\
+         are discarded, and `on_error` decides what happens to the message. An ingress rule that is at a limit, or \
+         whose state is full, refuses what it would otherwise pass unchecked.\n\n\
          | Limit | Reason | `group` | `ingress` |\n|---|---|---|---|\n",
     );
     let group = host.limits_of(Stage::Group);

@@ -9,6 +9,9 @@ allow_anonymous = true
 [http]
 administrators = ["alice"]
 viewers = ["vera"]
+[listeners.unix.operators]
+bind = "primer.sock"
+operators = true
 `;
 const HOSTILE = `<img src=x onerror=alert(1)>'/?%&é${'x'.repeat(100)}`;
 
@@ -24,6 +27,15 @@ play({
     await tab.shows(/wrong name or password/);
     await tab.submit({ Password: 'secret' });
     await tab.shows(/All is well/);
+  },
+  async 'a new user gets rights, and the page says what decides'() {
+    await tab.go('access');
+    await tab.page.getByLabel('Rights of a new user').selectOption('sensor');
+    await tab.submit({ 'User name': 'boiler', Password: 'secret' });
+    await tab.shows(/devices\/boiler/);
+    await tab.submit({ 'User or device': 'boiler', 'Topic to try': 'door/open' });
+    await tab.shows(/write door\/open allowed: the rules are off/);
+    await tab.audit('rights');
   },
   async 'a log is created, read and replayed'() {
     await tab.go('logs');

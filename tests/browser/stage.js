@@ -53,7 +53,10 @@ class Broker {
 
   /** Runs a command of `primer`, and returns all output. */
   run(words) {
-    const [args, options] = [[...words.split(' '), '-p', this.port], { cwd: this.dir, env: {}, timeout: PATIENCE_MS }];
+    const socket = path.join(this.dir, 'primer.sock');
+    const target = fs.existsSync(socket) ? ['--unix', socket] : ['-p', this.port];
+    const args = [...words.split(' '), ...target];
+    const options = { cwd: this.dir, env: {}, timeout: PATIENCE_MS };
     return new Promise((resolve) => execFile(PROGRAM, args, options, (_, out, error) => resolve(out + error)));
   }
 

@@ -13,6 +13,8 @@ mod kafka;
 mod postgres;
 #[cfg(feature = "postgres")]
 mod rows;
+#[cfg(feature = "postgres")]
+mod unverified;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 

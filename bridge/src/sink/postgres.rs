@@ -21,7 +21,7 @@ use tokio_postgres::{
     types::Type,
 };
 
-use super::{Refusal, Sink, Target, Verdict, Write, rows};
+use super::{Refusal, Sink, Target, Verdict, Write, rows, unverified::Unverified};
 use crate::{
     columns::{Source, Table, quoted},
     endpoint::{Database, Remote},
@@ -194,7 +194,7 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
     let server = &target.endpoint().server;
     let plain = Server { tls: Tls { is_off: true, ..Tls::default() }, ..server.clone() };
     let mut stream = (target.dialer)(plain).await?;
-    let Some(config) = greeting::tls_config(server).await? else { return Ok(stream) };
+    let Some(config) = greeting::tls_config(server).await? else { return Ok(Unverified::wrap(stream)) };
     let answer = async {
         stream.write_all(&TLS_REQUEST).await?;
         stream.read_u8().await
@@ -202,10 +202,11 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
     match answer.await.map_err(|error| format!("the database has not answered: {error}"))? {
         b'S' => {
             let wrapped = primer_dial::tls::wrap(&config, server, stream).await;
-            wrapped.map_err(|error| greeting::in_keys(&error.to_string()))
+            let stream = wrapped.map_err(|error| greeting::in_keys(&error.to_string()))?;
+            Ok(if server.tls.is_unverified { Unverified::wrap(stream) } else { stream })
         }
         b'N' if database.requires_tls => Err("the database has no TLS: turn `ssl` on there, or see sslmode".to_owned()),
-        b'N' => Ok(stream),
+        b'N' => Ok(Unverified::wrap(stream)),
         _ => Err("this port does not speak the protocol of PostgreSQL".to_owned()),
     }
 }

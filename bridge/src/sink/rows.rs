@@ -17,6 +17,9 @@ const NULL: &[u8] = b"\\N";
 /// Smallest number that counts as milliseconds in a column for times. As seconds, it would be the year 5138.
 const MILLISECONDS_MIN: f64 = 1e11;
 
+/// Memory that the values of one payload may take.
+const TREE_BYTES_MAX: u64 = 16 << 20;
+
 /// Returns a line for each message.
 ///
 /// # Errors
@@ -26,7 +29,7 @@ pub(super) fn encode(plan: &Plan, batch: &[Delivery]) -> Result<Vec<u8>, serde_j
     let has_fields = columns.iter().any(|column| matches!(&column.source, Source::Json(path) if !path.is_empty()));
     let mut out = Vec::with_capacity(batch.iter().map(|one| one.message().len() + 64).sum());
     for delivery in batch {
-        let json = if has_fields { serde_json::from_slice(delivery.payload())? } else { Value::Null };
+        let json = if has_fields { read_json(delivery.payload())? } else { Value::Null };
         let topic = plan.map_out(delivery.topic()).0;
         for column in columns {
             put_value(&mut out, column, delivery, &topic, &json);
@@ -36,6 +39,20 @@ pub(super) fn encode(plan: &Plan, batch: &[Delivery]) -> Result<Vec<u8>, serde_j
         out.push(b'\n');
     }
     Ok(out)
+}
+
+/// Reads a payload, unless its tree would take too much memory: seven bytes can become an object of 700.
+fn read_json(payload: &[u8]) -> Result<Value, serde_json::Error> {
+    let bytes_of = |byte: &u8| match byte {
+        b'{' => 700,
+        b'[' | b':' => 128,
+        b',' => 64,
+        _ => 0_u64,
+    };
+    if payload.iter().map(bytes_of).sum::<u64>() > TREE_BYTES_MAX {
+        return Err(serde::de::Error::custom("the payload has too many values to take fields from it"));
+    }
+    serde_json::from_slice(payload)
 }
 
 fn put_value(out: &mut Vec<u8>, column: &Column, delivery: &Delivery, topic: &str, json: &Value) {

@@ -1,4 +1,4 @@
-//! The accounts: users and ACL rules that commands manage at run time, beside those of the files.
+//! The accounts: users and ACL rules of a cluster, which commands manage at run time.
 //!
 //! Each fact is one entry of a table, so that the changes on both sides of a split merge one by one.
 //!
@@ -9,7 +9,7 @@
 //! require/rule     1, while clients may do only what a rule allows
 //! ```
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,12 +34,12 @@ pub const PRESENT: &str = "1";
 #[derive(Debug, Default)]
 pub struct Accounts {
     /// Users with their hashes.
-    pub users: Passwords,
+    pub users: Arc<Passwords>,
     /// Rules, in the order of their keys.
-    pub rules: Vec<AclRule>,
+    pub acl: Arc<Acl>,
     /// True if clients need a user name and a password, unless their listener says otherwise.
     pub requires_login: bool,
-    /// True if the rules apply also without an ACL file.
+    /// True if clients may do only what a rule allows.
     pub requires_rule: bool,
 }
 
@@ -49,28 +49,43 @@ impl Accounts {
     pub fn read(entries: &[(String, Vec<u8>)]) -> Self {
         let mut users = BTreeMap::new();
         let mut hashes = Vec::new();
+        let mut acl = Acl::default();
         let mut accounts = Self::default();
         for (key, value) in entries {
             if let Some(name) = key.strip_prefix(USER) {
                 users.extend(Hash::parse(&String::from_utf8_lossy(value)).map(|hash| (name.into(), hash)));
                 hashes.extend_from_slice(value);
-            } else if let Some(rule) = key.strip_prefix(RULE) {
-                accounts.rules.extend(serde_json::from_str::<AclRule>(rule));
+            } else if let Some(rule) = key.strip_prefix(RULE)
+                && let Ok(rule) = serde_json::from_str::<AclRule>(rule)
+                && rule.check().is_ok()
+            {
+                acl.add(rule);
             }
             accounts.requires_login |= key == REQUIRE_LOGIN;
             accounts.requires_rule |= key == REQUIRE_RULE;
         }
-        Self { users: Passwords::of(users, &hashes), ..accounts }
+        Self { users: Arc::new(Passwords::of(users, &hashes)), acl: Arc::new(acl), ..accounts }
     }
 
-    /// Returns the rules of an ACL file together with those of the accounts; `None` if no rules apply.
+    /// Returns the rules.
+    pub fn rules(&self) -> impl Iterator<Item = &AclRule> {
+        self.acl.lines().iter().map(|line| &line.rule)
+    }
+
+    /// Returns a rule that leaves `rule` nothing to decide, because it says the same or denies all its topics.
     #[must_use]
-    pub fn acl_with(&self, file: Option<&Acl>) -> Option<Acl> {
-        let mut acl = file.cloned().or_else(|| self.requires_rule.then(Acl::default))?;
-        for rule in self.rules.iter().filter(|rule| rule.check().is_ok()) {
-            acl.add(rule);
-        }
-        Some(acl)
+    pub fn overriding(&self, rule: &AclRule) -> Option<&AclRule> {
+        let name = rule.name.as_deref().unwrap_or_default();
+        // A client with the placeholders as its names stands for all clients of a pattern.
+        let username = match rule.who {
+            AclSubject::User => Some(name),
+            AclSubject::Anonymous => None,
+            AclSubject::Group | AclSubject::Everybody => Some("%u"),
+        };
+        let groups = Vec::from_iter((rule.who == AclSubject::Group).then(|| name.to_owned()));
+        let client = acl::Client { client_id: "%c", username, groups: &groups };
+        let covering = |access| self.acl.covering_line(client, access, &rule.topic);
+        covering(Access::Deny).or_else(|| covering(rule.access)).map(|line| &line.rule)
     }
 }
 
@@ -190,33 +205,27 @@ impl fmt::Display for AclRule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Client;
 
-    fn entry(who: AclSubject, name: Option<&str>, access: Access, topic: &str) -> (String, Vec<u8>) {
-        let rule = AclRule { who, name: name.map(str::to_owned), access, topic: topic.to_owned() };
-        (rule.key(), PRESENT.into())
+    fn rule(user: Option<&str>, access: Access, topic: &str) -> AclRule {
+        let who = if user.is_some() { AclSubject::User } else { AclSubject::Everybody };
+        AclRule { who, name: user.map(str::to_owned), access, topic: topic.to_owned() }
     }
 
     #[test]
-    fn rules_add_to_the_file_and_a_denial_of_either_wins() {
-        let accounts = Accounts::read(&[
-            entry(AclSubject::User, Some("ann"), Access::Both, "home/#"),
-            entry(AclSubject::Everybody, None, Access::Deny, "shop/%u/till"),
-        ]);
-        let file = Acl::parse(b"user ann\ntopic shop/#\ntopic deny home/safe").unwrap();
-        let acl = accounts.acl_with(Some(&file)).unwrap();
-        let ann = Client { client_id: "c", username: Some("ann"), groups: &[] };
-        let topics = ["home/lamp", "home/safe", "shop/door", "shop/ann/till", "street"];
-        assert_eq!(topics.map(|topic| acl.may_write(ann, topic)), [true, false, true, false, false]);
-        assert_eq!(acl.denying_line(ann, "home/safe"), Some((Some(3), "topic deny home/safe")));
-        assert_eq!(acl.denying_line(ann, "shop/ann/till"), Some((None, "--everybody deny 'shop/%u/till'")));
-    }
-
-    #[test]
-    fn without_a_file_the_rules_apply_only_when_they_are_required() {
-        let rule = entry(AclSubject::Anonymous, None, Access::Read, "a");
-        assert!(Accounts::read(std::slice::from_ref(&rule)).acl_with(None).is_none());
-        let required = Accounts::read(&[rule, (REQUIRE_RULE.to_owned(), PRESENT.into())]);
-        assert_eq!(required.acl_with(None).unwrap().rules(), 1);
+    fn a_rule_is_overridden_by_a_wider_one_and_by_a_denial() {
+        let home = rule(Some("ann"), Access::Both, "home/#");
+        let till = rule(None, Access::Deny, "shop/%u/till");
+        let accounts = Accounts::read(&[&home, &till].map(|rule| (rule.key(), PRESENT.into())));
+        for (new, expected) in [
+            (rule(Some("ann"), Access::Read, "home/+/lamp"), Some(&home)),
+            (rule(Some("ann"), Access::Deny, "home/safe"), None),
+            (rule(Some("bob"), Access::Read, "home/lamp"), None),
+            (rule(None, Access::Read, "home/lamp"), None),
+            (rule(Some("bob"), Access::Write, "shop/bob/till"), Some(&till)),
+            (rule(None, Access::Write, "shop/%u/till"), Some(&till)),
+            (rule(None, Access::Write, "shop/+/till"), None),
+        ] {
+            assert_eq!(accounts.overriding(&new), expected, "{new}");
+        }
     }
 }

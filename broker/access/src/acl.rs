@@ -164,6 +164,10 @@ impl Access {
         }
     }
 
+    fn includes(self, other: Self) -> bool {
+        self == other || self == Self::Both && other != Self::Deny
+    }
+
     const fn allows(self, right: Right) -> bool {
         match self {
             Self::Both => true,
@@ -278,8 +282,7 @@ pub struct Acl {
     everybody: Rules,
     patterns: Vec<Pattern>,
     groups: BTreeMap<Box<str>, GroupRules>,
-    rules: usize,
-    denying: Vec<DenyingLine>,
+    lines: Vec<AclLine>,
 }
 
 /// Rules for the members of a group.
@@ -297,26 +300,41 @@ enum Heading {
     Group(Box<str>),
 }
 
-impl Heading {
-    /// Returns true if a `topic` line, or else a `pattern` line, below the heading applies to the client.
-    fn includes(&self, client: Client<'_>, is_pattern: bool) -> bool {
-        match self {
-            Self::None => is_pattern || client.username.is_none(),
-            Self::User(name) => is_pattern || client.username == Some(name),
-            Self::Group(name) => client.groups.iter().any(|group| **group == **name),
-        }
-    }
+/// Rule as its author has written it, for explanations and for the import of a file.
+#[derive(Debug, Clone)]
+pub struct AclLine {
+    /// Number and text of the line in a file; `None` for a rule of the accounts.
+    pub in_file: Option<(usize, Box<str>)>,
+    /// Meaning of the line.
+    pub rule: AclRule,
+    /// True if `%c` and `%u` stand for names.
+    is_pattern: bool,
 }
 
-/// Rule with `deny`, for explanations.
-#[derive(Debug, Clone)]
-struct DenyingLine {
-    /// Number of the line; `None` for a rule of the accounts.
-    number: Option<usize>,
-    text: Box<str>,
-    heading: Heading,
-    is_pattern: bool,
-    filter: Box<str>,
+impl AclLine {
+    /// Returns true if `%c` or `%u` is a plain part of the topic, which a rule of the accounts cannot express.
+    #[must_use]
+    pub fn has_literal_placeholder(&self) -> bool {
+        !self.is_pattern && has_names(&self.rule.topic)
+    }
+
+    /// Returns the topics of the rule for a client; `None` if the rule is not for the client.
+    fn filter_for(&self, client: Client<'_>) -> Option<String> {
+        let AclRule { who, name, access, topic } = &self.rule;
+        let is_for_client = match who {
+            AclSubject::User => client.username == name.as_deref(),
+            AclSubject::Group => name.as_ref().is_some_and(|name| client.groups.contains(name)),
+            AclSubject::Anonymous => client.username.is_none(),
+            AclSubject::Everybody => true,
+        };
+        if !is_for_client {
+            return None;
+        }
+        if !self.is_pattern {
+            return Some(topic.clone());
+        }
+        Pattern { access: *access, text: topic.as_str().into() }.of(client).map(Cow::into_owned)
+    }
 }
 
 impl Acl {
@@ -341,39 +359,17 @@ impl Acl {
             if text.is_empty() || text.starts_with('#') {
                 continue;
             }
-            acl.read_line(text, &mut heading).map_err(|why| wrong(text, why))?;
-            if let (word @ ("topic" | "pattern"), rest) = cut(text)
-                && let Ok((Access::Deny, filter)) = rule(rest)
-            {
-                acl.denying.push(DenyingLine {
-                    number: Some(index + 1),
-                    text: text.into(),
-                    heading: heading.clone(),
-                    is_pattern: word == "pattern",
-                    filter: filter.into(),
-                });
-            }
+            acl.read_line(index + 1, text, &mut heading).map_err(|why| wrong(text, why))?;
         }
         Ok(acl)
     }
 
     /// Adds a valid rule of the accounts.
-    pub(crate) fn add(&mut self, rule: &AclRule) {
-        let name = rule.name.as_deref().unwrap_or_default().into();
-        let heading = match rule.who {
-            AclSubject::User => Heading::User(name),
-            AclSubject::Group => Heading::Group(name),
-            AclSubject::Anonymous | AclSubject::Everybody => Heading::None,
-        };
-        let is_pattern = rule.is_pattern();
-        self.insert(&heading, is_pattern, rule.access, &rule.topic);
-        if rule.access == Access::Deny {
-            let text = rule.to_string().into();
-            self.denying.push(DenyingLine { number: None, text, heading, is_pattern, filter: (*rule.topic).into() });
-        }
+    pub(crate) fn add(&mut self, rule: AclRule) {
+        self.insert(AclLine { in_file: None, is_pattern: rule.is_pattern(), rule });
     }
 
-    fn read_line(&mut self, text: &str, heading: &mut Heading) -> Result<(), RuleError> {
+    fn read_line(&mut self, number: usize, text: &str, heading: &mut Heading) -> Result<(), RuleError> {
         match cut(text) {
             ("user", "") => return Err(RuleError::NoUser),
             ("group", "") => return Err(RuleError::NoGroup),
@@ -381,29 +377,39 @@ impl Acl {
             ("group", name) => *heading = Heading::Group(name.into()),
             (word @ ("topic" | "pattern"), rest) => {
                 let (access, filter) = rule(rest)?;
-                self.insert(heading, word == "pattern", access, filter);
+                let is_pattern = word == "pattern";
+                let (who, name) = match heading {
+                    Heading::Group(name) => (AclSubject::Group, Some(name.to_string())),
+                    _ if is_pattern => (AclSubject::Everybody, None),
+                    Heading::User(name) => (AclSubject::User, Some(name.to_string())),
+                    Heading::None => (AclSubject::Anonymous, None),
+                };
+                let rule = AclRule { who, name, access, topic: filter.to_owned() };
+                self.insert(AclLine { in_file: Some((number, text.into())), rule, is_pattern });
             }
             _ => return Err(RuleError::Word),
         }
         Ok(())
     }
 
-    fn insert(&mut self, heading: &Heading, is_pattern: bool, access: Access, filter: &str) {
-        let (rules, patterns) = match heading {
-            Heading::Group(name) => {
-                let group = self.groups.entry(name.clone()).or_default();
+    fn insert(&mut self, line: AclLine) {
+        let AclRule { who, name, access, topic } = &line.rule;
+        let name = name.as_deref().unwrap_or_default().into();
+        let (rules, patterns) = match who {
+            AclSubject::Group => {
+                let group = self.groups.entry(name).or_default();
                 (&mut group.rules, &mut group.patterns)
             }
-            _ if is_pattern => (&mut self.everybody, &mut self.patterns),
-            Heading::User(name) => (self.users.entry(name.clone()).or_default(), &mut self.patterns),
-            Heading::None => (&mut self.nameless, &mut self.patterns),
+            AclSubject::Everybody => (&mut self.everybody, &mut self.patterns),
+            AclSubject::User => (self.users.entry(name).or_default(), &mut self.patterns),
+            AclSubject::Anonymous => (&mut self.nameless, &mut self.patterns),
         };
-        if is_pattern && has_names(filter) {
-            patterns.push(Pattern { access, text: filter.into() });
+        if line.is_pattern && has_names(topic) {
+            patterns.push(Pattern { access: *access, text: topic.as_str().into() });
         } else {
-            rules.insert(access, filter);
+            rules.insert(*access, topic);
         }
-        self.rules += 1;
+        self.lines.push(line);
     }
 
     /// Returns true if the file has a line `user NAME` for this name.
@@ -447,22 +453,29 @@ impl Acl {
         self.may(client, Right::Write, topic)
     }
 
-    /// Returns the number and the text of the first `deny` line for a topic, or for all topics of a filter. A rule
-    /// of the accounts has no number.
+    /// Returns all rules, in the order in which they were added.
     #[must_use]
-    pub fn denying_line(&self, client: Client<'_>, topic: &str) -> Option<(Option<usize>, &str)> {
-        let denies = |line: &&DenyingLine| {
-            let pattern = Pattern { access: Access::Deny, text: line.filter.clone() };
-            let denied = if line.is_pattern { pattern.deny(client) } else { Some(Cow::Borrowed(&*line.filter)) };
-            line.heading.includes(client, line.is_pattern) && denied.is_some_and(|it| filter::covers(&it, topic))
-        };
-        self.denying.iter().find(denies).map(|line| (line.number, &*line.text))
+    pub fn lines(&self) -> &[AclLine] {
+        &self.lines
+    }
+
+    /// Returns the rules that apply to a client.
+    pub fn lines_for(&self, client: Client<'_>) -> impl Iterator<Item = &AclLine> {
+        self.lines.iter().filter(move |line| line.filter_for(client).is_some())
+    }
+
+    /// Returns the first rule that gives a client `access` to a topic, or to all topics of a filter. With
+    /// [`Access::Deny`], that is the first rule that denies them.
+    #[must_use]
+    pub fn covering_line(&self, client: Client<'_>, access: Access, topic: &str) -> Option<&AclLine> {
+        let mut candidates = self.lines.iter().filter(|line| line.rule.access.includes(access));
+        candidates.find(|line| line.filter_for(client).is_some_and(|own| filter::covers(&own, topic)))
     }
 
     /// Returns the number of rules.
     #[must_use]
     pub const fn rules(&self) -> usize {
-        self.rules
+        self.lines.len()
     }
 
     /// Returns the extent of the topics of `filter` that no `deny` matches.

@@ -25,15 +25,17 @@ pub mod grant;
 pub mod limits;
 pub mod login_backoff;
 pub mod passwords;
+mod preset;
 pub mod rights;
 
 pub use self::{
     accounts::{Accounts, AclRule, AclSubject},
-    acl::{Acl, AclError, Client, Reading},
+    acl::{Acl, AclError, AclLine, Client, Reading},
     dynamic_security::{DynamicSecurity, DynamicSecurityError},
     fingerprint::fingerprint,
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},
+    preset::Preset,
     rights::Rights,
 };

@@ -25,6 +25,9 @@ pub const ACCEPTANCE: u8 = 0;
 
 /// Bytes that are compressed at a time, so that a writer sees progress on a slow link.
 const PIECE_BYTES: usize = 16 << 10;
+/// Compressed bytes for each byte of content. A ping with a flush of its own takes about five.
+const EXPANSION_MAX: usize = 16;
+
 const READ_BYTES: usize = 4 << 10;
 
 /// Level of compression. Higher levels take twice the time for a few percent of the bytes.
@@ -110,18 +113,20 @@ pub struct Inflating<S> {
     decompressor: Decompress,
     /// Compressed bytes that are not used yet.
     input: Vec<u8>,
+    /// Compressed bytes that the latest content does not account for.
+    excess: usize,
 }
 
 impl<S> Inflating<S> {
     /// Begins to decompress.
     pub fn new(stream: S) -> Self {
-        Self { stream, decompressor: Decompress::new(false), input: Vec::new() }
+        Self { stream, decompressor: Decompress::new(false), input: Vec::new(), excess: 0 }
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { stream, decompressor, input } = &mut *self;
+        let Self { stream, decompressor, input, excess } = &mut *self;
         // Readers take a short read for the end of the waiting bytes, so the buffer is filled as far as possible.
         let filled_before = buffer.filled().len();
         while buffer.remaining() > 0 {
@@ -133,6 +138,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
             let made = (decompressor.total_out() - out_before) as usize;
             input.drain(..used);
             buffer.advance(made);
+            *excess = (*excess + used).saturating_sub(EXPANSION_MAX * made);
+            // Empty blocks cost time, and no limit on packets sees them.
+            if *excess > PIECE_BYTES {
+                return Poll::Ready(Err(io::Error::other("the compressed stream is much longer than its content")));
+            }
             if used + made > 0 {
                 continue;
             }
@@ -170,6 +180,12 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_stream_of_empty_blocks_is_refused() {
+        let empty_blocks = [0, 0, 0, 0xFF, 0xFF].repeat(10_000);
+        assert!(Inflating::new(&*empty_blocks).read(&mut [0; 9]).await.is_err());
+    }
 
     #[tokio::test]
     async fn each_flush_brings_all_bytes_through_a_narrow_pipe() {

@@ -119,6 +119,10 @@ impl Authority for Tokens {
     fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a> {
         Box::pin(self.judge(node, attempt))
     }
+
+    fn has_signed(&self, password: &[u8]) -> bool {
+        Token::parse(password).is_some_and(|token| token.verified_claims(&self.keys).is_some())
+    }
 }
 
 fn is_name(text: &str) -> bool {

@@ -259,14 +259,19 @@ impl Broker {
         reload::set_limits(&self.front, options)
     }
 
-    /// Reloads the certificates, keys and revocation lists of all listeners. The broker also does so by itself, a few
-    /// seconds after a file has changed. Connected clients stay connected. Returns for each listener whether anything
-    /// has changed. If a file is invalid, the listener keeps its previous certificates. Blocks while the files are
-    /// read.
+    /// Reloads the certificates, keys and revocation lists of all listeners, and disconnects the clients whose
+    /// certificates are revoked. The broker also does so by itself, a few seconds after a file has changed. Returns for
+    /// each listener whether anything has changed. If a file is invalid, the listener keeps its previous certificates.
+    /// Blocks while the files are read.
+    #[must_use]
     pub fn reload_certificates(&self) -> Vec<(String, Result<bool, TlsError>)> {
         let listeners = self.front.listeners.all();
         let with_tls = listeners.iter().filter_map(|listener| Some((listener, listener.tls()?)));
-        with_tls.map(|(listener, tls)| (listener.name().to_owned(), tls.reload())).collect()
+        let outcomes: Vec<_> = with_tls.map(|(listener, tls)| (listener.name().to_owned(), tls.reload())).collect();
+        if outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(true))) {
+            self.hub.check_logins();
+        }
+        outcomes
     }
 
     /// Returns the addresses on which the broker listens, with the ports that the system has chosen for port 0.
@@ -503,7 +508,7 @@ impl Frontend for Programs {
     }
 
     fn change_table(&self, name: &str) {
-        if let Some(hub) = self.0.upgrade().filter(|_| accounts::is_its_table(name)) {
+        if let Some(hub) = self.0.upgrade().filter(|_| accounts::decides_access(name)) {
             hub.timers_changed.notify_one(); // the housekeeper applies the change
         }
     }

@@ -12,7 +12,7 @@
 //! are executed one after another and independently: a refused command changes nothing, and the next commands are still
 //! executed.
 //!
-//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Open`]. Records of
+//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Decider`]. Records of
 //! logs are shown only if the client may read their topics.
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use primer_core::{
 use serde_json::{Value, json};
 
 use crate::{
-    access::Identity,
+    access::{Identity, QoS},
     accounts,
     hub::Hub,
     inspect::model::AuditKind,
@@ -39,8 +39,9 @@ use crate::{
 const FRAME_BYTES_MAX: usize = 16;
 
 /// Fields of a command that name what it changes. None of them has a secret.
-const OBJECTS: [&str; 13] =
-    ["id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "access", "topic"];
+const OBJECTS: [&str; 14] = [
+    "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "rights", "access", "topic",
+];
 
 /// Returns the handler that a topic names.
 fn handler(hub: &Hub, topic: &str) -> Option<Arc<dyn Commands>> {
@@ -57,10 +58,7 @@ pub(crate) fn take_in(
     identity: &Identity,
     publication: &Publication<'_>,
 ) -> Result<(), Refused> {
-    let mut commands = handler(hub, publication.topic).ok_or(Refused::InvalidTopic)?;
-    if accounts::new_node::is_read_only(hub, identity) {
-        commands = frontend::AtNewNode::read_only(commands);
-    }
+    let commands = handler(hub, publication.topic).ok_or(Refused::InvalidTopic)?;
     let hub = hub.me().ok_or(Refused::Stopping)?;
     let answering = Answering::new(&hub, session, publication);
     let len = publication.payload.len();
@@ -78,14 +76,14 @@ pub(crate) fn take_in(
     tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
     let body = publication.payload.to_vec();
     let identity = identity.clone();
+    let topic = publication.topic.to_owned();
     let is_about_accounts = publication.topic == accounts::TOPIC;
     if is_about_accounts {
         answering.direct.set_awaits_accounts(true);
     }
     primer::system::spawn(async move {
-        let rights = || Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone() }) as Arc<dyn Caller>;
-        let caller = hub.decider.restricts(&identity).then(rights);
-        let answers = frontend::execute(&*commands, caller, &body, CONTROL_RESPONSE_BYTES_MAX).await;
+        let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
+        let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
         if audit(&hub, &identity, &*commands, &body, &answers) {
             hub.audit.save(&hub.plane.node).await;
         }
@@ -104,11 +102,24 @@ pub(crate) fn take_in(
 struct Rights {
     hub: Arc<Hub>,
     identity: Identity,
+    /// Topic of the request.
+    topic: String,
 }
 
 impl Caller for Rights {
     fn may_read(&self, topic: &str) -> bool {
         self.hub.decider.may_read(&self.identity, &rule_topic(topic))
+    }
+
+    fn user(&self) -> Option<&str> {
+        self.identity.proven()
+    }
+
+    fn is_authorized(&self) -> bool {
+        let Self { hub, identity, topic } = self;
+        hub.revocation(identity).is_none()
+            && !identity.is_expired(hub.plane.clock.unix_ms())
+            && hub.decider.may_publish(identity, topic, QoS::AtLeastOnce, false)
     }
 }
 
@@ -135,6 +146,8 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
         let mut what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
         if command.starts_with("update") {
             what = format!("{what} ({})", settings(asked).join(", "));
+        } else {
+            what.extend(switches(asked));
         }
         if answer.get("error").is_some() {
             hub.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
@@ -152,6 +165,12 @@ fn settings(command: &Value) -> Vec<&str> {
         command.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null() && **value != json!({}));
     let is_setting = |name: &&str| !OBJECTS.contains(name) && !["command", "correlationData"].contains(name);
     fields.map(|(name, _)| name.as_str()).filter(is_setting).collect()
+}
+
+/// Returns the fields of a command that are true or false, as in ` is_on=true`. No secret has such a value.
+fn switches(command: &Value) -> impl Iterator<Item = String> {
+    let fields = command.as_object().into_iter().flatten();
+    fields.filter_map(|(name, value)| Some(format!(" {name}={}", value.as_bool()?)))
 }
 
 /// Destination of the answer.

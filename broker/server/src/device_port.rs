@@ -71,6 +71,9 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     /// Returns false if the registration of an admitted client has changed since its login.
     fn may_stay(&self, identity: &Identity) -> bool;
 
+    /// Returns the names and groups that a registered device gets when it logs in.
+    fn login_of(&self, id: &str) -> Option<DeviceLogin>;
+
     /// Returns the identity of a device with the groups that it has now; `None` unless the registry alone gives the
     /// client its rights, and still has the same device and user.
     fn present_identity(&self, identity: &Identity) -> Option<Identity>;

@@ -140,9 +140,4 @@ impl DeviceHost {
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
         crate::heavy::run(true, || bans::enforcing::set(&self.0, kind, who, ban))
     }
-
-    /// Disconnects the clients that other nodes have banned. `known` counts their changes between the calls.
-    pub fn follow_bans(&self, known: &mut u64) {
-        bans::enforcing::follow_cluster(&self.0, known);
-    }
 }

@@ -62,6 +62,7 @@ async fn run(hub: Arc<Hub>) {
             restore::hasten_expiry(&hub, missed_ms);
         }
         accounts::follow_cluster(&hub);
+        bans::enforcing::follow_cluster(&hub, &mut ban_changes);
         let mut batch = Batch::of_task(&hub);
         hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
         recovery::look(&hub, &mut batch);
@@ -82,7 +83,6 @@ async fn run(hub: Arc<Hub>) {
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
-            bans::enforcing::follow_cluster(&hub, &mut ban_changes);
             accounts::files::announce(&hub);
             if hub.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);

@@ -30,6 +30,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::{
     access::{self, Authenticator, Decider, Identity, without_secret},
+    bans,
     cluster::{replication::Replication, retained_notes::RetainedNotes},
     device_port::DevicePort,
     inspect::{
@@ -142,6 +143,8 @@ pub(crate) struct Hub {
     pub(crate) control_tasks: Arc<Semaphore>,
     /// Locked while the marker files of the accounts are written.
     pub(crate) marker_writer: Arc<tokio::sync::Mutex<()>>,
+    /// True while the node has never had the accounts of its cluster.
+    pub(crate) lacks_accounts: AtomicBool,
     report: OnceLock<Report>,
     me: OnceLock<Weak<Self>>,
     access_changes: AtomicU64,
@@ -206,6 +209,7 @@ impl Hub {
             report: OnceLock::new(),
             me: OnceLock::new(),
             marker_writer: Arc::default(),
+            lacks_accounts: AtomicBool::new(false),
             access_changes: AtomicU64::new(0),
             reloads: AtomicU16::new(0),
             stopping: AtomicBool::new(false),
@@ -333,6 +337,23 @@ impl Hub {
     /// Returns true if neither the authenticator nor the registry has anything against an admitted client.
     pub(crate) fn may_stay(&self, identity: &Identity) -> bool {
         self.authenticator.may_stay(identity) && self.devices.service().is_none_or(|service| service.may_stay(identity))
+    }
+
+    /// Returns the reason to end whatever a login has opened: its user or its credential is gone, or it is banned.
+    pub(crate) fn revocation(&self, identity: &Identity) -> Option<ReasonCode> {
+        if bans::is_banned(&self.plane.node, identity) {
+            return Some(ReasonCode::ADMINISTRATIVE_ACTION);
+        }
+        let holds = identity.credential.holds() && self.may_stay(identity);
+        (!holds).then_some(ReasonCode::NOT_AUTHORIZED)
+    }
+
+    /// Ends the connections whose logins are [revoked](Self::revocation). Visits every session.
+    pub(crate) fn check_logins(&self) {
+        self.note_access_change();
+        for session in self.registry.all() {
+            session.lock().check_login(self);
+        }
     }
 
     /// Returns true if `newcomer` may have the session of `owner`. A registered device may always have its own.

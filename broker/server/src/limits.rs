@@ -73,7 +73,7 @@ pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
 pub(crate) const DENIALS_A_SECOND_MAX: u32 = 10;
 
 /// Time for which a login at a new node waits for the accounts, once another node has answered.
-pub(crate) const ACCOUNTS_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const ACCOUNTS_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Maximum number of log lines per minute about a client that connects repeatedly, or about an address that is denied.
 pub(crate) const REPEATS_TOLD_MAX: u32 = 10;
@@ -409,3 +409,16 @@ pub(crate) const MANAGED_RULES_MAX: usize = 5_000;
 
 /// Maximum number of bytes of the name of such a user.
 pub(crate) const USER_NAME_BYTES_MAX: usize = 256;
+
+/// Milliseconds for which the input of one connection may hold a worker. Further work waits for the other connections,
+/// or goes on beside the workers.
+pub(crate) const TURN_MS_MAX: u64 = 5;
+
+/// Number of publishes and subscriptions of a read between two looks at the clock.
+pub(crate) const STEPS_PER_CLOCK_READ: usize = 16;
+
+/// Bytes of topics after which a turn ends. An alias of two bytes can stand for 64 KiB, which each message copies.
+pub(crate) const TOPIC_BYTES_PER_TURN_MAX: usize = 1 << 20;
+
+/// Number of `$browse` subscriptions that a party may have under way. They are served one after another.
+pub(crate) const BROWSES_MAX: usize = 64;

@@ -49,6 +49,7 @@ use std::{
     sync::Arc,
 };
 
+pub use primer::journal::content::{head as content_head, message, parts};
 use primer::{
     Start,
     cluster::{Stamp, replica::MessageId},
@@ -57,9 +58,7 @@ use primer::{
 use primer_core::{address::SHARE, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
 
-use crate::access::{Grant, Identity, Standing};
-
-pub use primer::journal::content::{head as content_head, message, parts};
+use crate::access::{Credential, Grant, Identity, Standing};
 
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
@@ -501,8 +500,18 @@ pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, u64, &[u8])> {
 /// Encodes an identity whose rights are checked after its connection has ended.
 #[must_use]
 pub fn identity(identity: &Identity) -> Vec<u8> {
-    let Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator, grant } =
-        identity;
+    let Identity {
+        client_id,
+        username,
+        peer,
+        standing,
+        is_local,
+        is_certified,
+        allow_anonymous,
+        is_operator,
+        grant,
+        ..
+    } = identity;
     let flags = [
         (IS_PROVEN, *standing == Standing::Proven),
         (IS_LOCAL, *is_local),
@@ -544,6 +553,7 @@ pub fn read_identity(value: &[u8]) -> Option<Identity> {
         is_certified: is(IS_CERTIFIED),
         allow_anonymous: is(ANONYMOUS_IS_SAID).then(|| is(ALLOWS_ANONYMOUS)),
         is_operator: is(IS_OPERATOR),
+        credential: Credential::default(),
         grant,
     })
 }
@@ -649,6 +659,7 @@ mod tests {
                     peer: addresses[index % 2].parse().unwrap(),
                     standing: if is(0) { Standing::Proven } else { Standing::Claimed },
                     is_local: is(1),
+                    credential: Credential::default(),
                     is_certified: is(2),
                     allow_anonymous,
                     is_operator: is(0),

@@ -477,13 +477,6 @@ const CLUSTER: &[Key] = &[
     .flag("take-over-after", "TIME")
     .fixed(),
     Key::new(
-        "wait_for_accounts",
-        Boolean,
-        Nothing { means: "true with a data directory", example: "false" },
-        "Refuse clients without a login until this node has reached its cluster for the first time.",
-    )
-    .fixed(),
-    Key::new(
         "voters",
         Integer(3, 5),
         Value("3"),

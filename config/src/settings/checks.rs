@@ -147,7 +147,10 @@ fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems
     let has_logins = has_users || listeners::files(effective, "access").has_users() || login::is_on(effective);
     let own_files =
         |(transport, name): &(Transport, String)| listeners::own_files(effective, &table_of(*transport, name));
-    let knows_users = |it| own_files(it).map_or(has_logins, |files| files.has_users());
+    // The users of `primer user` are in the data directory, or at other nodes.
+    let may_have_accounts =
+        ["storage.directory", "cluster.join", "cluster.secret"].iter().any(|key| effective.value(key).is_some());
+    let knows_users = |it| own_files(it).map_or(has_logins || may_have_accounts, |files| files.has_users());
     let by_default = effective.boolean("access.allow_anonymous").unwrap_or(!has_logins);
     let of = |(transport, name): &(Transport, String), key: &str| {
         effective.boolean(&format!("{}.{key}", table_of(*transport, name)))

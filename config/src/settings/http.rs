@@ -69,7 +69,7 @@ pub(super) fn check(effective: &Effective, problems: &mut Problems) {
             "passwords and keys cross the network unencrypted; set http.certfile and http.keyfile",
         );
     }
-    let has_users = ["access.users", "access.password_file", "access.dynamic_security_file"]
+    let has_users = ["access.users", "access.password_file", "access.dynamic_security_file", "storage.directory"]
         .iter()
         .any(|key| effective.origin(key) != Origin::Default);
     if let Some(key) = ROLES.into_iter().find(|key| !has_users && !effective.texts(key).is_empty()) {

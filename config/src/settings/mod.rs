@@ -14,9 +14,9 @@ use std::{
 
 use primer::cluster::{ClusterOptions as NodeOptions, CopySync, Redundancy, UnderReplicated};
 use primer_bridge::BridgeDefinition;
-use primer_broker::access::AccessFiles;
 use primer_broker::{
     DataOptions, Options,
+    access::AccessFiles,
     cluster::{ClusterOptions, Invitation, Secret},
     journal::{self, Sync},
     options::{Dialect, Overlap, ShareStrategy},
@@ -61,6 +61,8 @@ pub struct Access {
     pub realms: BTreeMap<String, AccessFiles>,
     /// True if the rules about topics apply to bridges.
     pub restrict_bridges: bool,
+    /// True if a listener is a socket for operators.
+    pub has_operators_socket: bool,
     /// Users with their passwords.
     pub users: Vec<(String, String)>,
     /// True if any user may resume a session by its client identifier.
@@ -261,6 +263,7 @@ fn access(effective: &Effective) -> Access {
         allow_anonymous: allow_anonymous.unwrap_or(users.is_empty() && !files.has_users() && !login::is_on(effective)),
         files,
         realms: listeners::realms(effective),
+        has_operators_socket: listeners::options(effective).iter().any(|listener| listener.trusts_operators),
         restrict_bridges: effective.boolean("access.restrict_bridges") == Some(true),
         users,
         share_sessions: effective.boolean("access.share_sessions") == Some(true),
@@ -394,7 +397,6 @@ fn cluster(effective: &Effective) -> ClusterOptions {
     };
     ClusterOptions {
         take_over_after: effective.time("cluster.take_over_after").unwrap_or(usual_take_over),
-        waits_for_accounts: effective.boolean("cluster.wait_for_accounts"),
         secret,
         is_remembered,
         bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),

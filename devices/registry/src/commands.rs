@@ -16,12 +16,12 @@ primer::commands! {
     Reads "listDevices": ListDevices => DevicePage;
     Reads "statDevices": StatDevices => DeviceCounts;
     Reads "getDevice": GetDevice => DeviceDetails;
-    Privileged "addDevices": AddDevices => AddedDevices;
-    Privileged "updateDevice": UpdateDevice => DeviceSecret;
-    Privileged "approveDevice": ApproveDevice => ApproveDevice;
+    Changes "addDevices": AddDevices => AddedDevices;
+    Changes "updateDevice": UpdateDevice => DeviceSecret;
+    Changes "approveDevice": ApproveDevice => ApproveDevice;
     Changes "removeDevice": RemoveDevice => RemovedDevice;
     Reads "listClaims": ListClaims => ClaimList;
-    Privileged "createClaim": CreateClaim => ClaimRow;
+    Changes "createClaim": CreateClaim => ClaimRow;
     Changes "deleteClaim": DeleteClaim => DeleteClaim;
     Reads "listBans": ListBans => BanList;
     Changes "ban": AddBan => Ban;

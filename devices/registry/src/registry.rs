@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::frontend::KeyedTable;
-use primer::journal::PackedMap;
+use primer::{frontend::KeyedTable, journal::PackedMap};
 use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
@@ -174,11 +173,7 @@ impl Registry {
         if token.is_none() && attempt.client_id != &*id && attempt.username != Some(&id) {
             return Some(Err(WRONG_SECRET));
         }
-        let mut grant = Grant::new(Issuer::Registry);
-        grant.groups = known.groups;
-        grant.revision = Some(known.revision);
-        let user = known.user.map_or_else(|| Arc::clone(&id), Arc::from);
-        Some(Ok(DeviceLogin { names: Some((id, user)), grant }))
+        Some(Ok(login(id, known)))
     }
 
     /// Adds the groups of a device that has proven its user name in another way than by its secret.
@@ -227,6 +222,15 @@ impl Registry {
         };
         self.update(&identity.client_id, activate).is_ok()
     }
+}
+
+/// Returns the names and groups of a device that has proven its secret.
+pub(crate) fn login(id: Arc<str>, known: Registration) -> DeviceLogin {
+    let mut grant = Grant::new(Issuer::Registry);
+    grant.groups = known.groups;
+    grant.revision = Some(known.revision);
+    let user = known.user.map_or_else(|| Arc::clone(&id), Arc::from);
+    DeviceLogin { names: Some((id, user)), grant }
 }
 
 /// Returns true if a client has proven the user name of a device that has no secret.

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use primer::{Message, cluster::Confirmation};
-use primer_core::commit::Refused;
+use primer_core::{
+    commit::Refused,
+    shares::{PartyId, Shares},
+};
 use tokio::sync::{Notify, oneshot};
 
 use crate::limits::ANSWER_BYTES_MAX;
@@ -22,6 +25,7 @@ struct Requests {
     is_urgent: bool,
     continuations: Vec<Continuation>,
     bytes: usize,
+    shares: Shares,
 }
 
 /// Requests for saves, in their order.
@@ -46,21 +50,24 @@ impl Saver {
     }
 
     /// Checks that there is room for another request of a client.
-    pub(crate) fn admits(&self) -> Result<(), Refused> {
-        if self.requests.lock().bytes < ANSWER_BYTES_MAX { Ok(()) } else { Err(Refused::Overloaded) }
+    pub(crate) fn admits(&self, party: PartyId) -> Result<(), Refused> {
+        let requests = self.requests.lock();
+        let free = ANSWER_BYTES_MAX.saturating_sub(requests.bytes);
+        if free > 0 && !requests.shares.is_exceeded(party, free) { Ok(()) } else { Err(Refused::Overloaded) }
     }
 
     /// Calls `next` once all changes so far are durable, and the other nodes know them. `bytes` is its memory.
     pub(crate) fn then(&self, bytes: usize, next: impl FnOnce(bool) -> Vec<Message> + Send + 'static) {
-        self.add(bytes, Continuation { next: Box::new(next), published: None });
+        self.add(PartyId::NOBODY, bytes, Continuation { next: Box::new(next), published: None });
     }
 
-    /// Like [`then`](Self::then), for a caller that may wait for the messages as well.
-    pub(crate) fn add(&self, bytes: usize, continuation: Continuation) {
+    /// Like [`then`](Self::then), for a party that pays for the memory, and may wait for the messages as well.
+    pub(crate) fn add(&self, party: PartyId, bytes: usize, continuation: Continuation) {
         const OVERHEAD_BYTES: usize = 256;
         let mut requests = self.requests.lock();
         requests.continuations.push(continuation);
         requests.bytes += bytes + OVERHEAD_BYTES;
+        requests.shares.add(party, bytes + OVERHEAD_BYTES);
         drop(requests);
         self.hurry();
     }

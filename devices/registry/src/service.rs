@@ -12,6 +12,7 @@ use primer_broker::{
 use primer_core::{
     address::{DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE, SHADOW},
     commit::Refused,
+    shares::PartyId,
 };
 use primer_devices::{
     claim::{self, ClaimError},
@@ -65,7 +66,7 @@ impl Service {
 
     /// Answers a request for credentials, once the registration is durable.
     fn provision(&self, identity: &Identity, payload: &[u8]) -> Handling {
-        if let Err(why) = self.saver.admits() {
+        if let Err(why) = self.saver.admits(PartyId::NOBODY) {
             return Handling::Refused(why);
         }
         let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
@@ -142,6 +143,10 @@ impl DeviceService for Service {
         self.registry.may_stay(identity)
     }
 
+    fn login_of(&self, id: &str) -> Option<DeviceLogin> {
+        Some(crate::registry::login(id.into(), self.registry.get(id)?))
+    }
+
     fn present_identity(&self, identity: &Identity) -> Option<Identity> {
         self.registry.present_identity(identity)
     }
@@ -175,7 +180,9 @@ impl DeviceService for Service {
         match (stranger, &self.twins, &self.sparkplug) {
             (Some(stranger), ..) if topic == PROVISION_REQUEST => self.provision(stranger, payload),
             (Some(_), ..) => Handling::Refused(Refused::NotAuthorized),
-            (_, Some(twins), _) if topic.starts_with(SHADOW) => twins.handle_publish(topic, payload),
+            (_, Some(twins), _) if topic.starts_with(SHADOW) => {
+                twins.handle_publish(by.map_or(PartyId::NOBODY, Identity::party), topic, payload)
+            }
             (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
                 aware.handle_publish(&self.presences, by, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
             }

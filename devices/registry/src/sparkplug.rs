@@ -11,13 +11,18 @@ use primer_broker::{
     access::Identity,
     devices::{Departure, DeviceHost, Handling, Totals},
 };
+use primer_core::shares::PartyId;
 use primer_devices::{
     presence::Link,
     registration::is_id,
     sparkplug::{self, Lifecycle, SparkplugFacts, SparkplugTopic, TOPIC_PREFIX},
 };
 
-use crate::{presences::Presences, saver::Saver, status::Product};
+use crate::{
+    presences::Presences,
+    saver::{Continuation, Saver},
+    status::Product,
+};
 
 /// Births and deaths of edge nodes and devices.
 #[derive(Debug)]
@@ -62,7 +67,8 @@ impl Sparkplug {
         let id = format!("{TOPIC_PREFIX}{}", levels.collect::<Vec<_>>().join("/"));
         let bd_seq = SparkplugFacts::read(payload).and_then(|facts| facts.bd_seq);
         if parsed.lifecycle == Lifecycle::Birth {
-            if let Err(why) = self.saver.admits() {
+            let party = by.map_or(PartyId::NOBODY, Identity::party);
+            if let Err(why) = self.saver.admits(party) {
                 return Handling::Refused(why);
             }
             if is_id(&id) && (presences.has_room_for(&link) || presences.get(&id).is_some()) {
@@ -71,7 +77,7 @@ impl Sparkplug {
                 }
                 presences.connect(&id, link, Totals::default());
             }
-            self.retain(id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
+            self.retain(party, id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
             return Handling::Pass(None);
         }
         if parsed.device.is_some() {
@@ -113,11 +119,12 @@ impl Sparkplug {
         command.map(|(topic, payload)| Message::new(payload).topic(topic).qos(0))
     }
 
-    fn retain(&self, id: String, bd_seq: Option<u64>, certificate: Message) {
+    fn retain(&self, party: PartyId, id: String, bd_seq: Option<u64>, certificate: Message) {
         self.born.lock().insert(id.clone(), bd_seq);
         let born = Arc::clone(&self.born);
         let saver = Arc::clone(&self.saver);
-        self.saver.then(certificate.len(), move |_| {
+        let bytes = certificate.len();
+        let next = Box::new(move |_| {
             // By the end of the next save, the certificate is retained.
             saver.then(0, move |_| {
                 let mut born = born.lock();
@@ -128,12 +135,14 @@ impl Sparkplug {
             });
             vec![certificate.qos(1).retain(true)]
         });
+        self.saver.add(party, bytes, Continuation { next, published: None });
     }
 
     fn facts(&self, id: &str) -> Option<SparkplugFacts> {
-        let mut facts = None;
-        self.host.visit_retained(&certificate_topic(id)?, |one| facts = SparkplugFacts::read(one.message.payload()));
-        facts
+        // A birth can be large, so it is not read under the lock of the retained store.
+        let mut birth = None;
+        self.host.visit_retained(&certificate_topic(id)?, |one| birth = Some(one.message.clone()));
+        SparkplugFacts::read(birth?.payload())
     }
 }
 

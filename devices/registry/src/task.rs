@@ -58,7 +58,6 @@ pub(crate) async fn run(service: Arc<Service>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.backend().clock().now_ms() };
     let mut tidied_ms = 0;
-    let mut ban_changes = 0;
     let mut has_doubts_due = false;
     loop {
         let is_tick = tokio::select! {
@@ -72,7 +71,6 @@ pub(crate) async fn run(service: Arc<Service>) {
         if is_tick {
             presences.follow_nodes();
             presences.forget(&service.registry);
-            service.host.follow_bans(&mut ban_changes);
             tidy(&service, now_ms, &mut tidied_ms);
             let is_used = presences.has_readers() || !service.registry.table.is_empty();
             let interval_ms = if is_used { SAVE_INTERVAL_MS.0 } else { SAVE_INTERVAL_MS.1 };

@@ -3,7 +3,7 @@
 //! Keys are `THING` for a classic shadow and `THING/NAME` for a named one. No answer leaves before its document is
 //! durable.
 
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use parking_lot::Mutex;
 use primer::{
@@ -12,7 +12,11 @@ use primer::{
     frontend::{KeyedTable, RetainedPage},
 };
 use primer_broker::devices::{DeviceHost, Handling, Take};
-use primer_core::{commit::Refused, topic};
+use primer_core::{
+    commit::Refused,
+    shares::{PartyId, Shares},
+    topic,
+};
 use primer_devices::twin::{
     self, DELTA_SUFFIX, Document, ShadowId, ShadowMessage, ShadowOperation, ShadowOutcome, ShadowRejection, ShadowStamp,
 };
@@ -37,7 +41,35 @@ pub(crate) struct Twins {
     pub(crate) table: KeyedTable,
     replaced: Arc<Mutex<Vec<Replaced>>>,
     /// Held during a request, so that the answers have the order of the versions.
-    turn: Mutex<()>,
+    turn: Mutex<Writers>,
+}
+
+/// Users who have last changed the twins at this node, since its start.
+#[derive(Debug, Default)]
+struct Writers {
+    /// User and bytes, by the key of the twin.
+    by_key: BTreeMap<Box<str>, (PartyId, usize)>,
+    shares: Shares,
+}
+
+impl Writers {
+    fn charge(&mut self, key: &str, party: PartyId, document_bytes: usize) {
+        /// Memory of a row and of its entry here, beside the key and the document.
+        const OVERHEAD_BYTES: usize = 64;
+
+        self.release(key);
+        if party != PartyId::NOBODY {
+            let bytes = key.len() + document_bytes + OVERHEAD_BYTES;
+            self.shares.add(party, bytes);
+            self.by_key.insert(key.into(), (party, bytes));
+        }
+    }
+
+    fn release(&mut self, key: &str) {
+        if let Some((party, bytes)) = self.by_key.remove(key) {
+            self.shares.remove(party, bytes);
+        }
+    }
 }
 
 impl Twins {
@@ -54,18 +86,18 @@ impl Twins {
     }
 
     /// Takes a publish below `$aws/things/`.
-    pub(crate) fn handle_publish(&self, topic: &str, payload: &[u8]) -> Handling {
+    pub(crate) fn handle_publish(&self, party: PartyId, topic: &str, payload: &[u8]) -> Handling {
         let Some((id, operation)) = ShadowId::from_request_topic(topic) else {
             let is_answer = topic.split('/').nth(3) == Some("shadow");
             return if is_answer { Handling::Refused(Refused::NotAuthorized) } else { Handling::Pass(None) };
         };
-        if let Err(why) = self.saver.admits() {
+        if let Err(why) = self.saver.admits(party) {
             return Handling::Refused(why);
         }
         // One answer is for the document, and one for its messages.
         let confirmation = Confirmation::of(2);
         let confirmed = Arc::clone(&confirmation);
-        self.request(id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
+        self.request(party, id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
             confirmed.confirm(if is_durable { Ok(()) } else { Err(Refused::DiskFailed) });
             outcome.messages().cloned().collect()
         });
@@ -80,7 +112,7 @@ impl Twins {
         payload: &[u8],
     ) -> Option<ShadowOutcome> {
         let (sender, receiver) = oneshot::channel();
-        self.request(id, operation, payload, None, move |outcome, _| {
+        self.request(PartyId::NOBODY, id, operation, payload, None, move |outcome, _| {
             let messages = outcome.messages_after_http().cloned().collect();
             // The caller may have given up.
             let _ = sender.send(outcome);
@@ -93,6 +125,7 @@ impl Twins {
     /// confirms `published`.
     fn request(
         &self,
+        party: PartyId,
         id: ShadowId<'_>,
         operation: ShadowOperation,
         payload: &[u8],
@@ -100,7 +133,7 @@ impl Twins {
         answer: impl FnOnce(ShadowOutcome, bool) -> Vec<ShadowMessage> + Send + 'static,
     ) {
         let node = self.host.node();
-        let _turn = self.turn.lock();
+        let mut writers = self.turn.lock();
         let now = ShadowStamp {
             cluster_ms: node.backend().clock().cluster_ms(),
             node: node.cluster().map_or(0, |one| one.node().0),
@@ -108,9 +141,10 @@ impl Twins {
         };
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
         let key = id.check().map_or_else(|_| String::new(), |()| key(id));
-        let room = self.room();
+        let free = self.room();
+        let room = if writers.shares.is_exceeded(party, free) { 0 } else { free };
         let is_new = operation == ShadowOperation::Update && self.table.get(&key, |_| Some(())).is_none();
-        let may_change = check_disk(&self.host).is_ok() && !(is_new && self.rows_of(id.thing).len() >= SHADOWS_MAX);
+        let may_change = check_disk(&self.host).is_ok() && !(is_new && self.keys_of(id.thing).len() >= SHADOWS_MAX);
         let mut outcome = failure.clone();
         self.table.update(&key, |row| {
             // A document of a later version must not be overwritten.
@@ -121,6 +155,9 @@ impl Twins {
                 return None;
             }
             outcome = applied;
+            if let Some(new) = &new {
+                writers.charge(&key, party, new.len());
+            }
             new.map(Some)
         });
         let base = id.topic("");
@@ -140,7 +177,7 @@ impl Twins {
                 .map(|one| Message::new(one.payload).topic([&base, one.suffix].concat()).qos(1))
                 .collect()
         };
-        self.saver.add(bytes, Continuation { next: Box::new(next), published });
+        self.saver.add(party, bytes, Continuation { next: Box::new(next), published });
     }
 
     /// Returns the bytes by which the twins may grow.
@@ -203,13 +240,20 @@ impl Twins {
 
     /// Returns the names of a thing's shadows in ascending order; an empty name for the classic shadow.
     pub(crate) fn names(&self, thing: &str) -> Vec<String> {
-        let rows = self.rows_of(thing).into_iter().filter(|(_, is_deleted)| !is_deleted);
-        rows.map(|(key, _)| id(&key).name.unwrap_or_default().to_owned()).collect()
+        let is_deleted =
+            |key: &str| self.table.get(key, |row| Document::decode(row).ok()).is_some_and(|one| one.is_deleted());
+        let keys = self.keys_of(thing).into_iter().filter(|key| !is_deleted(key));
+        keys.map(|key| id(&key).name.unwrap_or_default().to_owned()).collect()
     }
 
     /// Removes all shadows of a thing. Returns false if there were none.
     pub(crate) fn remove(&self, thing: &str) -> bool {
-        self.rows_of(thing).iter().map(|(key, _)| self.table.set(key, None)).count() > 0
+        let keys = self.keys_of(thing);
+        for key in &keys {
+            self.turn.lock().release(key);
+            self.table.set(key, None);
+        }
+        !keys.is_empty()
     }
 
     /// Removes the deleted shadows whose versions need not continue any more.
@@ -224,18 +268,24 @@ impl Twins {
         let mut keys = Vec::new();
         self.table.for_each(|key, row| keys.extend(is_over(row).then(|| key.to_owned())));
         keys.iter().for_each(|key| self.table.update(key, |row| row.is_some_and(is_over).then_some(None)));
+
+        // Other nodes remove twins too.
+        let Writers { by_key, shares } = &mut *self.turn.lock();
+        for (_, (party, bytes)) in by_key.extract_if(.., |key, _| self.table.get(key, |_| Some(())).is_none()) {
+            shares.remove(party, bytes);
+        }
     }
 
-    /// Returns the keys of a thing's shadows, each with true for a deleted shadow.
-    fn rows_of(&self, thing: &str) -> Vec<(String, bool)> {
-        let mut rows = Vec::new();
-        self.table.scan(Bound::Included(thing), |key, row| {
-            if id(key).thing == thing {
-                rows.push((key.to_owned(), Document::decode(row).is_ok_and(|document| document.is_deleted())));
-            }
-            key.starts_with(thing)
+    /// Returns the keys of a thing's shadows, also those of deleted ones.
+    fn keys_of(&self, thing: &str) -> Vec<String> {
+        let mut keys = Vec::from_iter(self.table.get(thing, |_| Some(thing.to_owned())));
+        let prefix = format!("{thing}/");
+        self.table.scan(Bound::Included(&prefix), |key, _| {
+            let is_its = key.starts_with(&prefix);
+            keys.extend(is_its.then(|| key.to_owned()));
+            is_its
         });
-        rows
+        keys
     }
 }
 

@@ -1,6 +1,7 @@
 //! Messages of Protocol Buffers as script values, by the types in descriptor files.
 
-use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, Value};
+use prost::encoding::{self, DecodeContext, WireType};
+use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, Value};
 use rhai::{Array, Dynamic, INT, Map};
 
 use super::{LookupError, Lookups, Table};
@@ -9,8 +10,14 @@ use crate::{
     values::{self, ELEMENTS_MAX},
 };
 
-/// Maximum size of a message. Two bytes can become a nested message, which takes fifty times as much memory.
+/// Maximum size of a message.
 const MESSAGE_BYTES_MAX: usize = 512 << 10;
+
+/// Memory of a decoded message, in values. Four bytes on the wire can become such a message.
+const MESSAGE_ELEMENTS: usize = 32;
+
+/// Depth of nested messages at which prost gives up.
+const DEPTH_MAX: usize = 100;
 
 const HOW_TO: &str = "protoc --include_imports --descriptor_set_out=NAME.desc NAME.proto";
 
@@ -28,9 +35,55 @@ pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dyna
     // If several files have the type, the first by name counts at every node.
     let found = lookups.names().iter().find_map(|table| lookups.table(table)?.types.get_message_by_name(name));
     let unknown = || format!("no descriptor file has the type {name:?}; name it with its package, and see `{HOW_TO}`");
-    let message = DynamicMessage::decode(found.ok_or_else(unknown)?, bytes);
+    let descriptor = found.ok_or_else(unknown)?;
+    let mut elements = 0;
+    // The decoder stops at the same fault, and names it.
+    let _ = count(&descriptor, &mut &*bytes, 0, &mut elements);
+    if elements > ELEMENTS_MAX {
+        return Err(format!("more than {ELEMENTS_MAX} values, with {MESSAGE_ELEMENTS} for each nested message"));
+    }
+    let message = DynamicMessage::decode(descriptor, bytes);
     let message = message.map_err(|error| format!("the bytes are no {name}: {error}"))?;
     Converter { room: ELEMENTS_MAX }.message(&message).ok_or_else(|| format!("more than {ELEMENTS_MAX} values"))
+}
+
+/// Adds the values that decoding would make to `elements`, without making them. Returns `None` at the first fault.
+fn count(message: &MessageDescriptor, bytes: &mut &[u8], depth: usize, elements: &mut usize) -> Option<()> {
+    *elements += MESSAGE_ELEMENTS;
+    if depth > DEPTH_MAX {
+        return None;
+    }
+    while !bytes.is_empty() {
+        let (number, wire_type) = encoding::decode_key(bytes).ok()?;
+        let kind = message.get_field(number).map(|field| field.kind());
+        let kind = kind.or_else(|| Some(message.get_extension(number)?.kind()));
+        *elements += 1;
+        match (wire_type, kind) {
+            (WireType::EndGroup, _) => break,
+            (WireType::StartGroup, Some(Kind::Message(inner))) => count(&inner, bytes, depth + 1, elements)?,
+            (WireType::StartGroup, _) => {
+                // The decoder keeps an unknown group, with all groups in it.
+                let before = bytes.len();
+                let skipped = encoding::skip_field(wire_type, number, bytes, DecodeContext::default());
+                *elements += (before - bytes.len()) * MESSAGE_ELEMENTS;
+                skipped.ok()?;
+            }
+            (WireType::LengthDelimited, kind) => {
+                let len = prost::decode_length_delimiter(&mut *bytes).ok()?;
+                let mut content = bytes.split_off(..len)?;
+                match kind {
+                    Some(Kind::Message(inner)) => count(&inner, &mut content, depth + 1, elements)?,
+                    Some(Kind::String | Kind::Bytes) | None => {}
+                    Some(
+                        Kind::Float | Kind::Fixed32 | Kind::Sfixed32 | Kind::Double | Kind::Fixed64 | Kind::Sfixed64,
+                    ) => *elements += len / 4,
+                    Some(_) => *elements += content.iter().filter(|byte| **byte < 0x80).count(), // packed varints
+                }
+            }
+            _ => encoding::skip_field(wire_type, number, bytes, DecodeContext::default()).ok()?,
+        }
+    }
+    Some(())
 }
 
 /// Conversion that gives up once it has made too many values. The decoder has bounded the depth.

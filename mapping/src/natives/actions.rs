@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use primer_core::{
+    address,
     address::{LOG, QUEUE, queue_topic},
     queue::name,
 };
@@ -65,6 +66,10 @@ fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, valu
 /// Returns the target of a publish to this topic.
 fn target_of(topic: &ImmutableString) -> Fallible<Target> {
     checked_topic(topic)?;
+    // The topic may be the response topic of a client.
+    if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_internal()) {
+        return Err(format!("{:?} is one of the broker's own queues: name it in `enqueue`", cut(topic)).into());
+    }
     if let Some(queue) = topic.strip_prefix(QUEUE) {
         checked_queue(queue)?;
         return Ok(Target::Queue(queue.into()));

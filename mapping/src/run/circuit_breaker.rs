@@ -1,56 +1,104 @@
 //! Circuit breaker for rules that reach their limits repeatedly. It bounds their cost for the calling threads.
+//!
+//! A message can drive a rule to its limits, so a suspension holds only for the client that has sent such messages.
 
 use std::{
-    sync::atomic::{AtomicU32, AtomicU64, Ordering},
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
 };
+
+use parking_lot::Mutex;
+use primer_core::shares::PartyId;
+
+use crate::message::Origin;
 
 /// Number of consecutive calls ending at a limit or in a panic before a rule is suspended.
 const STRIKES_MAX: u32 = 5;
 
-/// Duration of a suspension at stage `ingress`.
-const REST: Duration = Duration::from_secs(10);
+/// Duration of a suspension at stage `ingress`, in milliseconds.
+const REST_MS: u64 = 10_000;
 
 /// Pause at stage `group`, as a multiple of the time worked in vain. The rule keeps a fifth of a thread.
 const GROUP_REST: u32 = 4;
 
-/// Consecutive failures of a rule, and the end of its suspension.
+/// Number of clients whose strikes a rule remembers.
+const CLIENTS_MAX: usize = 1_024;
+
+/// Consecutive failures of a rule.
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
-    strikes: AtomicU32,
-    until_ms: AtomicU64,
+    /// Strikes in a row, whoever has sent the messages.
+    in_a_row: AtomicU32,
+    by_client: Mutex<BTreeMap<(PartyId, PartyId), Strikes>>,
+    /// True unless `by_client` is empty, so that a sound rule takes no lock.
+    has_strikes: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Strikes {
+    count: u32,
+    last_ms: u64,
+}
+
+impl Strikes {
+    const fn is_suspended(&self, now_ms: u64) -> bool {
+        self.count >= STRIKES_MAX && now_ms < self.last_ms + REST_MS
+    }
 }
 
 impl CircuitBreaker {
     /// Records the end of a call. `is_strike` is true for a call that ended at a limit or in a panic. Returns true if
-    /// the rule is suspended from now on.
-    pub(crate) fn note(&self, is_strike: bool, now_ms: u64) -> bool {
-        if !is_strike {
-            if self.strikes.load(Ordering::Relaxed) > 0 {
-                self.strikes.store(0, Ordering::Relaxed);
-            }
-        } else if self.strikes.fetch_add(1, Ordering::Relaxed) + 1 >= STRIKES_MAX {
-            let until_ms = now_ms.saturating_add(u64::try_from(REST.as_millis()).unwrap_or(u64::MAX));
-            return self.until_ms.swap(until_ms, Ordering::Relaxed) <= now_ms;
+    /// the rule is suspended for the client from now on.
+    pub(crate) fn note(&self, origin: &Origin, is_strike: bool, now_ms: u64) -> bool {
+        if !is_strike && !self.has_strikes.load(Ordering::Relaxed) {
+            return false;
         }
-        false
+        let mut by_client = self.by_client.lock();
+        let mut strikes = by_client.remove(&client_of(origin)).unwrap_or_default();
+        if !is_strike {
+            self.in_a_row.store(0, Ordering::Relaxed);
+            self.has_strikes.store(!by_client.is_empty(), Ordering::Relaxed);
+            return false;
+        }
+        self.in_a_row.fetch_add(1, Ordering::Relaxed);
+        self.has_strikes.store(true, Ordering::Relaxed);
+        let was_suspended = strikes.is_suspended(now_ms);
+        strikes = Strikes { count: strikes.count.saturating_add(1), last_ms: now_ms };
+        let is_suspended = strikes.is_suspended(now_ms);
+        if by_client.len() >= CLIENTS_MAX {
+            by_client.pop_first();
+        }
+        by_client.insert(client_of(origin), strikes);
+        is_suspended && !was_suspended
     }
 
-    /// Returns true while the rule is suspended. After a suspension, one more strike starts the next.
+    /// Returns true while the rule is suspended for a client. After a suspension, one more strike starts the next.
+    pub(crate) fn is_on_for(&self, origin: &Origin, now_ms: u64) -> bool {
+        self.has_strikes.load(Ordering::Relaxed)
+            && self.by_client.lock().get(&client_of(origin)).is_some_and(|strikes| strikes.is_suspended(now_ms))
+    }
+
+    /// Returns true while the rule is suspended for any client.
     pub(crate) fn is_on(&self, now_ms: u64) -> bool {
-        now_ms < self.until_ms.load(Ordering::Relaxed)
+        self.by_client.lock().values().any(|strikes| strikes.is_suspended(now_ms))
     }
 
     /// Returns the pause before the next batch of a rule of stage `group`, if the rule has too many strikes.
     pub(crate) fn after(&self, worked: Duration) -> Option<Duration> {
-        (self.strikes.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * GROUP_REST)
+        (self.in_a_row.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * GROUP_REST)
     }
 
     /// Resets the breaker for a new version of the script.
     pub(crate) fn forgive(&self) {
-        self.strikes.store(0, Ordering::Relaxed);
-        self.until_ms.store(0, Ordering::Relaxed);
+        self.in_a_row.store(0, Ordering::Relaxed);
+        self.by_client.lock().clear();
     }
+}
+
+/// The client identifier counts too, because all devices of a site may have one login.
+fn client_of(origin: &Origin) -> (PartyId, PartyId) {
+    (PartyId::of_user(origin.user.as_deref()), PartyId::named(&origin.client))
 }
 
 #[cfg(test)]
@@ -58,18 +106,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_rests_after_five_strikes_in_a_row_and_not_before() {
-        let rest = CircuitBreaker::default();
-        assert!((0..4).all(|_| !rest.note(true, 0)));
-        assert!(!rest.note(false, 0));
-        assert!((0..4).all(|_| !rest.note(true, 0)));
-        assert!(!rest.is_on(0) && rest.after(REST).is_none());
-        assert!(rest.note(true, 1) && !rest.note(true, 1), "it is told once");
-        assert!(rest.is_on(10_000) && !rest.is_on(10_001));
-        assert_eq!(rest.after(Duration::from_millis(50)), Some(Duration::from_millis(200)));
-        assert!(rest.note(true, 10_001));
-        assert!(rest.is_on(20_000), "it has learnt nothing");
-        rest.forgive();
-        assert!(!rest.is_on(10_002) && rest.after(REST).is_none());
+    fn five_strikes_in_a_row_suspend_a_rule_for_one_client_and_ten_seconds() {
+        let [pump, door] = ["pump", "door"].map(|id| Origin { client: Some(id.into()), ..Origin::default() });
+        let breaker = CircuitBreaker::default();
+        for is_strike in [true, true, true, true, false, true, true, true, true] {
+            assert!(!breaker.note(&pump, is_strike, 0));
+            assert!(!breaker.note(&door, false, 0));
+        }
+        assert!(breaker.note(&pump, true, 0));
+        assert!(breaker.is_on_for(&pump, 9_999) && !breaker.is_on_for(&door, 0));
+        assert!(!breaker.is_on(10_000));
+        assert!(breaker.note(&pump, true, 10_000));
+        breaker.forgive();
+        assert!(!breaker.is_on(10_000));
     }
 }

@@ -15,10 +15,11 @@ use primer_core::commit::Refused;
 
 use super::{convert, member::Member, stats::Stats, trace::Tracers};
 use crate::{
+    failure::FailureReason,
     message::Msg,
     options::OnError,
     output::{Output, Verdict},
-    rule::How,
+    rule::{How, Rule},
     ruleset::Ruleset,
     state::{RuleState, StateChange},
 };
@@ -156,18 +157,20 @@ impl Gate {
     fn try_last(&self, member: &Member, topic: &str) -> (bool, String) {
         let rule = member.rule();
         let now_ms = self.clock.now_ms();
-        let survives_failure = !matches!(rule.options().on_error, OnError::Refuse | OnError::Drop);
-        if member.breaker.is_on(now_ms) {
-            return (survives_failure, "rests, because it keeps running into its limits".to_owned());
-        }
         let Some(message) = member.history.lock().last_of(topic) else {
             return (true, "has seen no such message lately".to_owned());
         };
+        if member.breaker.is_on_for(&message.content().origin, now_ms) {
+            return (false, "rests for the last publisher, because it keeps running into its limits".to_owned());
+        }
         let how = How { now_unix_ms: self.clock.unix_ms(), running_ms: member.running_ms(now_ms), is_traced: false };
         let mut state = member.state.lock().clone();
         let called = rule.call(&message, &mut state, how);
         match (called.result, &*called.message.content().topic) {
-            (Err(failure), _) => (survives_failure, format!("fails on the last such message: {failure}")),
+            (Err(failure), _) => (
+                on_error(&rule, was_cut_short(failure.reason)) == OnError::Pass,
+                format!("fails on the last such message: {failure}"),
+            ),
             (Ok(Verdict::Ok), same) if same == topic => (true, "would pass the last such message".to_owned()),
             (Ok(Verdict::Ok), other) => (false, format!("would rename the last such message to {other}")),
             (Ok(Verdict::Refuse(_, why)), _) => (false, format!("would refuse the last such message: {why}")),
@@ -180,7 +183,7 @@ impl Gate {
         let stats = &member.stats;
         let unix_ms = self.clock.unix_ms();
         let now_ms = self.clock.now_ms();
-        let failed = || match rule.options().on_error {
+        let failed = |is_at_limit| match on_error(&rule, is_at_limit) {
             OnError::Refuse => {
                 Stats::add(&stats.refused, 1);
                 Step::Refused(FAILED)
@@ -194,9 +197,9 @@ impl Gate {
                 Step::On
             }
         };
-        if member.breaker.is_on(now_ms) {
+        if member.breaker.is_on_for(&passing.message.content().origin, now_ms) {
             Stats::add(&stats.rested, 1);
-            return failed();
+            return failed(true);
         }
         let called = if rule.uses_state() {
             member.call(&rule, &passing.message, &mut member.state.lock(), unix_ms, now_ms, &self.tracers)
@@ -204,8 +207,9 @@ impl Gate {
             // Without state, publishers on different threads share no lock.
             member.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
         };
-        let Ok(verdict) = called.result else {
-            return failed(); // the call has recorded the error
+        let verdict = match called.result {
+            Ok(verdict) => verdict,
+            Err(failure) => return failed(was_cut_short(failure.reason)), // the call has recorded the error
         };
         stats.said(&verdict);
         if let Verdict::Refuse(code, why) = verdict {
@@ -224,5 +228,18 @@ impl Gate {
             passing.is_changed = true;
         }
         if matches!(verdict, Verdict::Ok) { Step::On } else { Step::End }
+    }
+}
+
+/// Returns true if a call lacked time or room. The messages of others may have filled the state.
+fn was_cut_short(reason: FailureReason) -> bool {
+    reason.is_limit() || reason == FailureReason::State
+}
+
+/// Returns the policy for a failed call. A message that the rule had no time or room for never passes unchecked.
+fn on_error(rule: &Rule, is_at_limit: bool) -> OnError {
+    match rule.options().on_error {
+        OnError::Pass if is_at_limit => OnError::Refuse,
+        policy => policy,
     }
 }

@@ -153,8 +153,12 @@ impl Member {
                 failure.reason.is_limit() || failure.reason == FailureReason::Panic
             }
         };
-        if self.breaker.note(is_strike, now_ms) {
-            tracing::warn!(rule = &*self.id, "the rule keeps running into its limits, and rests");
+        if self.breaker.note(origin, is_strike, now_ms) {
+            tracing::warn!(
+                rule = &*self.id,
+                client = origin.client.as_deref(),
+                "the rule keeps running into its limits, and rests"
+            );
         }
         if is_traced {
             let trace = called.trace.take();

@@ -52,7 +52,7 @@ pub use self::{reload::Reloaded, stats::RuleStats};
 use crate::{commands::ApplyScript, host::Host, lookup::Lookups};
 
 /// Name prefix of the queues for rules on topics.
-pub const OWN_QUEUES: &str = "rules/";
+pub const OWN_QUEUES: &str = primer_core::queue::name::OF_RULES;
 /// Name of the commands for rules, as in `$CONTROL/rules/v1`.
 pub const COMMANDS: &str = "rules";
 /// Name of the table with the scripts.

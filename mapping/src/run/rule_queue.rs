@@ -1,7 +1,7 @@
 //! Queues and consumer groups for rules of stage `group`.
 
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
-use primer_core::queue::Overflow;
+use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
 
 use super::{OWN_QUEUES, group::BATCH_MAX, log_source::LogSource, view};
 use crate::{
@@ -11,8 +11,6 @@ use crate::{
 
 /// Name of a rule's group in the rule's own queue.
 const OWN_GROUP: &str = "rule";
-/// Name prefix of the groups of rules in other queues.
-const GROUPS: &str = "rule.";
 
 /// Queue and consumer group of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +44,7 @@ impl RuleQueue {
             source if source.log().is_some() => {
                 let feed = source.log().map(|log| LogSource {
                     log: log.to_owned(),
-                    group: format!("{GROUPS}{}", rule.id()),
+                    group: format!("{GROUP_OF_RULE}{}", rule.id()),
                     mode,
                     from_now,
                 });
@@ -58,9 +56,14 @@ impl RuleQueue {
                 });
                 Self { queue, group: OWN_GROUP.to_owned(), mode, from_now: false, definition, feed }
             }
-            Source::Queue(_) => {
-                Self { queue, group: format!("{GROUPS}{}", rule.id()), mode, from_now, definition: None, feed: None }
-            }
+            Source::Queue(_) => Self {
+                queue,
+                group: format!("{GROUP_OF_RULE}{}", rule.id()),
+                mode,
+                from_now,
+                definition: None,
+                feed: None,
+            },
         })
     }
 
@@ -196,7 +199,7 @@ pub(crate) fn tidy(node: &Node, places: &[&RuleQueue]) {
             }
             continue;
         }
-        for group in info.groups.iter().filter(|group| group.name.starts_with(GROUPS)) {
+        for group in info.groups.iter().filter(|group| group.name.starts_with(GROUP_OF_RULE)) {
             if !stays(&info.name, Some(&group.name))
                 && let Some(group) = node.find_queue(&info.name).and_then(|queue| queue.group(&group.name).ok())
             {

@@ -61,8 +61,12 @@ pub(super) fn within<R>(
     if key.is_empty() || key.len() > KEY_BYTES_MAX || key.starts_with('~') {
         return Err(format!("state.{name}: {}", StateError::Key(key.chars().take(64).collect())).into());
     }
-    with_call(ctx, |Call { state, now_unix_ms, .. }| act(state, *now_unix_ms))?
-        .map_err(|error| format!("state.{name}(\"{key}\"): {error}").into())
+    let result = with_call(ctx, |Call { state, now_unix_ms, found_state_full, .. }| {
+        let result = act(state, *now_unix_ms);
+        *found_state_full |= matches!(result, Err(StateError::Full(_)));
+        result
+    })?;
+    result.map_err(|error| format!("state.{name}(\"{key}\"): {error}").into())
 }
 
 fn kept_under(function: &str, key: &str) -> String {

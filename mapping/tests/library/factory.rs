@@ -97,6 +97,8 @@ fn protobuf_is_read_by_a_descriptor_file() {
     let expected =
         format!(r#"out/json {{"celsius":21.3,"last":{last},"mode":"ON","steps":[-1,2],"total":{}}}"#, u64::MAX);
     assert_eq!(call("plant.Reading", READING), expected);
+    // Regression: the values were counted only after all of them had been made.
+    assert!(call("plant.Reading", &b"\x2a\x02\x20\x01".repeat(120_000)).contains("more than 262144 values"));
     assert!(call("Reading", READING).contains("no descriptor file has the type"));
     assert!(call("plant.Reading", b"\xFF").contains("the bytes are no plant.Reading"));
 }

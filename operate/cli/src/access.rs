@@ -3,13 +3,13 @@
 use anyhow::{bail, ensure};
 use clap::{
     Args, Subcommand,
-    builder::{PossibleValuesParser, TypedValueParser},
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 use primer::frontend::Command;
 use primer_access::Kind;
 use primer_broker::accounts::commands::{
-    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, GetAccess,
-    RemoveAclRule, Requirement, SetPassword, SetRequirement,
+    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
+    GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
 };
 
 use crate::{
@@ -23,11 +23,17 @@ use crate::{
 pub(crate) enum User {
     /// Create a user. Asks for the password, or reads it from standard input.
     #[command(disable_help_flag = true)]
-    Add(Login),
-    /// Change the password of a user.
+    Add {
+        /// Set of rights for the user. Without one, the user may do only what `primer acl add` allows.
+        #[arg(long, value_name = "SET", value_parser = presets())]
+        rights: Option<Preset>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Change the password of a user, and disconnect the user's clients.
     #[command(disable_help_flag = true)]
     Passwd(Login),
-    /// Delete a user, and disconnect the user's clients.
+    /// Delete a user with its rights, and disconnect the user's clients.
     #[command(disable_help_flag = true)]
     Rm {
         /// User name.
@@ -55,7 +61,20 @@ pub(crate) enum Acl {
     /// List the rules.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Deny everything that no rule allows, or end that. With an ACL file, this is always on.
+    /// Show what a user or a device may really do, with the rule that decides.
+    #[command(disable_help_flag = true)]
+    Check {
+        /// User name or identifier of a device; "" for a client without a login.
+        name: String,
+        /// Topic or filter to decide about.
+        topic: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Take the password file and the ACL file of the broker into its cluster.
+    #[command(disable_help_flag = true)]
+    Import(Target),
+    /// Deny everything that no rule allows, or end that.
     #[command(disable_help_flag = true)]
     Require(Switch),
 }
@@ -112,7 +131,11 @@ struct Who {
 
 pub(crate) fn user(what: &User) -> anyhow::Result<()> {
     match what {
-        User::Add(login) => change(&login.target, &login.request()?, &format!("the user {} is created", login.name)),
+        User::Add { rights, login } => change(
+            &login.target,
+            &CreateUser { rights: *rights, ..login.request()? },
+            &format!("the user {} is created", login.name),
+        ),
         User::Passwd(login) => change(&login.target, &SetPassword(login.request()?), "the password is changed"),
         User::Rm { name, target } => {
             change(target, &DeleteUser { name: name.clone() }, &format!("the user {name} is deleted"))
@@ -127,6 +150,15 @@ pub(crate) fn acl(what: &Acl) -> anyhow::Result<()> {
         Acl::Add(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "the rule is added"),
         Acl::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "the rule is removed"),
         Acl::Ls(target) => control::show(target, &GetAccess {}, rules),
+        Acl::Check { name, topic, target } => {
+            let user = Some(name.clone()).filter(|name| !name.is_empty());
+            control::show(target, &GetRights { user, topic: topic.clone() }, rights)
+        }
+        Acl::Import(target) => {
+            let done =
+                "the cluster has the users and rules: remove password_file and acl_file from [access], and reload";
+            change(target, &ImportFiles {}, done)
+        }
         Acl::Require(switch) => switch.set(Requirement::Rule, "a rule"),
     }
 }
@@ -142,7 +174,7 @@ impl Login {
                 passwd::hash(Kind::DEFAULT, &password)?.to_string()
             }
         };
-        Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash) })
+        Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash), rights: None })
     }
 }
 
@@ -173,6 +205,18 @@ fn access(word: String) -> anyhow::Result<Access> {
     Ok(access)
 }
 
+fn presets() -> impl TypedValueParser<Value = Preset> {
+    let all = [
+        ("sensor", "the topics below devices/NAME, and its own twin"),
+        ("viewer", "read all topics"),
+        ("device", "read and write all topics, and no queue or log"),
+        ("app", "all topics, queues, logs and twins"),
+        ("admin", "all of that, all commands, and the dashboard"),
+    ];
+    let names = PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)));
+    names.try_map(|name| serde_json::from_value::<Preset>(name.into()))
+}
+
 /// Sends a change, and says where it does not hold yet.
 fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done: &str) -> anyhow::Result<()> {
     control::show(target, request, |changed| {
@@ -195,9 +239,7 @@ fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done:
 
 fn users(accounts: &AccountList) -> String {
     let mut text: String = accounts.users.iter().map(|name| format!("{name}\n")).collect();
-    if let Some(count) = accounts.users_in_files {
-        text += &format!("The files of this node have {count} more.\n");
-    }
+    text += &remarks(accounts, accounts.users_file.as_deref());
     if accounts.admits_anonymous {
         text += "Clients without a login are admitted; `primer user require on` ends that.\n";
     }
@@ -211,11 +253,27 @@ fn rules(accounts: &AccountList) -> String {
         table.row(vec![who.trim_end().to_owned(), rule.access.name().to_owned(), rule.topic.clone()]);
     }
     let mut text = table.print(None);
-    if let Some(count) = accounts.rules_in_files {
-        text += &format!("The files of this node have {count} more.\n");
-    }
+    text += &remarks(accounts, accounts.rules_file.as_deref());
     if !accounts.applies_rules {
         text += "No rule applies yet; `primer acl require on` turns the rules on.\n";
+    }
+    text
+}
+
+/// Returns the lines about the source of a list, and about the access that the list does not show.
+fn remarks(accounts: &AccountList, file: Option<&str>) -> String {
+    let source = file.map(|file| format!("This node takes them from {file}; see `primer acl import`."));
+    source.iter().chain(&accounts.exceptions).map(|line| format!("{line}\n")).collect()
+}
+
+fn rights(EffectiveRights { summary, rules, decisions, .. }: &EffectiveRights) -> String {
+    let mut text = summary.join("\n") + "\n";
+    if decisions.is_empty() {
+        text.extend(rules.iter().map(|rule| format!("  {rule}\n")));
+    }
+    for decision in decisions {
+        let verdict = if decision.is_allowed { "allowed" } else { "denied" };
+        text += &format!("{} {verdict}: {}\n", decision.access.name(), decision.reason);
     }
     text
 }

@@ -169,9 +169,9 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
 
 fn created(Invited { join, is_kept }: &Invited) -> String {
     const UNKEPT: &str = "\nThis broker keeps nothing on disk, and forgets the cluster when it stops: start it with \
-        the same line next time.\n";
+        the same --join next time.\n";
     let kept = if *is_kept { "" } else { UNKEPT };
-    format!("Start each other node with this line. Whoever has it can join:\n\n  primer serve --join {join}\n{kept}")
+    format!("Set up each other box with this line. Whoever has it can join:\n\n  primer init --join {join}\n{kept}")
 }
 
 fn rotated(Rotated { invited, absent }: &Rotated) -> String {

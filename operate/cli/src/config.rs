@@ -8,6 +8,9 @@ use primer_config::{Flags, Settings, explain};
 
 use crate::{features, files_of_config, machine::ThisMachine, serve::Said};
 
+/// Name of the file that `primer init` writes, and that is read from the working directory by default.
+pub(crate) const FILE: &str = "primer.toml";
+
 /// Commands for a configuration. Options and environment variables apply as in `primer serve`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
@@ -68,8 +71,16 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<ExitCode> {
     if !faults.is_empty() {
         bail!("{}", faults.join("\n"));
     }
-    println!("ok");
+    println!("checked {}\nok", source(flags));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Says which file is read.
+pub(crate) fn source(flags: &Flags) -> String {
+    match &flags.config {
+        Some(file) => file.display().to_string(),
+        None => format!("the defaults, because there is no ./{FILE} and no --config"),
+    }
 }
 
 /// Reads the whole configuration. The error has a line for each fault.

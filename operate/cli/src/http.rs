@@ -19,7 +19,7 @@ use crate::{
     table::{Align::Left, Table},
 };
 
-const KEY_ROLES: [&str; 4] = ["viewer", "operator", "administrator", "publisher"];
+const KEY_ROLES: [&str; 5] = ["viewer", "operator", "administrator", "publisher", "worker"];
 
 /// Options of `primer dashboard`.
 #[derive(Debug, Args)]

@@ -22,9 +22,11 @@ mod http;
 mod import;
 mod init;
 mod inspect;
+mod install;
 mod log;
 mod log_level;
 mod machine;
+mod operators;
 mod passwd;
 mod queue;
 mod reload;
@@ -52,7 +54,7 @@ struct Arguments {
 enum Command {
     /// Run the broker. The default is port 1883 on the loopback addresses, without authentication.
     Serve(Box<serve::Serve>),
-    /// Make a broker for the local network: a configuration, two users, and a certificate with its own authority.
+    /// Set up a box for the local network, with users, rules and TLS: the first of a site, or with --join the next.
     Init(init::Init),
     /// Check a configuration, explain its keys, or show the effective values.
     #[command(subcommand)]

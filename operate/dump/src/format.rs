@@ -307,6 +307,7 @@ impl From<&By> for Identity {
     fn from(by: &By) -> Self {
         let is = |one| by.is.contains(&one);
         Self {
+            credential: Default::default(),
             client_id: by.client_id.as_str().into(),
             username: by.user.as_deref().map(Into::into),
             peer: (by.address, 0).into(),

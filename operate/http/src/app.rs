@@ -1,6 +1,7 @@
 //! State that all requests share.
 
 use std::{
+    collections::BTreeMap,
     net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
@@ -9,12 +10,15 @@ use std::{
 };
 
 use axum::{Json, extract::State, http::StatusCode};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use primer::{
     Node,
     frontend::{self, Command},
 };
-use primer_broker::console::{Console, WebEntrance};
+use primer_broker::{
+    access::Credential,
+    console::{Console, WebEntrance},
+};
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
@@ -43,6 +47,7 @@ pub(crate) struct App {
     pub(crate) answers: [AtomicU64; 4],
     pub(crate) is_crowded: AtomicBool,
     pub(crate) publishes: Arc<Semaphore>,
+    publishes_by_caller: Mutex<BTreeMap<Arc<str>, Arc<Semaphore>>>,
     /// Bytes for the large bodies of publishes.
     pub(crate) bodies: Arc<Semaphore>,
     /// Number of permits that `bodies` has got.
@@ -69,6 +74,7 @@ impl App {
             monitor: Arc::default(),
             answers: Default::default(),
             is_crowded: false.into(),
+            publishes_by_caller: Mutex::default(),
             publishes,
             bodies,
             bodies_bytes: AtomicUsize::new(0),
@@ -88,13 +94,29 @@ impl App {
         bytes_max
     }
 
-    pub(crate) fn sign_in_link(&self, role: Role) -> String {
+    /// Returns the permits of one caller, who has to leave a fifth of `publishes` to the others.
+    pub(crate) fn publishes_of(&self, name: &Arc<str>) -> Arc<Semaphore> {
+        let mut all = self.publishes_by_caller.lock();
+        all.retain(|_, permits| Arc::strong_count(permits) > 1);
+        Arc::clone(all.entry(Arc::clone(name)).or_insert_with(|| Arc::new(Semaphore::new(PUBLISHES_MAX / 5 * 4))))
+    }
+
+    /// Returns a credential that asks the server, and does not keep it in memory.
+    pub(crate) fn credential(self: &Arc<Self>, holds: impl Fn(&Self) -> bool + Send + Sync + 'static) -> Credential {
+        let app = Arc::downgrade(self);
+        Credential::new(move || app.upgrade().is_some_and(|app| holds(&app)))
+    }
+
+    /// Returns a link that ends with the login of its maker, as does the session that it opens.
+    pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn frontend::Caller>>) -> String {
+        let name = maker.as_ref().and_then(|maker| maker.user()).unwrap_or("sign-in link").into();
+        let credential = Credential::new(move || maker.as_ref().is_none_or(|maker| maker.is_authorized()));
         let ip = Some(self.address.ip()).filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
         let scheme = if self.entrance.tls().is_some() { "https" } else { "http" };
         format!(
             "{scheme}://{}/login?token={}",
             SocketAddr::new(ip, self.address.port()),
-            self.links.issue(Holder::Link(role))
+            self.links.issue(Holder { name, role, credential })
         )
     }
 

@@ -7,12 +7,15 @@ use std::{
 
 use axum::{
     Extension, body,
+    body::{Body, HttpBody},
     extract::{Request, State},
     http::{HeaderMap, HeaderValue, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use futures_util::StreamExt;
 use percent_encoding::percent_decode_str;
+use primer_broker::access::Credential;
 use tokio::time::timeout;
 
 use crate::{
@@ -31,8 +34,6 @@ pub(crate) enum Access {
     /// Viewers, or everybody with `open_metrics`.
     Metrics,
     Role(Role),
-    /// Operators at work on messages. That is no change for the log, and ends when the caller hangs up.
-    Worker,
 }
 
 impl From<Role> for Access {
@@ -136,7 +137,6 @@ pub(crate) async fn route(
 ) -> Result<Response, ApiError> {
     let role = match access {
         Access::Role(role) => role,
-        Access::Worker => Role::Operator,
         Access::Metrics if !app.policy.read().has_open_metrics => Role::Viewer,
         Access::Metrics | Access::Open => return Ok(next.run(request).await),
     };
@@ -149,12 +149,13 @@ pub(crate) async fn route(
     peer.is_known.store(true, Relaxed);
     request.extensions_mut().insert(caller.clone());
     if request.method().is_safe() {
-        return Ok(next.run(request).await);
+        return Ok(next.run(request).await.map(|body| while_valid(body, caller.credential)));
     }
     if matches!(caller.proof, Proof::Cookie(_)) && !request.headers().contains_key(header::ORIGIN) {
         return Err(foreign());
     }
-    if matches!(access, Access::Role(Role::Publisher) | Access::Worker) {
+    // Work on messages is no change for the log, and ends when the caller hangs up.
+    if matches!(role, Role::Publisher | Role::Worker) {
         return Ok(next.run(request).await);
     }
     let (head, unread) = request.into_parts();
@@ -179,4 +180,13 @@ pub(crate) async fn route(
         response
     });
     Ok(change.await?)
+}
+
+/// Cuts a download when the credential of its caller ends.
+fn while_valid(body: Body, credential: Credential) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    let checked = move |chunk| if credential.holds() { chunk } else { Err(axum::Error::new("the login has ended")) };
+    Body::from_stream(body.into_data_stream().map(checked))
 }

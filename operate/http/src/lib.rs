@@ -82,6 +82,14 @@ impl Admin {
         let shared = Arc::clone(&app);
         tasks.spawn(async move { shared.entrance.watch_certificates().await });
         let shared = Arc::clone(&app);
+        tasks.spawn(async move {
+            loop {
+                tokio::time::sleep(limits::REVOCATION_INTERVAL).await;
+                shared.links.end_revoked();
+                shared.sessions.end_revoked();
+            }
+        });
+        let shared = Arc::clone(&app);
         let saving = OptionFuture::from(archive.clone().map(Archive::run));
         let recording = tasks.spawn(async move {
             tokio::join!(shared.monitor.run(&shared.console), saving);
@@ -106,12 +114,12 @@ impl Admin {
     /// Returns a link that signs in as an administrator, once and within 15 minutes.
     #[must_use]
     pub fn sign_in_link(&self) -> String {
-        self.app.sign_in_link(Role::Administrator)
+        self.app.sign_in_link(Role::Administrator, None)
     }
 
     /// Replaces the policy. Open sessions and live views follow at once.
     pub fn set_policy(&self, policy: Policy) {
-        self.app.sessions.retain_users(|name| policy.users.contains_key(name));
         *self.app.policy.write() = policy;
+        self.app.sessions.end_revoked();
     }
 }

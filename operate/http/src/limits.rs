@@ -59,3 +59,6 @@ pub(crate) const LINK_TIME: Duration = Duration::from_secs(15 * 60);
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(12 * 3600);
 /// Sessions of one user, and unused links. The least recently used gives way.
 pub(crate) const TOKENS_MAX: usize = 64;
+
+/// Interval at which credentials are checked between requests.
+pub(crate) const REVOCATION_INTERVAL: Duration = Duration::from_secs(1);

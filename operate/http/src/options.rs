@@ -19,7 +19,7 @@ pub struct Options {
 /// Options that a running server can change.
 #[derive(Debug, Default)]
 pub struct Policy {
-    /// Roles of the broker's users. Other users cannot sign in.
+    /// Roles of the broker's users. Other users can sign in only if they may give commands.
     pub users: BTreeMap<String, Role>,
     /// API keys from a file.
     pub keys: KeyFile,
@@ -50,6 +50,8 @@ pub struct Setting {
 pub enum Role {
     /// Publishes, and nothing else.
     Publisher,
+    /// Pulls messages from queues and logs and answers them, and nothing else.
+    Worker,
     /// Reads, without payloads.
     Viewer,
     /// Also sees payloads, publishes, disconnects, traces, and pauses, moves and purges queues.
@@ -75,6 +77,6 @@ impl Role {
     /// Fails with a sentence that lists the roles.
     pub fn parse(name: &str) -> Result<Self, String> {
         serde_json::from_value(name.into())
-            .map_err(|_| "the role is to be viewer, operator, administrator or publisher".to_owned())
+            .map_err(|_| "the role is to be viewer, operator, administrator, publisher or worker".to_owned())
     }
 }

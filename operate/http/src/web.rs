@@ -1,6 +1,6 @@
 //! Files of the dashboard, and the WebSocket of its test client.
 
-use std::{io::Read, sync::OnceLock, time::Duration};
+use std::{io::Read, sync::OnceLock};
 
 use axum::{
     Extension,
@@ -21,7 +21,7 @@ use crate::{
     app::AppState,
     auth::{caller::Caller, tokens::digest},
     error::ApiError,
-    limits::HEAD_BYTES_MAX,
+    limits::{HEAD_BYTES_MAX, REVOCATION_INTERVAL},
 };
 
 macro_rules! files { ($($name:literal),*) => { &[$(($name, include_str!(concat!("../web/", $name)))),*] }; }
@@ -149,8 +149,8 @@ pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Requ
         let (near, far) = duplex(HEAD_BYTES_MAX);
         app.entrance.serve_page(far, caller.actor.peer);
         let signed_out = async {
-            while caller.is_valid(&app) {
-                sleep(Duration::from_secs(1)).await;
+            while caller.credential.holds() {
+                sleep(REVOCATION_INTERVAL).await;
             }
         };
         let (mut from_page, mut to_page) = split(TokioIo::new(stream));

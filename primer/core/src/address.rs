@@ -16,8 +16,10 @@
 mod filter;
 mod start;
 
-pub use self::filter::{BrowseStart, DeliveryForm, Dialect, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic};
-pub use self::start::{Start, StartError};
+pub use self::{
+    filter::{BrowseStart, DeliveryForm, Dialect, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic},
+    start::{Start, StartError},
+};
 pub use crate::queue::name::DEAD;
 
 /// Prefix of the topics that name a queue.
@@ -88,6 +90,12 @@ impl<'a> Address<'a> {
             _ if topic.starts_with(CONTROL) => Self::Control,
             _ => Self::Topic,
         }
+    }
+
+    /// Returns true for a queue into which no client publishes, whatever its rights are.
+    #[must_use]
+    pub fn is_internal(self) -> bool {
+        matches!(self, Self::Queue(name) if crate::queue::name::is_for_operators(name))
     }
 
     /// Returns true if a publish has a meaning only on the connection of a client. Wills, rules, bridges and delayed

@@ -107,6 +107,17 @@ impl Held {
     }
 }
 
+/// Returns true if a party has its share of `places`. `holders` has the party of each place that is taken.
+pub fn has_share_of(party: PartyId, places: usize, holders: impl Iterator<Item = PartyId>) -> bool {
+    let mut shares = Shares::new();
+    let mut free = places;
+    for holder in holders {
+        shares.add(holder, 1);
+        free = free.saturating_sub(1);
+    }
+    shares.is_exceeded(party, free)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

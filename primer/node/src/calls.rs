@@ -10,7 +10,7 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer_core::address::REPLY;
+use primer_core::address::{REPLY, Target};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -101,7 +101,8 @@ impl Queue {
 
 /// Answers a message that has a response topic.
 pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
-    let Some(topic) = asked.response_topic() else { return };
+    let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_internal());
+    let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
     let mut message = Message::new(payload).topic(topic);
     if let Some(data) = asked.correlation_data() {
         message = message.correlation_data(data);

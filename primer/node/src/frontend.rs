@@ -5,32 +5,17 @@
 //! of its protocol in a [`DataPlane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes each
 //! publish before it is routed.
 
-use std::sync::{Arc, atomic::Ordering};
-
-use serde_json::{Map, Value};
-
-use crate::{
-    cluster::Channels,
-    cluster::saved_rows::SavedRows,
-    commands::write_json,
-    journal, log,
-    node::Node,
-    queue::{self, QueueError},
-    queue_commands::{
-        self,
-        common_queues::{self, CommonQueues},
-    },
-    room,
-};
+use std::sync::Arc;
 
 pub use primer_core::queue::name;
+use serde_json::{Map, Value};
 
 pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        AtNewNode, Call, Caller, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty,
-        ErrorCode, Router, execute, read_request, refuse, within,
+        Call, Caller, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty, ErrorCode, Router,
+        execute, read_request, refuse, within,
     },
     data_plane::{DataPlane, NodeOptions},
     delayed::{DelayedStore, delayed_note},
@@ -51,6 +36,18 @@ pub use crate::{
     room::Holder,
     routes::{Routes, SubscriberKey},
     transaction::Along,
+};
+use crate::{
+    cluster::{Channels, saved_rows::SavedRows},
+    commands::write_json,
+    journal, log,
+    node::Node,
+    queue::{self, QueueError},
+    queue_commands::{
+        self,
+        common_queues::{self, CommonQueues},
+    },
+    room,
 };
 
 /// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.
@@ -92,18 +89,11 @@ impl<'n> Backend<'n> {
     /// Returns the handler of the commands with this name.
     #[must_use]
     pub fn commands(self, name: &str) -> Option<Arc<dyn Commands>> {
-        let handler: Arc<dyn Commands> = match name {
-            queue_commands::HANDLER => Arc::new(queue_commands::router(self.node.clone())),
-            log::commands::HANDLER => Arc::new(log::commands::router(self.node.clone())),
-            _ => self.node.inner.commands.get(name)?,
-        };
-        let is_new = self.node.inner.commands.awaits_cluster.load(Ordering::Relaxed) && self.has_met_nobody();
-        Some(if is_new { AtNewNode::unprivileged(handler) } else { handler })
-    }
-
-    /// Makes the node refuse [privileged](Effect::Privileged) commands while it [has met nobody](Self::has_met_nobody).
-    pub fn restrict_commands_while_new(self) {
-        self.node.inner.commands.awaits_cluster.store(true, Ordering::Relaxed);
+        match name {
+            queue_commands::HANDLER => Some(Arc::new(queue_commands::router(self.node.clone()))),
+            log::commands::HANDLER => Some(Arc::new(log::commands::router(self.node.clone()))),
+            _ => self.node.inner.commands.get(name),
+        }
     }
 
     /// Starts a node that a frontend has built, on the current tokio runtime.

@@ -129,7 +129,6 @@ impl Backend<'_> {
         self.node.announce_tables();
         self.node.announce_keyed_tables();
         self.node.run_replication(cluster);
-        self.note_if_new(cluster);
         let node = self.node.clone();
         cluster.run(async move {
             // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.

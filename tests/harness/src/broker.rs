@@ -3,17 +3,22 @@
 //! Every broker has a folder, which also holds its output. Dropping the value kills the process by its id and removes
 //! the folder. If the test fails, the end of the broker's stderr is printed and the folder is kept.
 
-use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::{
+    fs::{self, File},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    time::{Duration, Instant},
+};
 
 use primer_scratch::ScratchDir;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
-use crate::port::{free_port, is_listening};
-use crate::{TIMEOUT, peers, program, twin};
+use crate::{
+    TIMEOUT, peers,
+    port::{free_port, is_listening},
+    program, twin,
+};
 
 /// Maximum number of start attempts if other processes take the port first.
 const STARTS_MAX: u32 = 5;
@@ -137,8 +142,7 @@ impl Launch {
         let [first, second] = twin::arguments().map(|arguments| {
             let mut launch = self.clone();
             launch.args.extend(arguments);
-            // The first node stays alone if the test has a data directory, which only one node can lock.
-            launch.env("PRIMER_CLUSTER__WAIT_FOR_ACCOUNTS", "false")
+            launch
         });
         let mut broker = first.try_start_one()?;
         if let Ok(twin) = (Self { port: None, ..second }).try_start_one() {

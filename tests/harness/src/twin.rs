@@ -3,9 +3,11 @@
 //! The clients of a test are then dealt over two nodes of one cluster. Each client identifier stays with its node. A
 //! test that looks at clients alone passes as with one broker.
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use crate::port::free_port;
 
@@ -32,7 +34,8 @@ pub fn has_twins() -> bool {
 /// Returns the arguments that join two nodes into a cluster.
 pub(crate) fn arguments() -> [[String; 4]; 2] {
     let ports = [free_port(), free_port()];
-    let join = format!("a secret for the tests@127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+    // The second node is no seed: it does not start if the test has a data directory, which only one node can lock.
+    let join = format!("a secret for the tests@127.0.0.1:{}", ports[0]);
     ports.map(|port| ["--join".into(), join.clone(), "--cluster-bind".into(), format!("127.0.0.1:{port}")])
 }
 

@@ -5,6 +5,8 @@ mod acl;
 mod denied;
 mod devices;
 mod hook;
+mod init;
+mod isolation;
 mod login;
 mod owners;
 mod passwd;

@@ -37,11 +37,11 @@ fn who_would_not_be_let_in_any_more_is_disconnected() {
 
     write(&place, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
     broker.hang_up_and_wait("Reloaded; 2 users");
-    for gone in [&mut removed_one, &mut unlisted_one] {
+    for gone in [&mut removed_one, &mut unlisted_one, &mut changed_one] {
         assert_eq!(gone.expect_closed(), Some(0x87));
     }
     assert_eq!(old.expect_closed(), None);
-    for stays in [&mut kept_one, &mut changed_one, &mut listed_one] {
+    for stays in [&mut kept_one, &mut listed_one] {
         stays.ping();
     }
     let _line = broker.wait_for_line("is not let in any more, and is disconnected");

@@ -1,7 +1,11 @@
 //! Tests of the real program with tokens that OpenSSL has signed.
 
-use primer_harness::wire::{Version, Will, connect};
-use primer_harness::{Broker, Client, Launch, eventually, port::free_port, ran};
+use primer_harness::{
+    Broker, Client, Launch, eventually,
+    port::free_port,
+    ran,
+    wire::{Version, Will, connect},
+};
 use serde_json::{Value, json};
 
 use crate::access::{
@@ -262,7 +266,7 @@ fn the_rights_of_a_token_bind_the_replica_at_another_node() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_reload_disconnects_the_clients_of_tokens_only_if_tokens_are_turned_off() {
+fn a_reload_disconnects_the_clients_of_tokens_only_if_their_key_is_gone() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(""));
@@ -272,9 +276,9 @@ fn a_reload_disconnects_the_clients_of_tokens_only_if_tokens_are_turned_off() {
     write(&place, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
     broker.hang_up_and_wait("Reloaded in part");
     assert_eq!(code(&broker, &login("other", "", &signer.token(&json!({"sub": "pump"})))), 0);
-    reload(&place, &mut broker, &with_secret("").replace(SECRET, "another-secret"));
+    reload(&place, &mut broker, &with_secret(""));
     pump.ping();
-    reload(&place, &mut broker, ROOT);
+    reload(&place, &mut broker, &with_secret("").replace(SECRET, "another-secret"));
     assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
     assert!(!broker.stderr().contains("another-secret"));
 }

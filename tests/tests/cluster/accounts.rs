@@ -52,10 +52,11 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     assert_eq!(connect_anonymously(first).err(), Some(Some(NOT_AUTHORIZED)));
 
     let as_ann = |node, words: &str| against(node, &format!("{words} -u ann -P secret"));
-    as_ann(first, "acl add --user ann readwrite home/#").said(0, &["no rule applies yet"]);
+    against(first, "acl require on").failed(1, &["first add rules"]);
+    against(first, "acl add --user ann readwrite home/#").said(0, &["no rule applies yet"]);
     assert_eq!(ann.subscribe("shop/#", 1), 1);
-    as_ann(first, "acl require on").failed(1, &["nobody could give commands"]);
-    as_ann(first, "acl add --user ann write $CONTROL/#").said(0, &[]);
+    as_ann(first, "acl require on").failed(1, &["operators' socket"]);
+    against(first, "acl add --user ann write $CONTROL/#").said(0, &[]);
     as_ann(first, "acl require on").printed(0, &["a rule is required"]);
     assert_eq!(ann.publish("shop/door", "open", 1), NOT_AUTHORIZED);
     assert_eq!(ann.subscribe("home/#", 1), 1);
@@ -67,12 +68,6 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     as_ann(first, "acl rm --everybody deny home/%u/safe").printed(0, &["removed"]);
     assert_eq!(ann.publish("home/ann/safe", "open", 1), 0);
 
-    as_ann(first, "acl rm --user ann write $CONTROL/#").failed(1, &["nobody could give commands"]);
-    as_ann(first, "user rm ann").failed(1, &["nobody could log in"]);
-    let port = first.port().to_string();
-    ran::run(&["user", "add", "bob", "-p", &port, "-u", "ann", "-P", "secret"], b"secret").said(0, &[]);
-    as_ann(first, "user rm ann").failed(1, &["nobody could give commands"]);
-    as_ann(first, "acl add --user bob write $CONTROL/#").said(0, &[]);
     as_ann(first, "user rm ann").printed(0, &["deleted"]);
     assert_eq!(log_in(second, "ann", "secret").err(), Some(Some(BAD_PASSWORD)));
 }
@@ -86,7 +81,7 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     }
     against(&cluster.nodes[0], "user require on").said(0, &[]);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "user rm bob -u ann -P secret").said(0, &["node1 did not confirm"]);
+    against(&cluster.nodes[0], "user rm bob").said(0, &["node1 did not confirm"]);
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
     let _line = cluster.nodes[1].wait_for_line("for users with passwords");
@@ -94,28 +89,65 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     cluster.nodes[0].start_again();
     assert_eq!(bob.expect_closed(), Some(NOT_AUTHORIZED));
     for node in &cluster.nodes {
-        assert_eq!(json(node, &["user", "ls", "-u", "ann", "-P", "secret"])["users"], json!(["ann"]));
+        assert_eq!(json(node, &["user", "ls"])["users"], json!(["ann"]));
     }
 }
 
 #[test]
-fn a_rule_beside_an_acl_file_keeps_the_messages_of_a_session_over_a_reload_and_a_power_cut() {
+fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     let folder = ScratchDir::new("accounts");
-    folder.write("acl", "topic write #\ntopic write $CONTROL/#\n");
-    folder.write("primer.toml", WITH_ACL_FILE);
+    folder.write("acl", "user van\ntopic read orders\nuser office\ntopic write #\npattern deny %u/safe\n");
+    folder.write("passwd", "van:secret\noffice:secret\n");
+    ran::run(&["passwd", "-U", &folder.arg("passwd")], b"").said(0, &[]);
+    folder.write("primer.toml", format!("{WITH_ACL_FILE}password_file = 'passwd'\n"));
     let mut broker = Broker::with_args(&[DATA, &["--config", &folder.arg("primer.toml")]].concat());
-    with_password(&broker, "add", "van", "secret").said(0, &[]);
-    against(&broker, "acl add --user van read orders").printed(0, &["added"]);
+    with_password(&broker, "add", "bob", "secret").failed(1, &["nothing was changed", "primer acl import"]);
+    against(&broker, "acl add --user van read news").failed(1, &["nothing was changed"]);
+    against(&broker, "acl check van orders").printed(0, &["line 2: topic read orders", "write denied"]);
     let mut van = log_in(&broker, "van", "secret").expect("a user");
     assert_eq!(van.subscribe("orders", 1), 1);
     van.disconnect();
-    assert_eq!(Client::v5(broker.addr(), "office").publish("orders", "seven", 1), 0);
-    broker.hang_up_and_wait("Reloaded");
-    broker.kill9();
-    broker.start_again();
+    let mut office = log_in(&broker, "office", "secret").expect("a user");
+    assert_eq!(office.publish("orders", "seven", 1), 0);
+
+    against(&broker, "acl import").said(0, &[]);
+    against(&broker, "acl import").said(0, &["keep their passwords", "van"]);
+    folder.write("acl", "pattern readwrite #\n");
+    broker.hang_up_and_wait("acl has no effect");
+    assert_eq!(office.publish("office/safe", "open", 1), NOT_AUTHORIZED);
+    assert_eq!(office.subscribe("orders", 1), NOT_AUTHORIZED);
+    folder.write("primer.toml", "");
+    against(&broker, "reload").said(0, &[]);
+    broker.restart();
     with_password(&broker, "passwd", "van", "new").printed(0, &["changed"]);
     assert_eq!(log_in(&broker, "van", "secret").err(), Some(Some(BAD_PASSWORD)));
     assert_eq!(log_in(&broker, "van", "new").expect("the new password").recv().text(), "seven");
+}
+
+/// Regression: a removed and banned administrator kept the session of `primer dashboard`.
+#[test]
+fn whatever_a_password_has_opened_ends_with_it_at_all_nodes() {
+    let cluster = Cluster::start_with(2, DATA);
+    let [here, there] = &cluster.nodes[..] else { unreachable!() };
+    let stranger = Http::of(there);
+    for (name, end) in [("removed", "user rm"), ("banned", "device ban --user"), ("changed", "user passwd")] {
+        with_password(here, "add", name, "secret").said(0, &[]);
+        against(here, &format!("acl add --user {name} write $CONTROL/#")).said(0, &[]);
+        let [used, unused] = [(); 2].map(|()| against(there, &format!("dashboard -u {name} -P secret")).stdout);
+        let open = |link: &str| stranger.send(&format!("GET /{}", link.trim().rsplit('/').next().expect("a path")));
+        let signed_in = stranger.send(&format!(r#"POST login {{"username":"{name}","password":"secret"}}"#));
+        let sessions =
+            [open(&used), signed_in].map(|reply| stranger.with(&format!("Cookie: {}", reply.header("set-cookie"))));
+        let statuses = || sessions.each_ref().map(|session| session.send("GET keys").status);
+        assert_eq!(statuses(), [200; 2]);
+        let mut client = log_in(there, name, "secret").expect("a user");
+
+        let words = format!("{end} {name} -p {}", here.port());
+        ran::run(&words.split(' ').collect::<Vec<_>>(), b"new").said(0, &[]);
+        assert!(client.expect_closed().is_some());
+        assert_eq!(statuses(), [401; 2], "{name}");
+        assert!(!open(&unused).head.contains("set-cookie"), "{name}");
+    }
 }
 
 #[test]
@@ -170,7 +202,7 @@ fn a_broker_that_has_lost_its_store_stays_closed() {
     let mut broker = Broker::with_args(DATA);
     with_password(&broker, "add", "ann", "secret").said(0, &[]);
     against(&broker, "user require on").said(0, &[]);
-    against(&broker, "user require off -u ann -P secret").said(0, &[]);
+    against(&broker, "user require off").said(0, &[]);
     broker.restart();
     against(&broker, "user require on").said(0, &[]);
     broker.kill9();
@@ -251,4 +283,14 @@ fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
     ann.subscribe("$SYS/broker/uptime", 0);
     assert_eq!(ann.recv_publishes(3).len(), 3);
     assert!(begun.elapsed().as_secs() < 12);
+}
+
+/// Regression: a certificate with the name of a removed user gained what a rule had denied to that name.
+#[test]
+fn removing_a_user_gives_its_name_no_new_right() {
+    let broker = Broker::with_args(DATA);
+    with_password(&broker, "add", "van", "secret").said(0, &[]);
+    against(&broker, "acl add --user van deny safe").said(0, &[]);
+    against(&broker, "user rm van").said(0, &[]);
+    against(&broker, "acl ls").printed(0, &["deny", "safe"]);
 }

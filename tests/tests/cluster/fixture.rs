@@ -56,6 +56,9 @@ impl Cluster {
         let nodes: Vec<Broker> = ports.iter().enumerate().map(start).collect();
         let cluster = Self { nodes };
         cluster.wait_until_whole();
+        for node in &cluster.nodes {
+            let _line = node.wait_for_line("has the users of its cluster");
+        }
         cluster
     }
 

@@ -297,7 +297,7 @@ fn a_user_with_two_shares_leaves_room_for_the_others() {
 fn a_user_leaves_room_in_the_state_of_a_rule() {
     let site = site();
     let rules = ScratchDir::new("rules");
-    let script = r##"rule("last", "dev/#", #{ stage: "ingress", on_error: "refuse" }, |msg| {
+    let script = r##"rule("last", "dev/#", #{ stage: "ingress" }, |msg| {
         state.set(msg.topic, msg.text);
         ok
     });"##;
@@ -401,8 +401,9 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     assert!(refusals[0].starts_with("node0 x 127.0.0.1 ") && refusals[0].ends_with("dev/y/valve 3"), "{refusals:?}");
     assert!(refusals[1].starts_with("node0 y 127.0.0.1 ") && refusals.len() == 2, "{refusals:?}");
 
-    let changes = ["setLevel error", "forget 0000000000000007", "readmit 0000000000000007", "addDevices pump valve"];
-    let changes = changes.map(|what| format!("node0 null 127.0.0.1 {what} 1"));
+    let changes =
+        ["setLevel error", "forget 0000000000000007 force=false", "readmit 0000000000000007", "addDevices pump valve"];
+    let changes = changes.map(|what| format!("node0 (operator) 127.0.0.1 {what} 1"));
     eventually("the other node has the changes", || trail(second, "change") == changes);
     second.kill9();
     first.kill9();

@@ -50,7 +50,7 @@ fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
     http.await_words("stats?aggregate=true", &[r#""sessions.count":4,"#, r#""subscriptions.count":4,"#]);
     assert_eq!(column(&http.get("nodes"), "connections"), json!([0, 2, 2]));
     assert_eq!(http.get("nodes/node1/stats")["live_connections.count"], 2);
-    assert_eq!(column(&http.get("listeners"), "node"), json!(["node0", "node1", "node2"]));
+    assert_eq!(column(&http.get("listeners"), "node"), json!(["node0", "node0", "node1", "node1", "node2", "node2"]));
     let limit = |query: &str| http.get(&format!("store{query}"))["limit_bytes"].as_u64().expect("a limit");
     assert_eq!(limit(""), (0..3).map(|at| limit(&format!("?node=node{at}"))).sum::<u64>());
 }

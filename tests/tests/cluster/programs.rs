@@ -59,17 +59,10 @@ impl Program {
     }
 }
 
-/// Starts the first broker of a cluster, with its configuration in `folder`.
-fn lone_broker(folder: &ScratchDir) -> Cluster {
-    folder.write("primer.toml", "[cluster]\nwait_for_accounts = false\n");
-    Cluster::start_with(1, &[DATA, &["--config", &folder.arg("primer.toml")]].concat())
-}
-
 #[test]
 #[ignore = "slow"]
 fn a_program_and_a_broker_share_queues_logs_and_topics() {
-    let folder = ScratchDir::new("program");
-    let cluster = lone_broker(&folder);
+    let cluster = Cluster::start_with(1, DATA);
     let broker = &cluster.nodes[0];
     let program = Program::join(broker);
     let status = json(broker, &["cluster", "status"]);
@@ -100,8 +93,7 @@ fn a_program_and_a_broker_share_queues_logs_and_topics() {
 #[test]
 #[ignore = "slow"]
 fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
-    let folder = ScratchDir::new("program");
-    let mut cluster = lone_broker(&folder);
+    let mut cluster = Cluster::start_with(1, DATA);
     subscribe_and_leave(&cluster.nodes[0], "valve", "orders");
     let mut program = Program::join(&cluster.nodes[0]);
     program.publish_numbers("orders", 0..20);

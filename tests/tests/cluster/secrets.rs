@@ -154,7 +154,7 @@ fn the_secret_is_rotated_without_a_stop() {
 #[test]
 fn a_secret_from_the_guides_is_refused() {
     let guide = include_str!("../../../docs/guides/clusters.md");
-    let line = guide.lines().find_map(|line| line.trim().strip_prefix("primer serve --join ")).expect("an example");
+    let line = guide.lines().find_map(|line| line.trim().strip_prefix("primer init --join ")).expect("an example");
     assert!(Launch::new().args(&["--join", line]).refusal().contains("published example"));
     let refused = primer(&start("alone", &[]), &["cluster", "join", line]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("published example"));

@@ -13,7 +13,7 @@ fn a_configuration_in_order_is_ok_with_what_is_strange() {
     }
     let said = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
     said.says(&["ok\n"]);
-    assert_eq!(said.stdout, "ok\n", "with users it is not strange");
+    assert_eq!(said.stdout, "checked primer.toml\nok\n", "with users it is not strange");
 }
 
 #[test]
@@ -59,7 +59,9 @@ fn a_value_is_explained_with_where_it_comes_from() {
     let said = explain("-c primer.toml --gather 20", &[]);
     said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.gather = \"20ms\"  # --gather\n"]);
     assert!(!said.stdout.contains("default"), "{}", said.stdout);
-    explain("--all", &[]).says(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
+    Folder::new(&[])
+        .run("config explain --all", &[])
+        .says(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
     explain("max_inflight_messages", &[]).says(&["mosquitto's max_inflight_messages is mqtt.max_inflight and "]);
     explain("mqtt.max_qoss", &[]).refuses(&["mqtt.max_qoss: there is no such key; did you mean `mqtt.max_qos`?"]);
 }
@@ -91,7 +93,7 @@ fn the_samples_are_in_order() {
     let folder = Folder::new(&[]);
     let sample = |name: &str| format!("{}/../config/{name}", env!("CARGO_MANIFEST_DIR"));
     let line = format!("config check -c {} --queues {}", sample("primer.toml"), sample("queues.toml"));
-    assert_eq!(folder.run(&line, &[]).stdout, "ok\n");
+    assert_eq!(folder.run(&line, &[]).stdout, format!("checked {}\nok\n", sample("primer.toml")));
 }
 
 #[test]

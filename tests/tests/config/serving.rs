@@ -1,7 +1,6 @@
 //! Tests of `primer serve` with configuration files, environment variables and options.
 
-use primer_harness::wire::prop;
-use primer_harness::{Client, Launch};
+use primer_harness::{Client, Launch, wire::prop};
 
 use crate::config::fixture::Folder;
 
@@ -33,9 +32,9 @@ fn users_of_a_file_are_the_only_ones() {
     let folder = Folder::new(&[("secret", "ann:pass:word\n")]);
     let broker = Launch::new().env("PRIMER_ACCESS__USERS_FILE", &folder.path("secret")).start();
     let list = |arguments: &str| folder.run(&format!("queue ls -p {} {arguments}", broker.port()), &[]);
-    list("-u ann -P pass:word").says(&[]);
-    assert_ne!(list("-u ann -P other").code, Some(0));
-    assert_ne!(list("").code, Some(0));
+    list("-u ann -P pass:word").refuses(&["operators' socket"]);
+    list("-u ann -P other").refuses(&["bad user name or password"]);
+    list("-h 127.0.0.1").refuses(&["-u NAME -P PASSWORD"]);
     assert!(!broker.stderr().contains("pass:word"), "{}", broker.stderr());
 }
 

@@ -38,8 +38,8 @@ fn rank(method: &str, path: &str) -> usize {
 #[ignore = "slow"]
 fn every_route_is_tried_with_every_role() {
     let broker = Broker::start();
-    let [viewer, operator, administrator, publisher] =
-        ["viewer", "operator", "administrator", "publisher"].map(|role| Http::as_role(&broker, role));
+    let [viewer, operator, administrator, publisher, worker] =
+        ["viewer", "operator", "administrator", "publisher", "worker"].map(|role| Http::as_role(&broker, role));
     let callers = [Http::of(&broker), viewer, operator, administrator];
     let mut tried = 0;
     for (path, item) in callers[0].get("/api-docs")["paths"].as_object().expect("paths") {
@@ -55,6 +55,8 @@ fn every_route_is_tried_with_every_role() {
                 );
             }
             assert_eq!(publisher.send(&request).status == 403, needed > 0 && !path.contains("/publish"), "{request}");
+            let is_work = path.ends_with("/pull") || path.contains("/leases/");
+            assert_eq!(worker.send(&request).status == 403, needed > 0 && !is_work, "{request}");
             tried += 1;
         }
     }

@@ -74,3 +74,16 @@ fn a_log_is_read_by_topic_and_exported() {
     assert_eq!(http.expect("GET logs/l/csv?from=last&topic=p/8", 200, &[",p/8,3,\n"]).body.lines().count(), 2);
     http.expect("GET logs/l/csv?topic=%23/a", 400, &["no topic filter"]);
 }
+
+/// Regression: a worker needed the role that can purge every queue.
+#[test]
+fn a_worker_can_only_work() {
+    let broker = primer_harness::Broker::start();
+    let [worker, publisher] = ["worker", "publisher"].map(|role| Http::as_role(&broker, role));
+    publisher.expect(r#"POST publish {"topic":"$queue/jobs","payload":"a"}"#, 200, &[]);
+    answer(&worker, &pull(&worker, "queues/jobs", "{}")[0], "ack", 204);
+    worker.expect("POST queues/jobs/purge", 403, &[]);
+    worker.expect("POST queues/bridge%2Fup/pull", 403, &[]);
+    worker.expect(r#"POST queues/jobs/pull {"group":"rule.r"}"#, 400, &["belong to rules"]);
+    publisher.expect(r#"POST publish {"topic":"$queue/bridge/up","payload":"a"}"#, 400, &["135"]);
+}

@@ -26,7 +26,7 @@ fn denials_with_their_lines() {
 fn only_operators_may_look() {
     let broker = with_acl("topic readwrite #\n");
     for command in ["why a", "top", "trace a"] {
-        primer(&broker, command).failed(1, &["$CONTROL/#"]);
+        primer(&broker, &format!("{command} -h 127.0.0.1")).failed(1, &["$CONTROL/#"]);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Management commands for queues: output for people and for programs, and error messages.
 
-use primer_harness::Broker;
-use primer_harness::ran::lines;
+use primer_harness::{Broker, ran::lines};
 use serde_json::json;
 
 use crate::queues::fixture::{queue, run};
@@ -110,7 +109,8 @@ fn a_broker_that_is_not_there_is_named() {
 #[test]
 fn users_are_let_in_by_password() {
     let broker = Broker::with_args(&["--user", "ada:lovelace"]);
-    queue(&broker, "ls", &[]).failed(1, &["not authorized", "-u NAME -P PASSWORD"]);
+    primer_harness::ran::against(&broker, "acl add --user ada write $CONTROL/#").said(0, &[]);
+    queue(&broker, "ls -h 127.0.0.1", &[]).failed(1, &["not authorized", "-u NAME -P PASSWORD"]);
     queue(&broker, "ls -u ada -P wrong", &[]).failed(1, &["bad user name or password"]);
     queue(&broker, "ls -u ada -P lovelace", &[]).text();
 }

@@ -191,7 +191,7 @@ fn commands_of_others_are_refused() {
     let broker = Broker::with_args(&["--bind", &own.ip().to_string()]);
     let port = broker.port().to_string();
     let refused = run(&["ls", "-h", &ip, "-p", &port], b"");
-    refused.failed(1, &["from its own machine alone", "127.0.0.1", "not authorized"]);
+    refused.failed(1, &["operators' socket", "on the broker's machine", "not authorized"]);
     // Every client may still publish and consume messages.
     assert_eq!(run(&["put", "q", "-m", "x", "-h", &ip, "-p", &port], b"").code, Some(0));
     assert_eq!(run(&["get", "q", "-h", &ip, "-p", &port], b"").text(), "x\n");

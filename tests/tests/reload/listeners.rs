@@ -259,8 +259,11 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     let write = |config: &str| std::fs::write(place.path().join("primer.toml"), config).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let given = socket.local_addr().unwrap();
-    let [control, added] = [free_address(), free_address()];
-    let others = tcp("control", control, "") + "[access]\nusers = ['van:secret']\nallow_anonymous = true\n";
+    let added = free_address();
+    let control = place.arg("control.sock");
+    let others = format!("[listeners.unix.control]\nbind = '{control}'\noperators = true\n")
+        + &tcp("other", free_address(), "")
+        + "[access]\nusers = ['van:secret']\nallow_anonymous = true\n";
     write(&format!("{others}[listeners.tcp.given]\n"));
     let mut command = peers::command("python3");
     command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());
@@ -270,7 +273,7 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     let mut client = Client::v5(given, "c");
     let reload = |config: &str| {
         write(config);
-        crate::transports::fixture::run(&["reload", "-p", &control.port().to_string()])
+        crate::transports::fixture::run(&["reload", "--unix", &control])
     };
 
     reload(&format!("{others}[listeners.tcp.given]\n{}", tcp("added", added, ""))).printed(0, &["tcp.added"]);

@@ -5,7 +5,6 @@
 
 pub(crate) mod fixture;
 mod hostile;
-mod init;
 mod late;
 mod log;
 mod proxy;

@@ -1,11 +1,16 @@
 //! TLS: versions, client certificates and their names, server names, and refused connections.
 
-use std::io::{Read, Write};
-use std::process::Stdio;
+use std::{
+    io::{Read, Write},
+    process::Stdio,
+};
 
-use primer_harness::certificates::{Authority, write};
-use primer_harness::wire::{connect, subscribe};
-use primer_harness::{Client, Version, peers};
+use primer_harness::{
+    Client, Version,
+    certificates::{Authority, write},
+    peers,
+    wire::{connect, subscribe},
+};
 
 use crate::transports::fixture::{Place, address, goes_through, port, run, stays_out};
 
@@ -138,10 +143,11 @@ fn a_revoked_certificate_counts_no_more() {
     let _paths = (good.write(place.path(), "good"), bad.write(place.path(), "bad"));
     let _path = write(place.path(), "revoked.pem", &authority.revoke(&[&bad]));
     let config = format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\ncrlfile = 'revoked.pem'\n");
-    let broker = place.serve(&config);
+    let mut broker = place.serve(&config);
     let port = port(&broker, "ssl:default");
     let ca = place.arg("ca.pem");
     let base = ["-h", "localhost", "-p", &*port, "--cafile", &*ca];
+    let both_revoked = authority.revoke(&[&bad, &good]);
     let with = |name: &str| {
         ["--cert", &*place.arg(&format!("{name}.pem")), "--key", &*place.arg(&format!("{name}.key"))].map(str::to_owned)
     };
@@ -151,6 +157,14 @@ fn a_revoked_certificate_counts_no_more() {
     let bad = with("bad");
     let bad: Vec<&str> = base.iter().copied().chain(bad.iter().map(String::as_str)).collect();
     stays_out(&bad);
+
+    // Regression: a connection outlasted its certificate.
+    let mut stolen = primer_harness::ran::start(&[&["sub", "-i", "stolen", "-t", "a", "-W", "60"][..], &good].concat());
+    let _line = broker.wait_for_line("stolen");
+    let _path = write(place.path(), "revoked.pem", &both_revoked);
+    broker.hang_up_and_wait("is not let in any more");
+    stolen.kill().expect("a signal");
+    stolen.wait().expect("its end");
 }
 
 /// A listener with several certificates sends the one for the server name that the client requests.

@@ -34,8 +34,8 @@ fn rules_below_a_group_apply_to_its_members_only() {
     assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
     assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [Reading::Some, Reading::All]);
     assert_eq!(
-        [member, ALICE].map(|it| acl.denying_line(it, "all/alice")),
-        [Some((Some(5), "pattern deny all/%u")), None]
+        [member, ALICE].map(|it| acl.covering_line(it, Access::Deny, "all/alice")?.in_file.clone()),
+        [Some((5, "pattern deny all/%u".into())), None]
     );
     assert!(matches!(Acl::parse(b"group"), Err(AclError::Line { why: RuleError::NoGroup, .. })));
 }

@@ -37,4 +37,9 @@ pub trait Authority: Debug + Send + Sync + 'static {
 
     /// Judges a login attempt without blocking the thread. `node` has the clock, and tables for durable state.
     fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a>;
+
+    /// Returns true if a key in the configuration has signed this password. Such a login ends with the key.
+    fn has_signed(&self, _password: &[u8]) -> bool {
+        false
+    }
 }

@@ -1,5 +1,5 @@
-//! Access control with a password file, an ACL file, a list of users, and authorities for all other users. A listener
-//! can have files of its own. All other listeners also have the [accounts](crate::accounts) that commands manage.
+//! Access control by the [accounts](crate::accounts) of the cluster or by mosquitto's files, with a list of further
+//! users, and with authorities for all others. A listener can have files of its own.
 //!
 //! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
 //! A reload with a faulty file changes nothing.
@@ -18,16 +18,14 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
-use primer_access::{
-    Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch, fingerprint,
-};
-use primer_core::address::rule_topic;
+use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
+use primer_core::address::{Address, rule_topic};
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
-pub(crate) use self::realm::Fingerprints;
-use self::realm::Realm;
+pub(crate) use self::realm::{Fingerprints, Realm};
 use super::{
-    Action, Asking, Attempt, Authenticator, Authority, Decider, Identity, Open, Scope, Standing, is_its, is_sys,
+    Action, Asking, Attempt, Authenticator, Authority, Credential, Decider, Identity, Open, Scope, Standing, is_its,
+    is_sys,
 };
 
 /// Files with users and their rights.
@@ -68,6 +66,9 @@ pub struct AccessOptions {
     pub realms: BTreeMap<String, AccessFiles>,
     /// True if no rule restricts the bridges of this broker, as in mosquitto.
     pub exempts_bridges: bool,
+    /// True if the configuration has a socket for operators. Other programs of the machine then give no commands, even
+    /// if the broker has no users.
+    pub has_operators_socket: bool,
     /// Further users, who can also authenticate with SCRAM-SHA-256. Takes precedence over the password file.
     pub users: Vec<(String, Credentials)>,
     /// True if every client with the right client identifier may take over a session, and not only its user.
@@ -155,6 +156,8 @@ struct Shared {
 #[derive(Debug, Clone)]
 struct Present {
     options: AccessOptions,
+    /// The general realm as the configuration alone has it.
+    configured: Realm,
     general: Realm,
     realms: BTreeMap<String, Realm>,
 }
@@ -205,8 +208,19 @@ impl Guard {
         self.now().general.requires_login()
     }
 
+    /// Returns a warning for each configured file in whose place the accounts of the cluster decide.
+    #[must_use]
+    pub fn unused_files(&self) -> Vec<String> {
+        let Present { configured, general, .. } = &*self.now();
+        let of_users = configured.users_file.as_ref().filter(|_| general.users_file.is_none());
+        let of_rules = configured.rules_file.as_ref().filter(|_| general.rules_file.is_none());
+        let warning = |path: &PathBuf, what| format!("{} has no effect: the {what} decide", path.display());
+        let of_users = of_users.map(|path| warning(path, "users of `primer user`"));
+        of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules of `primer acl`"))).collect()
+    }
+
     fn replace(&self, mut present: Present, accounts: Option<Arc<Accounts>>) {
-        present.general = present.general.with_accounts(accounts);
+        present.general = present.configured.clone().with_accounts(accounts);
         let mut held = self.0.present.write();
         self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
         *held = Arc::new(present);
@@ -255,27 +269,27 @@ impl Guard {
         self.now().general.accounts.clone().unwrap_or_default()
     }
 
-    /// Returns a text that changes with the password of a user of the files or the accounts.
-    pub(crate) fn password_version(&self, name: &str) -> Option<String> {
-        Some(fingerprint(self.now().general.hash_of(name)?.to_string().as_bytes()))
+    /// Returns the users and rules in force at the listeners without files of their own.
+    pub(crate) fn in_force(&self) -> Realm {
+        self.now().general.clone()
     }
 
-    pub(crate) fn has_configured_user(&self, name: &str) -> bool {
-        self.now().general.has_configured(name)
+    /// Returns the users and rules of the configuration, in force or not.
+    pub(crate) fn configured(&self) -> Realm {
+        self.now().configured.clone()
     }
 
-    /// Returns true if the configuration has users, or an authority that can admit one.
-    pub(crate) fn has_configured_logins(&self) -> bool {
-        self.now().general.has_configured_logins()
+    /// Returns true if [`AccessOptions::users`] has a user.
+    pub(crate) fn lists_user(&self, name: &str) -> bool {
+        self.now().general.users.contains_key(name)
+    }
+
+    pub(crate) fn exempts_bridges(&self) -> bool {
+        self.now().options.exempts_bridges
     }
 
     pub(crate) fn admits_anonymous(&self) -> bool {
         self.now().allows_anonymous(None, None)
-    }
-
-    /// Returns true if the rules of the accounts are in force.
-    pub(crate) fn applies_rules(&self) -> bool {
-        self.now().general.has_acl()
     }
 
     pub(crate) fn fingerprints(&self) -> Fingerprints {
@@ -294,7 +308,7 @@ impl Present {
         let general = Realm::read(&options.files)?.with_logins(&options);
         let read = |(name, files): (&String, &AccessFiles)| Ok((name.clone(), Realm::read(files)?));
         let realms = options.realms.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(Self { options, general, realms })
+        Ok(Self { options, configured: general.clone(), general, realms })
     }
 
     fn all(&self) -> impl Iterator<Item = &Realm> {
@@ -313,6 +327,18 @@ impl Present {
     fn loaded(&self) -> Loaded {
         let sum = |count: fn(&Realm) -> Option<usize>| self.all().filter_map(count).reduce(usize::saturating_add);
         Loaded { users: sum(Realm::users_in_files), rules: sum(Realm::acl_rules) }
+    }
+
+    /// Returns true for a broker that has no way to tell its operator from the other programs of its machine.
+    fn trusts_loopback(&self) -> bool {
+        let has_logins = self.all().any(|realm| realm.has_users() || !realm.authorities.is_empty());
+        !has_logins && self.allows_anonymous(None, None) && !self.options.has_operators_socket
+    }
+
+    /// Returns true if a client may give commands while no rules restrict it.
+    fn may_command(&self, identity: &Identity, topic: &str) -> bool {
+        let is_trusted_program = identity.is_local && identity.proven().is_none() && self.trusts_loopback();
+        identity.is_operator || is_trusted_program || self.realm_of(identity).has_rule_to_write(identity, topic)
     }
 
     fn allows_anonymous(&self, listener: Option<&str>, by_listener: Option<bool>) -> bool {
@@ -349,6 +375,26 @@ impl Authenticator for Guard {
         Some(Box::pin(async move { present.realm(attempt.listener).ask_authorities(node, attempt).await }))
     }
 
+    fn credential(&self, listener: &str, username: Option<&str>, password: &[u8]) -> Credential {
+        let present = self.now();
+        let realm = present.realm(listener);
+        let guard = self.clone();
+        let listener: Box<str> = listener.into();
+        if let Some(name) = username
+            && let Some(version) = realm.password_version(name)
+        {
+            let name: Box<str> = name.into();
+            return Credential::new(move || {
+                guard.now().realm(&listener).password_version(&name).as_ref() == Some(&version)
+            });
+        }
+        if !realm.has_signed(password) {
+            return Credential::default();
+        }
+        let token: Box<[u8]> = password.into();
+        Credential::new(move || guard.now().realm(&listener).has_signed(&token))
+    }
+
     fn is_realm(&self, listener: &str) -> bool {
         self.0.present.read().realms.contains_key(listener)
     }
@@ -366,7 +412,6 @@ impl Authenticator for Guard {
         }
         match (&identity.username, identity.standing) {
             _ if identity.is_certified || identity.is_operator => true,
-            // A new hash may belong to the same password, so a client that has proven its password stays.
             (Some(username), standing) if realm.checks_name(username) => {
                 standing == Standing::Proven && realm.admits(username, &identity.client_id)
             }
@@ -408,12 +453,19 @@ impl Decider for Guard {
     fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
         let is_ruled = action == Action::Read || !is_sys(topic);
         let rule = self.now().realm_of(identity).explain(identity, &rule_topic(topic), action);
-        rule.filter(|_| is_ruled).unwrap_or_else(|| Open.explain(identity, topic, action))
+        match rule {
+            Some(rule) if is_ruled => rule,
+            None if is_ruled && !self.now().trusts_loopback() => {
+                "commands need the operators' socket, or a rule for $CONTROL/#".to_owned()
+            }
+            _ => Open.explain(identity, topic, action),
+        }
     }
 
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
         match self.decide(identity, |realm| realm.may_write(identity, &rule_topic(topic), qos as u8, retain)) {
             Some(may) => may && !is_sys(topic),
+            None if Address::of(topic) == Address::Control => self.now().may_command(identity, topic),
             None => Open.may_publish(identity, topic, qos, retain),
         }
     }

@@ -3,21 +3,24 @@
 //! [`Guard`] is both, with a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need no files.
 
 mod authority;
+mod credential;
 mod guard;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
-pub(crate) use self::guard::Fingerprints;
-pub use self::{
-    authority::{Asking, Authority, Denial, Ruling},
-    guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
-};
 use primer::Node;
 use primer_access::device_secret::looks_like_secret;
 pub use primer_access::{Grant, Issuer, Reading};
-use primer_core::address::Address;
 pub use primer_core::scope::Scope;
+use primer_core::{address::Address, shares::PartyId};
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
+
+pub(crate) use self::guard::{Fingerprints, Realm};
+pub use self::{
+    authority::{Asking, Authority, Denial, Ruling},
+    credential::Credential,
+    guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
+};
 
 /// Beginning of the client identifier under which a bridge publishes.
 pub(crate) const BRIDGE_PREFIX: &str = "$bridge/";
@@ -46,9 +49,28 @@ pub struct Identity {
     pub is_operator: bool,
     /// Groups and rights from an [`Authority`], if an authority has admitted the client.
     pub grant: Option<Arc<Grant>>,
+    /// Secret with which the client has logged in.
+    pub credential: Credential,
 }
 
 impl Identity {
+    /// Returns the identity of a client at another machine, which has proven its user name if it has one.
+    #[must_use]
+    pub fn remote(client_id: Arc<str>, username: Option<Arc<str>>, peer: SocketAddr) -> Self {
+        Self {
+            client_id,
+            standing: if username.is_some() { Standing::Proven } else { Standing::Claimed },
+            username,
+            peer,
+            is_local: false,
+            is_certified: false,
+            allow_anonymous: None,
+            is_operator: false,
+            grant: None,
+            credential: Credential::default(),
+        }
+    }
+
     /// Returns the size in bytes of the names and the grant.
     pub(crate) fn bytes(&self) -> usize {
         self.names_len() + self.grant.as_deref().map_or(0, Grant::bytes)
@@ -82,6 +104,12 @@ impl Identity {
     /// Returns the length in bytes of the names, which the client chooses.
     pub(crate) fn names_len(&self) -> usize {
         self.client_id.len() + self.username.as_deref().map_or(0, str::len)
+    }
+
+    /// Returns the party that pays for what the client leaves in a shared room.
+    #[must_use]
+    pub fn party(&self) -> PartyId {
+        PartyId::of_user(self.proven())
     }
 
     /// Returns the user name if it was proven.
@@ -146,6 +174,12 @@ pub trait Authenticator: Send + Sync + 'static {
         None
     }
 
+    /// Returns the credential of a login, which counts if the login succeeds. Called before the password is checked, so
+    /// that a change during the check ends the login too.
+    fn credential(&self, _listener: &str, _username: Option<&str>, _password: &[u8]) -> Credential {
+        Credential::default()
+    }
+
     /// Returns true if a listener has users and rules of its own. Its clients then get a grant with its name as the
     /// [`realm`](Grant::realm), which stays with their sessions and wills.
     fn is_realm(&self, _listener: &str) -> bool {
@@ -153,8 +187,7 @@ pub trait Authenticator: Send + Sync + 'static {
     }
 
     /// Returns true if an admitted client may stay connected. Called for all connected clients after
-    /// [`Broker::access_changed`](crate::Broker::access_changed); if false, the client is disconnected with 0x87. The
-    /// broker does not store passwords, so they cannot be checked again.
+    /// [`Broker::access_changed`](crate::Broker::access_changed); if false, the client is disconnected with 0x87.
     fn may_stay(&self, _: &Identity) -> bool {
         true
     }
@@ -397,6 +430,7 @@ mod tests {
                 allow_anonymous,
                 is_operator,
                 grant: None,
+                credential: Credential::default(),
             };
             Open.may_publish(&identity, topic, QoS::AtLeastOnce, false)
         };

@@ -1,6 +1,6 @@
 //! Requests and answers of `$CONTROL/access/v1`: users and ACL rules at run time.
 
-pub use primer_access::{AclRule, AclSubject, acl::Access};
+pub use primer_access::{AclRule, AclSubject, Preset, acl::Access};
 use serde::{Deserialize, Serialize};
 
 pub(super) const HANDLER: &str = "access";
@@ -8,20 +8,22 @@ pub(super) const HANDLER: &str = "access";
 primer::commands! {
     handler HANDLER;
     Reads "getAccess": GetAccess => AccountList;
-    Privileged "createUser": CreateUser => AccessChanged;
-    Privileged "setPassword": SetPassword => AccessChanged;
-    Privileged "deleteUser": DeleteUser => AccessChanged;
-    Privileged "addAclRule": AddAclRule => AccessChanged;
-    Privileged "removeAclRule": RemoveAclRule => AccessChanged;
-    Privileged "setRequirement": SetRequirement => AccessChanged;
+    Reads "getRights": GetRights => EffectiveRights;
+    Changes "importFiles": ImportFiles => AccessChanged;
+    Changes "createUser": CreateUser => AccessChanged;
+    Changes "setPassword": SetPassword => AccessChanged;
+    Changes "deleteUser": DeleteUser => AccessChanged;
+    Changes "addAclRule": AddAclRule => AccessChanged;
+    Changes "removeAclRule": RemoveAclRule => AccessChanged;
+    Changes "setRequirement": SetRequirement => AccessChanged;
 }
 
-/// Lists the users and the rules that commands have made.
+/// Lists the users and the rules in force.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetAccess {}
 
-/// Users and rules that commands have made. Those of the files are only counted.
+/// Users and rules in force at this node.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccountList {
@@ -35,12 +37,56 @@ pub struct AccountList {
     pub requires_rule: bool,
     /// True if this node admits clients without a login, at listeners that have no setting of their own.
     pub admits_anonymous: bool,
-    /// Number of users in the files of this node; missing without such a file.
-    pub users_in_files: Option<usize>,
-    /// Number of rules in the ACL files of this node; missing without such a file.
-    pub rules_in_files: Option<usize>,
+    /// File from which this node takes its users; missing if it has those of the cluster.
+    pub users_file: Option<String>,
+    /// File from which this node takes its rules; missing if it has those of the cluster.
+    pub rules_file: Option<String>,
+    /// Settings of this node that give access beside these users and rules, each as a sentence.
+    pub exceptions: Vec<String>,
     /// True if the rules apply at this node, because they are turned on or because the node has an ACL file.
     pub applies_rules: bool,
+}
+
+/// Takes the password file and the ACL file of this node into the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportFiles {}
+
+/// Says what somebody may do at this node.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct GetRights {
+    /// User name, or identifier of a registered device; missing for a client without a login.
+    pub user: Option<String>,
+    /// Topic or filter to decide about.
+    pub topic: Option<String>,
+}
+
+/// Rights of somebody, as the broker applies them.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct EffectiveRights {
+    /// Sentences about the login, and about all that counts beside the rules.
+    pub summary: Vec<String>,
+    /// Rules that apply, each with its source.
+    pub rules: Vec<String>,
+    /// True if the broker requires a rule, and none applies.
+    pub may_do_nothing: bool,
+    /// Decisions about reading and writing the topic; empty without a topic.
+    pub decisions: Vec<AccessDecision>,
+}
+
+/// Decision about one use of a topic.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct AccessDecision {
+    /// `read` or `write`.
+    pub access: Access,
+    /// True if the broker allows it.
+    pub is_allowed: bool,
+    /// Rule that decides.
+    pub reason: String,
 }
 
 /// Result of a change.
@@ -66,14 +112,16 @@ pub struct CreateUser {
     pub password: Option<String>,
     /// Hash of the password, as in a password file.
     pub password_hash: Option<String>,
+    /// Set of rights that becomes the first rules of a new user.
+    pub rights: Option<Preset>,
 }
 
-/// Changes the password of a user. Connected clients stay connected.
+/// Changes the password of a user. Whatever the old password has opened ends.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SetPassword(pub CreateUser);
 
-/// Deletes a user, and disconnects the user's clients. The rules for the name stay.
+/// Deletes a user with the rules for that name. Whatever the user has opened ends.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {

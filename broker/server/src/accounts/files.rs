@@ -31,8 +31,16 @@ pub(crate) fn announce(hub: &Hub) {
     }
 }
 
-/// Returns an alarm for each file that differs between this node and a node that answers.
+/// Returns the alarms about files that have no effect, or that differ between the nodes.
 pub(crate) fn alarms(hub: &Hub) -> Vec<Finding> {
+    let unused = hub.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
+    let advice = "remove its key from [access]. If it was never imported, `primer acl import` first adds its content";
+    let unused = unused.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
+    unused.chain(differences(hub)).collect()
+}
+
+/// Returns an alarm for each file that differs between this node and a node that answers.
+fn differences(hub: &Hub) -> Vec<Finding> {
     let node = &hub.plane.node;
     let Some((table, cluster)) = node.backend().find_shared_table(TABLE).zip(node.cluster()) else { return Vec::new() };
     let with_files = |peer: Peer| {
@@ -65,6 +73,6 @@ fn of_file(file: &str, nodes: &[(String, Fingerprints)]) -> Option<Finding> {
     };
     let versions: Vec<String> = versions.iter().map(describe).collect();
     let text = format!("the {file} differs between the nodes: {}", versions.join(", "));
-    let advice = "copy one file to all nodes and reload them; `primer user` and `primer acl` need no files";
+    let advice = "run `primer acl import` at the node with the right files, or copy them to all nodes and reload";
     Some(Finding::new(Severity::Warning, "access_files", text, advice))
 }

@@ -1,7 +1,7 @@
 //! Execution of the commands about users and ACL rules. A change is answered once it is durable and in force at every
 //! node that answers.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use primer::{
     cluster::{Call, Calls},
@@ -11,24 +11,29 @@ use primer::{
 use primer_access::{
     Hash, Kind,
     accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE, user_key},
+    acl::Access,
     passwords,
 };
+use primer_core::address::CONTROL;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
     TABLE, apply,
     commands::{
-        AccessChanged, AccountList, AddAclRule, CreateUser, DeleteUser, GetAccess, HANDLER, RemoveAclRule, Requirement,
-        SetPassword, SetRequirement,
+        AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
+        GetAccess, GetRights, HANDLER, ImportFiles, RemoveAclRule, Requirement, SetPassword, SetRequirement,
     },
-    follow_cluster, lockout, markers, new_node,
+    follow_cluster, markers, new_node, rights,
 };
 use crate::{
     access::Guard,
     hub::Hub,
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
 };
+
+const RULES_ARE_OFF: &str =
+    "no rule applies yet, and all clients may use all topics; `primer acl require on` ends that";
 
 /// State of one command.
 struct Context {
@@ -50,9 +55,9 @@ impl Call for AwaitEntry {
 
 /// Registers the commands, unless the host program has an authenticator of its own.
 pub(crate) fn serve(hub: &Arc<Hub>) {
+    new_node::serve(hub);
     let Some(guard) = hub.authenticator.guard().cloned() else { return };
     let backend = hub.plane.node.backend();
-    new_node::start(hub);
     // Opening the table shares it with the cluster.
     let _ = backend.find_shared_table(TABLE);
     let weak = Arc::downgrade(hub);
@@ -64,6 +69,8 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone() });
     let router = Router::new(context)
         .on(get_access)
+        .on(get_rights)
+        .on(import_files)
         .on(create_user)
         .on(set_password)
         .on(delete_user)
@@ -85,51 +92,151 @@ async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> 
     Ok(())
 }
 
+/// Key of an entry of the table, and its new value.
+type Entry = (String, Option<String>);
+
 impl Context {
-    /// Sets or removes an entry at all nodes.
-    async fn change(&self, key: String, value: Option<String>) -> Result<AccessChanged, CommandError> {
+    /// Sets or removes entries at all nodes, in their order.
+    async fn change(&self, mut entries: Vec<Entry>, warning: Option<String>) -> Result<AccessChanged, CommandError> {
         let node = &self.hub.plane.node;
-        let bytes = value.as_deref().map(str::as_bytes);
-        node.shared_table(TABLE).set(&key, bytes).map_err(|error| error.to_string())?;
+        let table = node.shared_table(TABLE);
+        for (key, value) in &entries {
+            table.check(key, value.as_deref().map(str::as_bytes)).map_err(|error| format!("{key:.60}: {error}"))?;
+        }
+        for (key, value) in &entries {
+            table.set(key, value.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
+        }
         apply(&self.hub, &self.guard);
         frontend::stored(node).await?;
         markers::saved(&self.hub).await;
-        let missing = node.backend().call_others(&AwaitEntry { key, value }, |_| true).await.missing;
-        Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning: None })
+        let missing = match entries.pop() {
+            Some((key, value)) => node.backend().call_others(&AwaitEntry { key, value }, |_| true).await.missing,
+            None => Vec::new(),
+        };
+        Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning })
     }
 
-    /// Checks that commands may change a user.
+    /// Checks that this node takes its users or its rules from the cluster, so that a change has an effect.
+    fn check_source(&self, requirement: Requirement) -> Result<(), CommandError> {
+        let realm = self.guard.in_force();
+        let (file, what) = match requirement {
+            Requirement::Login => (realm.users_file, "users"),
+            Requirement::Rule => (realm.rules_file, "rules"),
+        };
+        let Some(file) = file else { return Ok(()) };
+        let advice = "edit that file and reload, or take it into the cluster with `primer acl import`";
+        Err(format!("nothing was changed, because this node takes its {what} from {}: {advice}", file.display()).into())
+    }
+
+    fn check_source_of_user(&self, name: &str) -> Result<(), CommandError> {
+        if self.guard.lists_user(name) {
+            return Err(CommandError::exists(format!("the user {name:?} is in access.users: change it there")));
+        }
+        self.check_source(Requirement::Login)
+    }
+
     fn check_user_exists(&self, name: &str) -> Result<(), CommandError> {
+        self.check_source_of_user(name)?;
         if self.guard.accounts().users.knows(name) {
             return Ok(());
         }
-        self.check_not_configured(name)?;
         Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")))
     }
 
-    fn check_not_configured(&self, name: &str) -> Result<(), CommandError> {
-        if self.guard.has_configured_user(name) {
-            return Err(CommandError::exists(format!(
-                "the user {name:?} is in the files or the configuration of this node: change it there, and reload"
-            )));
+    fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), String> {
+        let accounts = self.guard.accounts();
+        if accounts.users.users().len() + new_users > MANAGED_USERS_MAX {
+            return Err(format!("{MANAGED_USERS_MAX} users are the limit: `primer device add` gives devices secrets"));
+        }
+        if accounts.acl.rules() + new_rules > MANAGED_RULES_MAX {
+            return Err(format!("{MANAGED_RULES_MAX} rules are the limit: one rule with %u can replace many"));
         }
         Ok(())
     }
+
+    /// Returns the reason why a rule makes no difference, if any.
+    fn why_idle(&self, rule: &AclRule) -> Option<String> {
+        let accounts = self.guard.accounts();
+        if let Some(other) = accounts.overriding(rule) {
+            return Some(format!("this changes nothing, because of the rule {other}"));
+        }
+        if !accounts.requires_rule && !rule.topic.starts_with(CONTROL) {
+            return Some(RULES_ARE_OFF.to_owned());
+        }
+        let is_device = |name| self.hub.devices.service().is_some_and(|service| service.login_of(name).is_some());
+        match (rule.who, rule.name.as_deref()) {
+            (AclSubject::Anonymous, _) if !self.guard.admits_anonymous() => {
+                Some("clients need a login, unless their listener has allow_anonymous = true".to_owned())
+            }
+            (AclSubject::User, Some(name)) if name.starts_with("bridge/") => self
+                .guard
+                .exempts_bridges()
+                .then(|| "no rule applies to bridges: see access.restrict_bridges".to_owned()),
+            (AclSubject::User, Some(name)) if !self.guard.in_force().knows(name) && !is_device(name) => {
+                Some(format!("there is no user or device {name:?} yet"))
+            }
+            _ => None,
+        }
+    }
 }
 
-async fn get_access(Context { guard, .. }: Context, _: GetAccess) -> Result<AccountList, CommandError> {
+fn present(key: impl Into<String>) -> Entry {
+    (key.into(), Some(PRESENT.to_owned()))
+}
+
+async fn get_access(Context { hub, guard }: Context, _: GetAccess) -> Result<AccountList, CommandError> {
     let accounts = guard.accounts();
-    let in_files = guard.loaded();
+    let realm = guard.in_force();
+    let acl = realm.acl.as_ref().unwrap_or(&accounts.acl);
+    let shown = |file: &Path| file.display().to_string();
     Ok(AccountList {
-        users: accounts.users.users().map(|(name, _)| name.to_owned()).collect(),
-        rules: accounts.rules.clone(),
+        users: realm.user_names(),
+        rules: acl.lines().iter().map(|line| line.rule.clone()).collect(),
         requires_login: accounts.requires_login,
         requires_rule: accounts.requires_rule,
         admits_anonymous: guard.admits_anonymous(),
-        users_in_files: in_files.users,
-        rules_in_files: in_files.rules,
-        applies_rules: guard.applies_rules(),
+        users_file: realm.users_file.as_deref().map(shown),
+        rules_file: realm.rules_file.as_deref().map(shown),
+        exceptions: rights::exceptions(&hub, &guard),
+        applies_rules: realm.has_rules(),
     })
+}
+
+async fn get_rights(Context { hub, guard }: Context, request: GetRights) -> Result<EffectiveRights, CommandError> {
+    rights::of(&hub, &guard, &request)
+}
+
+async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged, CommandError> {
+    let files = context.guard.configured();
+    if files.roles.is_some() {
+        return Err("the roles of a dynamic security file have priorities, which rules cannot express".into());
+    }
+    if files.passwords.is_none() && files.acl.is_none() {
+        return Err("this node has no files: name them in access.password_file and access.acl_file, and reload".into());
+    }
+    let lines = files.acl.as_ref().map_or(&[][..], |acl| acl.lines());
+    if let Some(line) = lines.iter().find(|line| line.has_literal_placeholder()) {
+        return Err(format!("{}: %u and %c need `pattern` in the ACL file; correct it, and reload", line.rule).into());
+    }
+    let accounts = context.guard.accounts();
+    // A file that is out of use must not bring back an old password.
+    let is_new = |name: &str| !(accounts.requires_login && accounts.users.knows(name));
+    let users = files.passwords.iter().flat_map(|file| file.users()).filter(|(name, _)| is_new(name));
+    let mut entries: Vec<Entry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
+    context.check_room(entries.len(), lines.len())?;
+    entries.extend(lines.iter().map(|line| present(line.rule.key())));
+
+    // The requirements come last, so that no node leaves its files before it has their content.
+    if files.passwords.is_some() && !context.guard.admits_anonymous() {
+        entries.push(present(REQUIRE_LOGIN));
+    }
+    if files.acl.is_some() {
+        entries.push(present(REQUIRE_RULE));
+    }
+    let names = files.passwords.iter().flat_map(|file| file.users()).map(|(name, _)| name);
+    let skipped: Vec<_> = names.filter(|name| !is_new(name)).collect();
+    let warning = (!skipped.is_empty()).then(|| format!("these users exist, and keep their passwords: {skipped:?}"));
+    context.change(entries, warning).await
 }
 
 async fn create_user(context: Context, request: CreateUser) -> Result<AccessChanged, CommandError> {
@@ -141,70 +248,98 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
         )
         .into());
     }
+    let mut rules = Vec::new();
+    if let Some(preset) = request.rights {
+        context.check_source(Requirement::Rule)?;
+        rules = preset.rules(&name).ok_or("the name of a sensor is a level of its topics: leave out +, #, / and %")?;
+    }
     let hash = hash_of(request).await?;
-    context.check_not_configured(&name)?;
-    let accounts = context.guard.accounts();
-    if accounts.users.knows(&name) {
+    context.check_source_of_user(&name)?;
+    if context.guard.accounts().users.knows(&name) {
         return Err(CommandError::exists(format!("the user {name:?} exists: `primer user passwd` changes a password")));
     }
-    if accounts.users.users().len() >= MANAGED_USERS_MAX {
-        return Err(
-            format!("there are {MANAGED_USERS_MAX} users: give devices secrets with `primer device add`").into()
-        );
-    }
-    let changed = context.change(user_key(&name), Some(hash.to_string())).await?;
-    let warning = "clients without a login are still admitted; `primer user require on` ends that";
-    Ok(AccessChanged { warning: context.guard.admits_anonymous().then(|| warning.to_owned()), ..changed })
+    context.check_room(1, rules.len())?;
+    let mut entries: Vec<Entry> = rules.iter().map(|rule| present(rule.key())).collect();
+    entries.push((user_key(&name), Some(hash.to_string())));
+
+    let realm = context.guard.in_force();
+    let warning = if context.guard.admits_anonymous() {
+        Some("clients without a login are still admitted; `primer user require on` ends that".to_owned())
+    } else if !realm.has_rules() {
+        Some(RULES_ARE_OFF.to_owned())
+    } else if rules.is_empty() && realm.rules_for(&rights::identity(&context.hub, Some(&name))).is_empty() {
+        Some(format!("{name} may do nothing yet: `primer acl add --user {name} readwrite TOPIC` gives a right"))
+    } else {
+        None
+    };
+    context.change(entries, warning).await
 }
 
 async fn set_password(context: Context, SetPassword(request): SetPassword) -> Result<AccessChanged, CommandError> {
+    if request.rights.is_some() {
+        return Err("`rights` is for new users: `primer acl` changes the rules of a user".into());
+    }
     let name = request.name.clone();
     let hash = hash_of(request).await?;
     context.check_user_exists(&name)?;
-    context.change(user_key(&name), Some(hash.to_string())).await
+    context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 
 async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
     context.check_user_exists(&name)?;
-    lockout::check_without_user(&context.guard, &name)?;
-    context.change(user_key(&name), None).await
+    let accounts = context.guard.accounts();
+    let rules = accounts.rules().filter(|rule| rule.who == AclSubject::User && rule.name.as_ref() == Some(&name));
+    // A device or a certificate may have the same name, and must not gain what a rule denies it.
+    let grants = rules.filter(|rule| rule.access != Access::Deny);
+    let keys = std::iter::once(user_key(&name)).chain(grants.map(AclRule::key));
+    let entries = keys.map(|key| (key, None)).collect();
+    context.change(entries, None).await
 }
 
 async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
     rule.check().map_err(|error| error.to_string())?;
-    let accounts = context.guard.accounts();
-    if accounts.rules.len() >= MANAGED_RULES_MAX && !accounts.rules.contains(&rule) {
-        return Err(format!("there are {MANAGED_RULES_MAX} rules: one rule with %u can replace many").into());
-    }
+    context.check_source(Requirement::Rule)?;
+    context.check_room(0, 1)?;
     // Also a rule that exists is written again, so that it wins against an earlier removal beyond a split.
-    let changed = context.change(rule.key(), Some(PRESENT.to_owned())).await?;
-    let warning = "no rule applies yet, and all clients may use all topics; `primer acl require on` ends that";
-    Ok(AccessChanged { warning: (!context.guard.applies_rules()).then(|| warning.to_owned()), ..changed })
+    context.change(vec![present(rule.key())], context.why_idle(&rule)).await
 }
 
 async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Result<AccessChanged, CommandError> {
-    if !context.guard.accounts().rules.contains(&rule) {
+    context.check_source(Requirement::Rule)?;
+    if !context.guard.accounts().rules().any(|known| *known == rule) {
         return Err(CommandError::not_found(format!("there is no rule {rule}: `primer acl ls` lists the rules")));
     }
-    lockout::check_without_rule(&context.guard, &rule)?;
-    context.change(rule.key(), None).await
+    let changed = context.change(vec![(rule.key(), None)], None).await?;
+    Ok(AccessChanged { warning: context.why_idle(&rule), ..changed })
 }
 
 async fn set_requirement(context: Context, request: SetRequirement) -> Result<AccessChanged, CommandError> {
-    if request.is_on {
-        lockout::check_requirement(&context.guard, request.name)?;
+    context.check_source(request.name)?;
+    let guard = &context.guard;
+    let accounts = guard.accounts();
+    let (key, was_on, is_empty) = match request.name {
+        Requirement::Login => (REQUIRE_LOGIN, accounts.requires_login, guard.in_force().user_names().is_empty()),
+        Requirement::Rule => (REQUIRE_RULE, accounts.requires_rule, accounts.acl.rules() == 0),
+    };
+    // This slip would stop a running plant.
+    if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
+        return Err(match request.name {
+            Requirement::Login => "nobody could log in any more: first create a user, with `primer user add NAME`",
+            Requirement::Rule => "no client could do anything any more: first add rules, with `primer acl add`",
+        }
+        .into());
     }
-    let key = match request.name {
-        Requirement::Login => REQUIRE_LOGIN,
-        Requirement::Rule => REQUIRE_RULE,
-    };
-    let changed = context.change(key.to_owned(), request.is_on.then(|| PRESENT.to_owned())).await?;
+    let changed = context.change(vec![(key.to_owned(), request.is_on.then(|| PRESENT.to_owned()))], None).await?;
     let is_in_force = match request.name {
-        Requirement::Login => !context.guard.admits_anonymous(),
-        Requirement::Rule => context.guard.applies_rules(),
+        Requirement::Login => !guard.admits_anonymous(),
+        Requirement::Rule => guard.in_force().has_rules(),
     };
-    let is_overruled = is_in_force && !request.is_on;
-    Ok(AccessChanged { warning: is_overruled.then(|| "the configuration still requires it".to_owned()), ..changed })
+    let warning = if is_in_force && !request.is_on {
+        Some("the configuration still requires it: see the table [access]")
+    } else {
+        (was_on == request.is_on).then_some("this changes nothing, because it was so before")
+    };
+    Ok(AccessChanged { warning: warning.map(str::to_owned), ..changed })
 }
 
 /// Returns the hash that a request has, or computes it beside the runtime's workers.

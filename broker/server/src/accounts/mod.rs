@@ -1,14 +1,12 @@
 //! Users and ACL rules that commands manage at run time, once for the whole cluster (docs/decisions/0083).
-//!
-//! They are the entries of a shared table. This module passes the table to the broker's [`Guard`], which judges clients
-//! by the table and by its files together.
+//! They are the entries of a shared table, which this module passes to the broker's [`Guard`].
 
 pub mod commands;
 pub(crate) mod files;
 mod handler;
-mod lockout;
 mod markers;
 pub(crate) mod new_node;
+mod rights;
 
 use std::sync::Arc;
 
@@ -61,6 +59,6 @@ pub(crate) fn check_sessions(hub: &Hub) {
 }
 
 /// Returns true if a change of this shared table decides about clients, and so must be applied at once.
-pub(crate) fn is_its_table(name: &str) -> bool {
-    name == TABLE
+pub(crate) fn decides_access(name: &str) -> bool {
+    name == TABLE || name == crate::bans::TABLE
 }

@@ -1,75 +1,129 @@
-//! A node that has never reached its cluster, and so cannot know whether the accounts require a login.
+//! A node that has never had the accounts of its cluster, and therefore admits nobody but its operator.
 //!
-//! The sessions of such a node later merge with those of the cluster. A stranger with the client identifier of a
-//! device would then end the session of that device.
+//! The wait ends when the node has the same accounts as a node that does not wait. If all nodes are new, it ends when
+//! each has reached all its seeds: until then, the one that is missing may be the one that requires a login.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use primer_mqtt::ReasonCode;
+use primer::cluster::{Call, Calls, Cluster, OWN_TABLE};
+use primer_access::fingerprint;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    access::{Denial, Identity, is_assigned},
     hub::Hub,
     limits::{ACCOUNTS_PATIENCE, REPLICA_TICK},
 };
 
-const REFUSAL: &str = "this node has never reached the cluster that it joins, which may require a login: start \
-                       another node. If the cluster is open, restart this node with cluster.wait_for_accounts = false";
+/// Key in the node's own table that is present once the wait is over.
+pub(crate) const HAS_ACCOUNTS: &str = "has_accounts";
 
-/// Restricts the commands, unless the operator has said otherwise.
-pub(super) fn start(hub: &Hub) {
-    if hub.options.load().cluster.waits_for_accounts != Some(false) {
-        hub.plane.node.backend().restrict_commands_while_new();
-    }
+pub(crate) const REFUSAL: &str = "this node does not know the users of its cluster yet: start the nodes that it joins. \
+                                  If it is the first node, start it once without seeds";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct GetKnowledge;
+
+impl Call for GetKnowledge {
+    const CHANNEL: &'static str = "$cluster/access/knowledge";
+    type Reply = Knowledge;
 }
 
-/// Waits a moment for accounts that are on their way, so that a client just after a join is not refused in vain.
-async fn await_accounts(hub: &Hub) {
+#[derive(PartialEq, Serialize, Deserialize)]
+enum Knowledge {
+    /// The node has the accounts with this fingerprint.
+    Accounts(String),
+    /// The node waits, and has the rows of all nodes that it has heard of.
+    MetAll,
+    Nothing,
+}
+
+/// Answers the questions of other new nodes.
+pub(super) fn serve(hub: &Arc<Hub>) {
+    let weak = Arc::downgrade(hub);
+    Calls::serve(hub.plane.node.backend().channels(), move |_: GetKnowledge| {
+        let hub = weak.upgrade();
+        async move { Some(knowledge(&*hub?)) }
+    });
+}
+
+/// Begins the wait if the node is new to its cluster.
+pub(crate) fn start(hub: &Arc<Hub>) {
     let node = &hub.plane.node;
-    let are_coming =
-        || node.backend().has_met_nobody() && node.cluster().is_some_and(|cluster| cluster.peers().len() > 1);
+    let Some(cluster) = node.cluster().filter(|_| hub.authenticator.guard().is_some()).cloned() else { return };
+    if node.table(OWN_TABLE).get(HAS_ACCOUNTS).is_some() {
+        return;
+    }
+    if cluster.is_first() {
+        return remember(hub);
+    }
+    hub.lacks_accounts.store(true, Ordering::Release);
+    let hub = Arc::clone(hub);
+    primer::system::spawn(async move {
+        while !have_arrived(&hub, &cluster).await {
+            if hub.is_stopping() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        super::follow_cluster(&hub);
+        remember(&hub);
+        hub.lacks_accounts.store(false, Ordering::Release);
+    });
+}
+
+/// Returns true while the node admits nobody.
+pub(crate) fn is_waiting(hub: &Hub) -> bool {
+    hub.lacks_accounts.load(Ordering::Acquire) && hub.plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
+}
+
+/// Applies the accounts that have arrived, before a login. Returns false if the node has none yet. Waits a moment for
+/// accounts that are on their way, so that a client just after a join is not refused in vain.
+pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
+    let Some(cluster) = hub.plane.node.cluster() else { return true };
     let end = Instant::now() + ACCOUNTS_PATIENCE;
-    while hub.authenticator.guard().is_some() && are_coming() && Instant::now() < end {
+    while is_waiting(hub) {
+        if cluster.peers().len() == 1 || Instant::now() >= end {
+            return false;
+        }
         sleep(REPLICA_TICK).await;
     }
+    super::follow_cluster(hub);
+    true
 }
 
-/// Applies the accounts that have arrived, before a login. Returns false if the node still waits for them.
-pub(crate) async fn catch_up(hub: &Arc<Hub>) -> bool {
-    await_accounts(hub).await;
-    // Asked first: accounts that arrive between the two steps must not count as applied.
-    let has_accounts = !is_waiting(hub);
-    if hub.plane.node.cluster().is_some() {
-        super::follow_cluster(hub);
+async fn have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
+    // Asked before the call, so that the rows with bans and devices are in their tables after it.
+    let has_met_all = cluster.has_met_all();
+    if cluster.has_ended() || !(has_met_all || cluster.has_rows_of_a_peer()) {
+        return false;
     }
-    has_accounts
+    let replies = hub.plane.node.backend().call_others(&GetKnowledge, |_| true).await;
+    let others = || replies.by_node.iter().map(|(_, knowledge)| knowledge);
+    let own = accounts(hub);
+    let are_all_new = has_met_all && replies.missing.is_empty() && others().all(|other| *other == Knowledge::MetAll);
+    are_all_new || others().any(|other| *other == own)
 }
 
-/// Returns true while the node refuses clients that the accounts could refuse.
-pub(crate) fn is_waiting(hub: &Hub) -> bool {
-    // A node without a data directory is new at each start, and would be of no use while the other nodes are down.
-    let waits = hub.options.load().cluster.waits_for_accounts.unwrap_or(hub.options.load().data.is_some());
-    hub.authenticator.guard().is_some() && hub.plane.node.backend().has_met_nobody() && waits
+fn knowledge(hub: &Hub) -> Knowledge {
+    if !is_waiting(hub) {
+        return accounts(hub);
+    }
+    if hub.plane.node.cluster().is_some_and(Cluster::has_met_all) { Knowledge::MetAll } else { Knowledge::Nothing }
 }
 
-/// Checks a client of a waiting node. `leaves_no_trace` is true if the client has no will, and the broker has chosen
-/// its identifier.
-pub(crate) fn admit(identity: &Identity, leaves_no_trace: bool) -> Result<(), Denial> {
-    // The operator needs `primer cluster status` most of all now.
-    let is_local_tool = identity.is_local && leaves_no_trace;
-    if needs_no_account(identity) || is_local_tool { Ok(()) } else { Err((ReasonCode::SERVER_UNAVAILABLE, REFUSAL)) }
+fn accounts(hub: &Hub) -> Knowledge {
+    let entries = hub.plane.node.backend().find_table(super::TABLE).map(|table| table.entries("")).unwrap_or_default();
+    Knowledge::Accounts(fingerprint(&serde_json::to_vec(&entries).unwrap_or_default()))
 }
 
-/// Returns true for a local tool at a waiting node. It may only look, because its changes would reach the cluster.
-#[inline]
-pub(crate) fn is_read_only(hub: &Hub, identity: &Identity) -> bool {
-    identity.is_local && is_assigned(&identity.client_id) && !needs_no_account(identity) && is_waiting(hub)
-}
-
-fn needs_no_account(identity: &Identity) -> bool {
-    identity.proven().is_some()
-        || identity.is_operator
-        || identity.allow_anonymous == Some(true)
-        || identity.grant.is_some()
+fn remember(hub: &Hub) {
+    tracing::info!("This node has the users of its cluster");
+    // A node whose disk loses the entry only waits once more.
+    let _ = hub.plane.node.table(OWN_TABLE).set(HAS_ACCOUNTS, Some(b"1"));
 }

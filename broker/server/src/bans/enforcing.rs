@@ -1,10 +1,9 @@
 //! Changes of bans, and their effect on sessions.
 
 use primer::error::TableError;
-use primer_mqtt::ReasonCode;
 
-use super::{Ban, BanKind, TABLE, in_force, is_banned, key};
-use crate::{heavy, hub::Hub, session::SharedSession};
+use super::{Ban, BanKind, TABLE, in_force, key};
+use crate::{heavy, hub::Hub};
 
 /// Sets or lifts a ban, and removes the ended bans.
 pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
@@ -15,7 +14,7 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
         table.set(key, None)?;
     }
     table.set(&key(kind, who), ban.and_then(|ban| serde_json::to_vec(ban).ok()).as_deref())?;
-    enforce(hub);
+    hub.check_logins();
     Ok(())
 }
 
@@ -23,23 +22,6 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
 pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
     let changes = hub.plane.node.backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
     if std::mem::replace(known, changes) != changes {
-        heavy::run(true, || enforce(hub));
-    }
-}
-
-fn enforce(hub: &Hub) {
-    hub.registry.all().iter().for_each(|session| enforce_on(hub, session));
-}
-
-/// Ends the connection of a banned client, and drops its will.
-pub(crate) fn enforce_on(hub: &Hub, session: &SharedSession) {
-    let identity = session.lock().reader().cloned();
-    if identity.is_some_and(|identity| is_banned(&hub.plane.node, &identity)) {
-        let mut state = session.lock();
-        state.ask_about_will(hub);
-        if state.is_connected() {
-            state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-            state.wake();
-        }
+        heavy::run(true, || hub.check_logins());
     }
 }

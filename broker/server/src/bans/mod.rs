@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{access::Identity, options::quota::network};
 
-const TABLE: &str = "bans";
+pub(crate) const TABLE: &str = "bans";
 
 /// Number of leading bytes by which a ban knows a name.
 const WHO_BYTES_MAX: usize = 1_000;

@@ -53,6 +53,7 @@ impl Bridging {
             allow_anonymous: None,
             is_operator: false,
             grant: None,
+            credential: Default::default(),
         })
     }
 

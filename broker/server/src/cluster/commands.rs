@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 primer::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
-    Privileged "create": Create => Invited;
+    Changes "create": Create => Invited;
     Changes "join": Join => Joined;
-    Privileged "rotate": Rotate => Rotated;
+    Changes "rotate": Rotate => Rotated;
     Changes "leave": Leave => Left;
     Changes "forget": Forget => Forgotten;
     Changes "readmit": Readmit => Readmitted;

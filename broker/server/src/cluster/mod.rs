@@ -31,15 +31,14 @@ use primer::{
     frontend::name,
     tls::{self, KEY_ENTRY, TlsTransport},
 };
-
-use crate::{hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored, sys::events};
-
-pub(crate) use self::arrivals::deliver;
-pub use self::options::ClusterOptions;
 pub use primer::{
     system::host_name,
     tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
 };
+
+pub(crate) use self::arrivals::deliver;
+pub use self::options::ClusterOptions;
+use crate::{accounts::new_node, hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored, sys::events};
 
 /// Key of the invitation, if the cluster was created or joined while the broker was running.
 const INVITATION: &str = "join";
@@ -133,6 +132,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
 
 /// Starts the tasks of a broker in a cluster. A broker that has left may still have delayed messages of the cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
+    new_node::start(hub);
     sessions::ticks::start(hub);
     let cluster = hub.plane.node.cluster().filter(|_| hub.replication.is_on());
     if cluster.is_some() || hub.plane.node.find_queue(name::DELAYED).is_some() {
@@ -246,7 +246,7 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), String> {
     sessions::leaving::set_draining(hub, false);
     sessions::leaving::forget_all(hub);
     let table = hub.plane.node.table(OWN_TABLE);
-    for key in [INVITATION, KEY_ENTRY, CREATED] {
+    for key in [INVITATION, KEY_ENTRY, CREATED, new_node::HAS_ACCOUNTS] {
         let receipt = table.set(key, None).map_err(|error| error.to_string())?;
         if !receipt.durable().await {
             return Err("this broker has left, but the disk did not store that: check the disk, and run \

@@ -28,9 +28,6 @@ pub struct ClusterOptions {
     pub synced_topics: Vec<String>,
     /// Silence of a node after which another one publishes the wills of its clients. Default and minimum: 3 seconds.
     pub take_over_after: Duration,
-    /// True if a node that has never reached its cluster refuses clients without a login, and privileged commands. With
-    /// `None`, it refuses the clients only if it has a data directory.
-    pub waits_for_accounts: Option<bool>,
 }
 
 impl Default for ClusterOptions {
@@ -43,7 +40,6 @@ impl Default for ClusterOptions {
             short_by_topic: Vec::new(),
             synced_topics: Vec::new(),
             take_over_after: Duration::from_millis(LOST_MS),
-            waits_for_accounts: None,
         }
     }
 }

@@ -66,7 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if std::mem::take(&mut self.activity.has_rest) {
                 self.work_on_pending()?;
             }
-            if self.stop_waiting_for_links() {
+            if self.stop_waiting_for_links() || self.activity.has_rest {
                 continue; // the next read may find the end of the stream, so the packets that wait come first
             }
             match self.read_once(cx) {

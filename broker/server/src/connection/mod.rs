@@ -42,7 +42,7 @@ use crate::{
     access::Identity,
     front::listener::origin::Counted,
     hub::Hub,
-    limits::{PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, WRITES_PER_FLUSH_MAX},
+    limits::{PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, TURN_MS_MAX, WRITES_PER_FLUSH_MAX},
     loops::BrokerName,
     quotas::Permit,
     session::{
@@ -161,6 +161,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.hear_out(cx)? {
             return Ok(());
         }
+        let is_first_turn = self.was_asleep;
         let wants_more = self.read_some(cx)?;
         self.check_silence(cx)?;
         let state = self.session.lock();
@@ -178,7 +179,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let is_lost = self.activity.lost_because.is_some();
         let is_done = self.go_to_sleep(cx);
         self.was_asleep = !wants_more && is_done && !is_lost;
-        if !self.was_asleep {
+        // A publish that `lets_others_first` must go behind the tasks that are ready. Only a plain wake promises that.
+        if wants_more && !is_first_turn {
+            wake_after_others(cx);
+        } else if !self.was_asleep {
             cx.waker().wake_by_ref();
         }
         Ok(())
@@ -307,12 +311,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reads and handles input, a few times at most. Returns true if there may be more.
     fn read_some(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
-        if self.is_held_up() {
+        if self.is_held_up() || self.is_ahead_of_the_store() {
             return Ok(false);
         }
         if std::mem::take(&mut self.activity.has_rest) {
             self.work_on_pending()?;
         }
+        let mut begun_ms = None;
         for _ in 0..READS_PER_TURN_MAX {
             if self.is_paused(cx) || self.is_ahead_of_the_store() || self.is_held_up() {
                 return Ok(false);
@@ -323,6 +328,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             match self.read_once(cx) {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(done) => drop(done?),
+            }
+            // Each read notes its time, so that this check needs no look at the clock.
+            let read_ms = self.session.heard_at_ms();
+            if read_ms > *begun_ms.get_or_insert(read_ms) + TURN_MS_MAX {
+                break;
             }
         }
         Ok(true)
@@ -513,4 +523,11 @@ impl<S> Drop for Connection<S> {
             end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
         }
     }
+}
+
+/// Wakes the task after the runtime has looked at the other sockets. A task that wakes itself gets dozens of turns
+/// before that.
+fn wake_after_others(cx: &mut Context<'_>) {
+    // The first poll hands the waker to the scheduler, and is never ready.
+    let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
 }

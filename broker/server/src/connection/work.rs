@@ -19,7 +19,7 @@ use crate::{
     front::authentication::{Exchange, Reply},
     heavy,
     inspect::traffic::AckTimer,
-    limits::{BATCH_PACKETS_MAX, BURST_MAX, FILTERS_PER_TURN_MAX},
+    limits::{BATCH_PACKETS_MAX, BURST_MAX, FILTERS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, TOPIC_BYTES_PER_TURN_MAX},
     publish::{
         batch::Batch,
         pipeline::{self, Arrival, Publisher},
@@ -88,6 +88,8 @@ struct Tally {
     /// Publishes by QoS.
     publishes: [u64; 3],
     payload_bytes: u64,
+    /// Bytes of the topics of publishes, with aliases resolved.
+    topic_bytes: usize,
     /// Number of packets that the session machine answered immediately.
     answers: u64,
 }
@@ -103,6 +105,10 @@ impl Tally {
             Packet::PingReq | Packet::PubRec(_) | Packet::PubRel(_) => self.answers += 1,
             _ => {}
         }
+    }
+
+    const fn fills_turn(&self) -> bool {
+        self.topic_bytes >= TOPIC_BYTES_PER_TURN_MAX
     }
 
     /// Returns the number of publishes at QoS 1 and 2.
@@ -121,7 +127,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.session.set_heard(batch.now_ms);
         self.has_heard = true;
         let mut used = 0;
-        let mut topic_bytes = 0;
         let mut tally = Tally::default();
         let result = loop {
             let mut steps = recycle(STEPS.take());
@@ -139,14 +144,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             used += parsed.used;
-            if batch.link_share.is_some() {
-                // An alias of two bytes can stand for a long topic.
-                topic_bytes += steps.iter().filter_map(arrival).map(|one| one.incoming.topic.len()).sum::<usize>();
-            }
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
             self.activity.is_unflushed |= parsed.awaits_answers;
             self.observe_pace(&mut batch, tally.answerable() - answerable_before);
-            let mut result = self.carry_out(&mut batch, &steps);
+            let is_overdue = used > parsed.used && batch.is_overdue(&hub);
+            let mut result = heavy::run(is_overdue, || self.carry_out(&mut batch, &steps));
             STEPS.set(recycle(steps));
             if result.is_ok()
                 && let Some(violation) = parsed.violation
@@ -159,13 +161,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if parsed.needs_share {
                 self.await_link_share();
             }
-            if parsed.needs_share || self.awaits_suback() {
+            if parsed.needs_share || self.awaits_suback() || tally.fills_turn() {
                 self.activity.has_rest = true;
                 break result;
             }
         };
         self.submit(&mut batch);
         self.await_nodes(&mut batch);
+        let topic_bytes = if batch.link_share.is_some() { tally.topic_bytes } else { 0 };
         batch.finish(&hub);
         self.charge_links(admission, used + topic_bytes);
         hub.counters.packets_received.add(tally.packets);
@@ -200,7 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         state.ensure_buffer();
         let mut got_credit = false;
         let publishes = tally.publishes.iter().sum::<u64>();
-        while steps.len() < BATCH_PACKETS_MAX {
+        while steps.len() < BATCH_PACKETS_MAX && !tally.fills_turn() {
             let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
                 Ok(Decoded::Packet { packet, len }) => (packet, len),
                 Ok(Decoded::Incomplete { .. }) => {
@@ -238,6 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     // others.
                     let is_last = matches!(step, Step::Disconnect { .. })
                         || matches!(step, Step::Subscribe(_)) && self.hub.plane.node.cluster().is_some();
+                    tally.topic_bytes += arrival(&step).map_or(0, |one| one.incoming.topic.len());
                     steps.push(step);
                     if is_last {
                         break;
@@ -288,10 +292,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn carry_out(&mut self, batch: &mut Batch<'_>, steps: &[Step<'_>]) -> Result<(), Ending> {
         let mut ending = None;
         let mut rest = steps;
+        let mut count = 0_usize;
+        let mut is_overdue = false;
         while let Some(step) = rest.first()
             && ending.is_none()
         {
             let burst = burst_len(rest);
+            count += 1;
+            is_overdue |= count.is_multiple_of(STEPS_PER_CLOCK_READ) && batch.is_overdue(&self.hub);
             match step {
                 Step::Publish { .. } => {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
@@ -304,16 +312,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         is_late,
                         bridge: self.bridge,
                     };
-                    pipeline::publish(&self.hub, batch, &mut self.activity.acks, &from, &arrivals);
+                    let acks = &mut self.activity.acks;
+                    heavy::run(is_overdue, || pipeline::publish(&self.hub, batch, acks, &from, &arrivals));
                 }
                 Step::Subscribe(packet) => {
-                    let is_heavy = packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
+                    let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
                     let held =
                         heavy::run(is_heavy, || subscribe::subscribe(&self.hub, &self.session, &self.identity, packet));
                     held.into_iter().for_each(|held| self.hold_suback(held));
                 }
                 Step::Unsubscribe(packet) => {
-                    let is_heavy = packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
+                    let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
                     heavy::run(is_heavy, || subscribe::unsubscribe(&self.hub, &self.session, packet));
                 }
                 Step::Authenticate(outcome) => ending = self.authenticate_again(outcome).err(),

@@ -10,8 +10,8 @@ use tokio::{
 
 use super::{Actor, CLIENT_ID, Console};
 use crate::{
-    access::{Attempt, Identity, Standing},
-    bans,
+    access::{Attempt, Credential, Identity, QoS, Standing},
+    accounts, bans,
     front::{
         Front,
         listener::{self, Listener, Origin},
@@ -23,6 +23,9 @@ use crate::{
 };
 
 const NAME: &str = "http";
+
+/// Client identifier that no ban names. That of the API stands for all its users.
+const NO_CLIENT: &str = "";
 
 /// Listener of a web server.
 #[derive(Debug)]
@@ -71,9 +74,13 @@ impl WebEntrance {
         listener::admit(&self.front, WebSocket::new(stream), origin);
     }
 
-    /// Returns true if a user of the broker has the password, and is not banned. Waits after wrong passwords; the
-    /// caller limits the time.
-    pub async fn check_password(&self, actor: &Actor, password: &str) -> bool {
+    /// Returns the credential of a user of the broker, if the password is right. Waits after wrong passwords; the caller
+    /// limits the time.
+    pub async fn check_password(&self, actor: &Actor, password: &str) -> Option<Credential> {
+        let hub = Arc::clone(&self.front.hub);
+        let credential = hub.authenticator.credential(NAME, Some(&actor.name), &[]);
+        let identity =
+            Identity { client_id: NO_CLIENT.into(), allow_anonymous: Some(false), credential, ..actor.as_user() };
         let authenticator = Arc::clone(&self.front.hub.authenticator);
         let Actor { name, peer } = actor.clone();
         let given = password.to_owned();
@@ -99,7 +106,7 @@ impl WebEntrance {
         .await
         .unwrap_or(false);
         self.end_turn(turn, actor, is_right);
-        is_right && self.knows_user(actor)
+        is_right.then(|| Credential::new(move || hub.revocation(&identity).is_none()))
     }
 
     /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.
@@ -107,20 +114,18 @@ impl WebEntrance {
         self.end_turn(self.turn(actor, secret).await, actor, is_right);
     }
 
-    /// Returns true if a user still exists, and neither the user nor the address is banned.
+    /// Returns false if the name or the address is banned, or if the node does not know the bans and accounts yet.
     #[must_use]
-    pub fn knows_user(&self, actor: &Actor) -> bool {
+    pub fn admits(&self, actor: &Actor) -> bool {
         let hub = &self.front.hub;
-        // The client identifier of the API stands for all its users, so no ban applies to it.
-        let client_id = "".into();
-        let identity = Identity { client_id, is_operator: false, allow_anonymous: Some(false), ..actor.identity() };
-        hub.authenticator.may_stay(&identity) && !bans::is_banned(&hub.plane.node, &identity)
+        let identity = Identity { client_id: NO_CLIENT.into(), ..actor.as_user() };
+        !accounts::new_node::is_waiting(hub) && !bans::is_banned(&hub.plane.node, &identity)
     }
 
-    /// Returns a text that changes with the user's password in a file or in the accounts; `None` for other users.
+    /// Returns true if a user of the broker may give the commands of a handler over MQTT.
     #[must_use]
-    pub fn password_version(&self, name: &str) -> Option<String> {
-        self.front.hub.authenticator.guard()?.password_version(name)
+    pub fn may_command(&self, actor: &Actor, handler: &str) -> bool {
+        self.front.hub.decider.may_publish(&actor.as_user(), &format!("$CONTROL/{handler}/v1"), QoS::AtLeastOnce, false)
     }
 
     async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {

@@ -16,11 +16,20 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+pub use primer::cluster::Replies;
 use primer::{Node, cluster::Call, error::TableError, frontend::CommandError, info::QueueInfo};
 
+pub use self::{
+    entrance::WebEntrance,
+    publish::{Outgoing, PublishError},
+    retained::Branch,
+    sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
+};
+pub use crate::pulls::PullError;
 use crate::{
     Options, Snapshot,
-    access::{Identity, Standing},
+    access::Identity,
+    accounts::new_node,
     bans::{self, Ban, BanKind},
     front::Front,
     hub::Hub,
@@ -32,16 +41,6 @@ use crate::{
         },
         overview,
     },
-};
-
-pub use crate::pulls::PullError;
-pub use primer::cluster::Replies;
-
-pub use self::{
-    entrance::WebEntrance,
-    publish::{Outgoing, PublishError},
-    retained::Branch,
-    sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
 };
 
 /// Client identifier of the console's publishes and changes, as in EMQX.
@@ -68,18 +67,13 @@ pub struct Actor {
 }
 
 impl Actor {
+    /// Returns the identity with all rights, because the frontend has checked the role.
     fn identity(&self) -> Identity {
-        Identity {
-            client_id: CLIENT_ID.into(),
-            username: Some(Arc::clone(&self.name)),
-            peer: self.peer,
-            standing: Standing::Proven,
-            is_local: false,
-            is_certified: false,
-            allow_anonymous: None,
-            is_operator: true,
-            grant: None,
-        }
+        Identity { is_operator: true, ..self.as_user() }
+    }
+
+    fn as_user(&self) -> Identity {
+        Identity::remote(CLIENT_ID.into(), Some(Arc::clone(&self.name)), self.peer)
     }
 }
 
@@ -100,7 +94,7 @@ impl Console {
         self.hub.node_name()
     }
 
-    /// Returns the options in effect. [`listeners`](Self::listeners) has the present listeners.
+    /// Returns the options in effect.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
         self.hub.options.load_full()
@@ -116,14 +110,20 @@ impl Console {
     /// Returns the checks for readiness by name, each with the reason of a failure. Other nodes do not count.
     #[must_use]
     pub fn readiness(&self) -> [(&'static str, Option<String>); 3] {
+        let without_address =
+            self.listeners().iter().any(|one| !one.is_open).then_some("a listener waits for its address");
+        let without_accounts = (!self.has_accounts()).then_some(new_node::REFUSAL);
         [
-            (
-                "listeners",
-                self.listeners().iter().any(|one| !one.is_open).then(|| "a listener waits for its address".to_owned()),
-            ),
+            ("listeners", without_address.or(without_accounts).map(str::to_owned)),
             ("store", self.hub.plane.journal().and_then(|journal| journal.admits().err()).map(|why| why.to_string())),
             ("shutdown", self.hub.is_stopping().then(|| "the broker is stopping".to_owned())),
         ]
+    }
+
+    /// Returns false while a new node waits for the users and rules of its cluster.
+    #[must_use]
+    pub fn has_accounts(&self) -> bool {
+        !new_node::is_waiting(&self.hub)
     }
 
     /// Returns the listeners.

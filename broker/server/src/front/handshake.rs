@@ -56,9 +56,8 @@ pub(crate) async fn shake(
     let mut request = match understand(hub, &buffer) {
         Ok(request) => request,
         Err(Answer { bytes, refusal }) => {
-            hub.counters.refused_connects.add(
-                if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR }.name(),
-            );
+            let reason = if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR };
+            hub.counters.refused_connects.add(reason.name());
             say_last(stream, &bytes).await?;
             return Err(refusal);
         }
@@ -71,13 +70,15 @@ pub(crate) async fn shake(
     if hub.plane.node.cluster().is_some() && !Box::pin(connecting::await_nodes(hub, stream, &mut buffer)).await {
         return Err(Refusal::Abandoned);
     }
-    let lacks_accounts = !new_node::catch_up(&front.hub).await;
+    if !is_operator(&request, origin) && !new_node::has_accounts(&front.hub).await {
+        return refuse(hub, stream, &request, origin, ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL).await;
+    }
     let asked_at = hub.access_changes();
-    let has_method = request.terms.authentication_method.is_some();
+
     let mut last_data = None;
     let mut admission = (Standing::Proven, None);
     let turn = wait_for_turn(front, &request, origin).await;
-    if !has_method {
+    if request.terms.authentication_method.is_none() {
         match admit(hub, &mut request, origin, turn).await {
             Ok(admitted) => admission = admitted,
             Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
@@ -89,6 +90,7 @@ pub(crate) async fn shake(
         match authenticate(front, stream, &mut buffer, &request).await {
             Ok((username, data)) => {
                 end_turn(turn, Ok(()), ReasonCode::NOT_AUTHORIZED);
+                request.credential = hub.authenticator.credential(origin.listener.name(), Some(&username), &[]);
                 request.username = Some(username);
                 last_data = Some(data);
             }
@@ -100,7 +102,7 @@ pub(crate) async fn shake(
         }
     }
     let (standing, grant) = admission;
-    let (identity, permit) = match judge(hub, &mut request, origin, standing, grant, lacks_accounts) {
+    let (identity, permit) = match judge(hub, &mut request, origin, standing, grant) {
         Ok((identity, permit)) => (Arc::new(identity), permit),
         Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
     };
@@ -111,7 +113,6 @@ pub(crate) async fn shake(
             if hub.access_changes() != asked_at {
                 session.lock().access_changed(hub);
             }
-            bans::enforcing::enforce_on(hub, &session);
             Ok(admitted(request, session, identity, permit, buffer))
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
@@ -142,7 +143,6 @@ fn judge(
     origin: &Origin,
     standing: Standing,
     mut grant: Option<Grant>,
-    lacks_accounts: bool,
 ) -> Result<(Identity, Option<Permit>), Denial> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let username = request.username.as_ref().filter(|name| !name.is_empty());
@@ -156,10 +156,6 @@ fn judge(
     let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
     identity.grant =
         grant.map_err(|_| (ReasonCode::NOT_AUTHORIZED, "the names are too long for the rules"))?.map(Arc::new);
-    if lacks_accounts {
-        let has_assigned_id = request.terms.assign_client_id && !origin.listener.names_clients_by_user();
-        new_node::admit(&identity, has_assigned_id && request.will.is_none())?;
-    }
     if !origin.listener.keeps(&identity) {
         return Err((ReasonCode::SERVER_UNAVAILABLE, "the listener has changed since the connection began"));
     }
@@ -187,9 +183,15 @@ fn identity(request: &Request, origin: &Origin, standing: Standing) -> Identity 
         is_local: origin.is_local,
         is_certified: origin.certified.is_some() && request.terms.authentication_method.is_none(),
         allow_anonymous: origin.listener.allow_anonymous(),
-        is_operator: origin.is_operator && request.username.is_none(),
+        is_operator: is_operator(request, origin),
         grant: None,
+        credential: origin.credential.clone().and(request.credential.clone()),
     }
+}
+
+/// An operator who gives a user name has the rights of that user.
+const fn is_operator(request: &Request, origin: &Origin) -> bool {
+    origin.is_operator && request.username.is_none()
 }
 
 async fn open(
@@ -363,6 +365,10 @@ async fn admit(
     // An authority has to judge the client identifier that the session will have.
     let by_user = username.clone().filter(|_| origin.listener.names_clients_by_user());
     let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
+    if origin.certified.is_none() {
+        let password = request.password.as_deref().unwrap_or_default();
+        request.credential = hub.authenticator.credential(origin.listener.name(), username.as_deref(), password);
+    }
     let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(hub, turn.as_ref()).await;
     let is_stranger = admitted.as_ref().is_ok_and(|one| one.grant.as_ref().is_some_and(Grant::is_to_provision));

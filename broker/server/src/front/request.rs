@@ -14,7 +14,7 @@ use primer_mqtt::{
 };
 
 use crate::{
-    access::without_secret,
+    access::{Credential, without_secret},
     front::transport,
     hub::Hub,
     inspect::{
@@ -62,6 +62,8 @@ pub(super) struct Request {
     /// Data of the enhanced authentication.
     pub(super) data: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
+    /// Password or token, once the client is admitted.
+    pub(super) credential: Credential,
     /// Name of this broker, if the client is the bridge of another Primer.
     pub(super) own_name: Option<BrokerName>,
     /// True if the client offers to compress all further packets.
@@ -130,6 +132,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
+        credential: Credential::default(),
         own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
         offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
         terms,

@@ -16,4 +16,4 @@ pub(crate) mod packets;
 mod questions;
 pub(crate) mod traffic;
 pub(crate) mod watch;
-mod why;
+pub(crate) mod why;

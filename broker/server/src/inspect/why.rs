@@ -5,6 +5,7 @@ use std::sync::Arc;
 use primer::drops::Reason;
 use primer_core::{
     address::{Address, FilterAddress},
+    queue::name::is_for_operators,
     readable::span,
     topic,
 };
@@ -86,17 +87,25 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
 }
 
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
-fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+pub(crate) fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+    const INTERNAL: &str = "only operators reach the queues of bridges and rules";
     let decider = &*hub.decider;
     let address = hub.address_of(topic);
     let (is_allowed, topic) = match action {
+        Action::Write if Address::of(undelayed(topic)).is_internal() => return Some(INTERNAL.to_owned()),
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
         Action::Read => {
             let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
             (subscription_rights::reading(decider, identity, topic, address, false) != Reading::None, plain)
         }
     };
-    (!is_allowed).then(|| decider.explain(identity, topic, action))
+    (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
+        Some(FilterAddress::Invalid(advice)) => advice.to_owned(),
+        Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
+            INTERNAL.to_owned()
+        }
+        _ => decider.explain(identity, topic, action),
+    })
 }
 
 /// Returns true if a filter or a name differs from a topic or a name by a slip: case, spaces, slashes, or a letter.

@@ -29,7 +29,7 @@ use self::frames::Frames;
 use crate::{
     access::Identity,
     hub::Hub,
-    limits::DELIVERIES_PER_TURN_MAX,
+    limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
     loops::Passage,
     options::Options,
     schema,
@@ -204,6 +204,11 @@ impl<'b> Batch<'b> {
     pub(crate) const fn is_heavy_with(&mut self, deliveries: usize) -> bool {
         self.deliveries += deliveries;
         self.may_step_aside && self.is_heavy()
+    }
+
+    /// Returns true if the batch has taken so long that its further work has to run beside the runtime's workers.
+    pub(crate) fn is_overdue(&self, hub: &Hub) -> bool {
+        self.may_step_aside && hub.plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
     }
 
     /// Returns true if the batch exceeds the work of one turn.

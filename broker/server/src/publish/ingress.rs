@@ -12,6 +12,7 @@ use primer::{
 use primer_core::{address::Target, commit::Refused};
 
 use crate::{
+    heavy,
     hub::Hub,
     inspect::{incidents::Event, model::Kind},
     publish::{
@@ -37,7 +38,7 @@ pub(crate) fn commit(
     // Consecutive unchanged publications continue together.
     let mut passed = 0;
     for (index, one) in publications.iter().enumerate() {
-        let admission = ingress.admit(&arriving(one));
+        let admission = heavy::run(batch.is_overdue(hub), || ingress.admit(&arriving(one)));
         if matches!(admission, Admission::Pass) {
             continue;
         }

@@ -22,7 +22,6 @@ use primer_mqtt::{
 
 use crate::{
     access::{self, Identity},
-    accounts::new_node,
     hub::Hub,
     loops::{BrokerName, is_marked},
     publish::{
@@ -441,8 +440,7 @@ fn admit<'a>(
     if hub.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }
-    let may_only_look = new_node::is_read_only(hub, identity) && target.address != Address::Control;
-    if may_only_look || !hub.decider.may_publish(identity, target.topic, qos, retain) {
+    if target.address.is_internal() || !hub.decider.may_publish(identity, target.topic, qos, retain) {
         return Err(Refused::NotAuthorized);
     }
     Ok(target)

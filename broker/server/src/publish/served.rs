@@ -5,6 +5,7 @@ use primer_core::commit::Refused;
 
 use crate::{
     device_port::Handling,
+    heavy,
     hub::Hub,
     publish::{
         ack_collector::AckCollector,
@@ -43,7 +44,7 @@ fn handle(hub: &Hub, batch: &mut Batch<'_>, one: &Publication<'_>) -> Result<Opt
     let Some(service) = hub.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
     // A batch of a connection can contain wills of other clients.
     let by = batch.by.as_deref().filter(|by| one.publisher == Some(&by.client_id));
-    match service.handle_publish(by, one.topic, one.payload) {
+    match heavy::run(batch.is_overdue(hub), || service.handle_publish(by, one.topic, one.payload)) {
         Handling::Pass(payload) => Ok(payload),
         Handling::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),
         Handling::Refused(why) => {

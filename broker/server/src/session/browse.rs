@@ -15,7 +15,7 @@ use primer_core::{
     properties::{Property, put},
 };
 
-use super::direct::Direct;
+use super::{direct::Direct, party::BrowseTurn};
 use crate::{
     hub::Hub,
     limits::{BROWSE_MAX, BROWSE_PAGE},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Starts browsing in a separate task.
-pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str) {
+pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, turn: BrowseTurn) {
     let Some(FilterAddress::Browse { name, from, .. }) = hub.address_of(whole) else { return };
     let direct = Direct::to(hub, session);
     let Some(queue) = hub.plane.node.find_queue(name) else { return };
@@ -35,6 +35,7 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str) {
     };
     primer::system::spawn(async move {
         let Some(FilterAddress::Browse { name, form, .. }) = hub.address_of(&whole) else { return };
+        let _turn = turn.lock().await;
         let mut next = Some(BrowseFrom::Position(Position(at)));
         let mut left = BROWSE_MAX;
         let mut held: Option<Seen> = None; // until it is clear whether another message follows

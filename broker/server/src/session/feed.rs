@@ -302,5 +302,6 @@ fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserve
         queue.forget_unless_used();
         return Err(no_room(&"the client has created too many queues"));
     }
-    queue.group(group).and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
+    let group = queue.group_for(group, worker.options.party);
+    group.and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
 }

@@ -20,7 +20,7 @@ use primer::{
 };
 use primer_core::shares::PartyId;
 
-use crate::access::Identity;
+use crate::{access::Identity, limits::BROWSES_MAX};
 
 /// Name of a party.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -47,6 +47,9 @@ pub(crate) fn network_of(ip: IpAddr) -> IpAddr {
 /// Number of queues that a party may have created by using their names when memory is short.
 const QUEUES_FREE: usize = 1_000;
 
+/// Lock that a `$browse` subscription holds while it has a page in memory. Each of them has a clone.
+pub(crate) type BrowseTurn = Arc<tokio::sync::Mutex<()>>;
+
 /// Resources of a party.
 #[derive(Debug)]
 pub(crate) struct Party {
@@ -59,13 +62,14 @@ pub(crate) struct Party {
     kept: Arc<Budget>,
     delayed: Arc<Budget>,
     link_share: Arc<LinkShare>,
+    browse_turn: BrowseTurn,
 }
 
 impl Party {
     fn new(name: &Name) -> Self {
         let link_share = Arc::new(LinkShare::of(PartyId::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
-        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share }
+        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share, browse_turn: Arc::default() }
     }
 
     /// Returns true if the party exceeds its share.
@@ -228,6 +232,12 @@ impl Membership {
         let free = node.free();
         // Each further byte reduces the party's share by four bytes.
         self.party.as_ref().map_or(free, |party| free.saturating_mul(4).saturating_sub(party.memory.used()) / 5)
+    }
+
+    /// Returns a place for another `$browse` subscription; `None` if the party has too many.
+    pub(crate) fn browse(&self) -> Option<BrowseTurn> {
+        let turn = &self.party.as_ref()?.browse_turn;
+        (Arc::strong_count(turn) <= BROWSES_MAX).then(|| Arc::clone(turn))
     }
 
     /// Returns a number common to all sessions of the party.

@@ -16,9 +16,9 @@ use primer_mqtt::{
     },
 };
 
+use super::party::BrowseTurn;
 use crate::{
     access::{Identity, Reading},
-    accounts::new_node,
     cluster::sessions::rows::Rows,
     hub::Hub,
     inspect::{
@@ -57,6 +57,8 @@ struct Wanted<'a> {
     is_routed: bool,
     /// Part of the messages that the client may read.
     reading: Reading,
+    /// Place of a `$browse` filter among those of its party.
+    browse: Option<BrowseTurn>,
 }
 
 impl Wanted<'_> {
@@ -214,8 +216,12 @@ pub(crate) fn subscribe(
 }
 
 fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]) {
-    for one in wanted.iter().filter(|one| one.refused.is_none() && one.is_browse()) {
-        hub.me().inspect(|hub| browse::begin(hub, session, one.whole));
+    for one in wanted {
+        if let Some(turn) = &one.browse
+            && let Some(hub) = hub.me()
+        {
+            browse::begin(&hub, session, one.whole, Arc::clone(turn));
+        }
     }
 }
 
@@ -334,12 +340,21 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
     let is_routed = is_routed(&hub.plane.node, address);
     // The user `provision` needs no password, and so gets no wildcard and no share group.
     let is_beyond_claim = identity.is_provisioning() && whole != PROVISION_RESPONSE;
-    // Consumers and members of groups take messages away from others.
-    let is_plain = group.is_none() && !matches!(address, Some(FilterAddress::Queue { .. } | FilterAddress::Log { .. }));
-    let is_denied = is_beyond_claim || !is_plain && new_node::is_read_only(hub, identity);
-    let reading = if is_denied { Reading::None } else { reading(&*hub.decider, identity, whole, address, is_routed) };
-    let mut wanted =
-        Wanted { whole, filter, group, options, refused: None, why: None, is_new: true, address, is_routed, reading };
+    let reading =
+        if is_beyond_claim { Reading::None } else { reading(&*hub.decider, identity, whole, address, is_routed) };
+    let mut wanted = Wanted {
+        whole,
+        filter,
+        group,
+        options,
+        refused: None,
+        why: None,
+        is_new: true,
+        address,
+        is_routed,
+        reading,
+        browse: None,
+    };
     if let Some(FilterAddress::Invalid(advice)) = address {
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice.to_owned()));
     } else if group.is_some_and(|name| name.len() > SHARE_NAME_BYTES_MAX) {
@@ -386,6 +401,11 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
         if one.is_browse() {
+            one.browse = state.membership.browse();
+            if one.browse.is_none() {
+                let why = "this user browses too many queues at once".to_owned();
+                one.refuse(hub, &session.client_id, Unserved(ReasonCode::QUOTA_EXCEEDED, why));
+            }
             continue; // browsing leaves no subscription
         }
         let is_known = state.subscriptions.contains(one.whole);

@@ -3,10 +3,11 @@
 use primer::Node;
 use primer_core::{
     address::{self, Dialect, FilterAddress},
+    queue::name::is_for_operators,
     topic,
 };
 
-use crate::access::{Decider, Identity, Reading};
+use crate::access::{Decider, Identity, QoS, Reading};
 
 /// Beginning of the names of the queues that have the dead letters of logs.
 const DEAD_LETTERS_OF_LOGS: &str = "$dead/$log/";
@@ -37,6 +38,10 @@ pub(crate) fn reading(
     let all_or_nothing = |name: &str| if asked(name) == Reading::All { Reading::All } else { Reading::None };
     let may_read_all = || asked("#") == Reading::All;
     match address {
+        Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
+            let is_operator = decider.may_publish(identity, "$CONTROL/queue/v1", QoS::AtLeastOnce, false);
+            if is_operator { Reading::All } else { Reading::None }
+        }
         // Dead letters of a log have records of any topic, also those that this client was not given.
         Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. })
             if name.starts_with(DEAD_LETTERS_OF_LOGS) && !may_read_all() =>

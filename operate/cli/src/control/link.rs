@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, ErrorKind},
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -15,9 +15,7 @@ use tokio::{
 };
 
 use super::Target;
-
-/// Socket of the service for its operators, as in `packaging/primer.toml` and `primer import --install`.
-pub(crate) const OPERATORS_SOCKET: &str = "/run/primer/primer.sock";
+use crate::operators;
 
 const HOST: &str = "127.0.0.1";
 
@@ -32,11 +30,12 @@ impl Link {
     pub(super) fn open(target: &Target) -> anyhow::Result<(Self, String)> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime")?;
         let mut server = server(target);
-        let is_local = target.host.is_none() && target.port.is_none() && target.username.is_none() && !server.is_tls();
-        if server.unix.is_none() && is_local {
-            let operators = Server { unix: Some(Path::new(OPERATORS_SOCKET).to_owned()), ..Server::default() };
-            if let Ok(stream) = runtime.block_on(primer_dial::open(&operators, None)) {
-                return Ok((Self { runtime, stream }, operators.place()));
+        let is_operator =
+            target.host.is_none() && target.username.is_none() && target.unix.is_none() && !server.is_tls();
+        for path in operators::candidates(target.port).into_iter().filter(|_| is_operator) {
+            let socket = Server { unix: Some(path), ..Server::default() };
+            if let Ok(stream) = runtime.block_on(primer_dial::open(&socket, None)) {
+                return Ok((Self { runtime, stream }, socket.place()));
             }
         }
         server.host.get_or_insert_with(|| HOST.to_owned());

@@ -31,8 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// Options for the connection to the broker and for the output.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// Host name or address of the broker. By default the operators' socket of the service (/run/primer/primer.sock) if
-    /// this user may use it, else 127.0.0.1.
+    /// Host name or address of the broker. Without this option and -u, the command uses the operators' socket of the
+    /// broker at this machine if it may, and else 127.0.0.1.
     #[arg(short = 'h', long, env = "PRIMER_HOST", help_heading = "Broker")]
     pub(crate) host: Option<String>,
     /// Port of the broker; 1883 if not given, or 8883 with TLS.
@@ -169,10 +169,9 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
     let said = error.to_string();
     if said.contains(ReasonCode::NOT_AUTHORIZED.name()) {
         return error.context(format!(
-            "a broker without ACL rules accepts commands about {about} from its own machine alone (127.0.0.1 or ::1). \
-             With rules, use -u NAME -P PASSWORD of a user who may write to $CONTROL/#: add `user NAME` and `topic \
-             write $CONTROL/#` to the ACL file and reload, or add that rule on the dashboard's page Access. Root \
-             needs no permission at a socket with `operators = true` (--unix PATH)"
+            "commands about {about} need the operators' socket, or a user who may write to $CONTROL/#. For the \
+             socket, run the command on the broker's machine without -h and -u, as the user who has started the \
+             broker, or with sudo for the service. `primer user add NAME --rights admin` makes such a user"
         ));
     }
     if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, io, path::PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
+use primer_broker::accounts::commands::GetRights;
 use primer_registry::{
     commands::{AddDevices, AddedDevices, UpdateDevice},
     status::DeviceSecret,
@@ -17,7 +18,7 @@ const BATCH: usize = 1_000;
 
 #[derive(Debug, Args)]
 struct Labels {
-    /// Group of the ACL file; may be repeated. Replaces the present groups, and "" removes them.
+    /// Group for ACL rules; may be repeated. Replaces the present groups, and "" removes them.
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
     /// Note about the device; may be repeated. NAME= removes the tag.
@@ -88,6 +89,9 @@ impl Add {
             anyhow::Ok(())
         });
         let count = added.len();
+        if let Some(first) = added.first().filter(|_| !self.target.json) {
+            warn_without_rights(&mut control, &first.id);
+        }
         // The secrets of the earlier batches must not be lost with an error.
         if result.is_ok() || count > 0 {
             control::print(&self.target, &AddedDevices { devices: added }, |_| String::new())?;
@@ -131,4 +135,12 @@ impl Update {
 /// Returns the identifier and the secret, with a tab between them.
 fn line(DeviceSecret { id, secret }: &DeviceSecret) -> String {
     secret.as_ref().map_or_else(|| format!("{id}\n"), |secret| format!("{id}\t{secret}\n"))
+}
+
+fn warn_without_rights(control: &mut Control, id: &str) {
+    // A caller who may manage devices, and not users, gets no advice.
+    let rights = control.call(&GetRights { user: Some(id.to_owned()), topic: None });
+    if rights.is_ok_and(|rights| rights.may_do_nothing) {
+        eprintln!("primer: {id} may do nothing yet: `primer acl add` gives a right to its --user or its --group");
+    }
 }

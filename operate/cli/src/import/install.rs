@@ -1,9 +1,8 @@
 //! `primer import --install`: converts a mosquitto.conf into the configuration of the service, and copies its files.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt, chown},
+    fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -11,10 +10,10 @@ use std::{
 use anyhow::{Context, bail};
 use primer_config::mosquitto::{self, FileCopy, Service};
 
-use crate::machine::ThisMachine;
-
-/// Only the owner can write, and only the group of the service can read: the files contain passwords and keys.
-const MODE: u32 = 0o640;
+use crate::{
+    install::{SERVICE_MODE, place},
+    machine::ThisMachine,
+};
 
 pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     let group = fs::metadata(directory).ok().filter(fs::Metadata::is_dir).map(|there| there.gid());
@@ -37,7 +36,7 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     let configuration = directory.join("primer.toml");
     files.push((configuration.clone(), imported.toml.clone().into_bytes()));
     for (path, bytes) in &files {
-        place(path, bytes, group).with_context(|| format!("cannot write {}", path.display()))?;
+        place(path, bytes, SERVICE_MODE, Some(group)).with_context(|| format!("cannot write {}", path.display()))?;
     }
     eprint!("{}", mosquitto::told(&imported.notes));
     println!("created {} from {}", configuration.display(), file.display());
@@ -49,26 +48,4 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     println!("  primer import --from mqtt://localhost -u NAME -P PASSWORD --data {}", service.data.display());
     println!("  systemctl disable --now mosquitto && systemctl enable --now primer");
     Ok(super::exit_code(&imported))
-}
-
-/// Writes a file for the service. A file with other contents is kept as NAME.old.
-fn place(path: &Path, bytes: &[u8], group: u32) -> io::Result<()> {
-    let beside = |ending: &str| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
-    };
-    let new = beside(".new");
-    // An interrupted attempt may have left this file.
-    let _ = fs::remove_file(&new);
-    let mut file = File::options().write(true).create_new(true).mode(MODE).open(&new)?;
-    file.write_all(bytes)?;
-    if file.metadata()?.gid() != group {
-        chown(&new, None, Some(group))?;
-    }
-    file.sync_all()?;
-    if fs::read(path).is_ok_and(|there| there != bytes) {
-        fs::rename(path, beside(".old"))?;
-    }
-    fs::rename(new, path)
 }

@@ -1,45 +1,155 @@
-//! A small certificate authority, and the certificate of one broker.
+//! The certificate authority of a site, and the certificates of its boxes.
+//!
+//! People import the authority into their browsers, and a box can be stolen. The authority therefore has name
+//! constraints (RFC 5280, 4.2.1.10): it vouches for the names and the networks of the site, and for nothing else.
 
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::Context;
+use ipnet::{IpNet, Ipv4Net};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    BasicConstraints, CertificateParams, CidrSubnet, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
+use serde::{Deserialize, Serialize};
+use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
+
+/// Domain of multicast DNS (RFC 6762), in which each later box has a name.
+const LOCAL_DOMAIN: &str = "local";
+
+const NAME_CONSTRAINTS: &[u64] = &[2, 5, 29, 30];
 
 /// Certificate and private key, in PEM.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Certified {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
-pub(super) struct Certificates {
-    pub(super) authority: Certified,
-    pub(super) server: Certified,
+/// Authority of a site.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Authority {
+    pub(super) own: Certified,
+    /// Names and addresses that the operator has given for the first box. Each box has them in its certificate.
+    pub(super) shared_hosts: Vec<String>,
+    /// Names and networks for which the authority vouches.
+    pub(super) permitted: Vec<String>,
 }
 
-/// Creates an authority for the broker `name`, and a certificate for its host names and addresses.
-pub(super) fn create(name: &str, hosts: &[String]) -> Result<Certificates, rcgen::Error> {
-    let mut of_authority = parameters(&format!("Primer CA of {name}"), &[])?;
-    of_authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    of_authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate()?;
-    let authority = Certified { certificate: of_authority.self_signed(&key)?.pem(), key: key.serialize_pem() };
-    let issuer = Issuer::new(of_authority, key);
+impl Authority {
+    /// Creates an authority for some hosts, and for the private networks of this machine.
+    pub(super) fn new(name: &str, shared_hosts: Vec<String>, own_hosts: &[String]) -> anyhow::Result<Self> {
+        let mut permitted = [&shared_hosts, own_hosts, &[LOCAL_DOMAIN.to_owned()]].concat();
+        permitted.extend(private_networks().iter().map(Ipv4Net::to_string));
 
-    let mut of_server = parameters(name, hosts)?;
-    of_server.is_ca = IsCa::ExplicitNoCa;
-    of_server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    of_server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    of_server.use_authority_key_identifier_extension = true; // strict clients demand it (RFC 5280, 4.2.1.1)
-    let key = KeyPair::generate()?;
-    let server = Certified { certificate: of_server.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() };
-    Ok(Certificates { authority, server })
+        let key = KeyPair::generate()?;
+        let mut parameters = parameters(&format!("Primer CA of {name}"), &[])?;
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        parameters.custom_extensions = vec![name_constraints(&permitted, &key)?];
+        let own = Certified { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
+        Ok(Self { own, shared_hosts, permitted })
+    }
+
+    /// Returns true if the constraints allow a name or an address. One other host would make a whole certificate void.
+    pub(super) fn vouches_for(&self, host: &str) -> bool {
+        self.permitted.iter().any(|permitted| match (network(permitted), network(host)) {
+            (Some(permitted), Some(host)) => permitted.contains(&host),
+            (None, None) => host == permitted || has_subdomains(permitted) && host.ends_with(&format!(".{permitted}")),
+            _ => false,
+        })
+    }
+
+    /// Creates the key and the certificate of a box.
+    pub(super) fn sign(&self, name: &str, hosts: &[String]) -> Result<Certified, rcgen::Error> {
+        let issuer = Issuer::from_ca_cert_pem(&self.own.certificate, KeyPair::from_pem(&self.own.key)?)?;
+        // With the space, no client takes the common name for a host outside of the constraints.
+        let mut parameters = parameters(&format!("Primer {name}"), hosts)?;
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.use_authority_key_identifier_extension = true; // strict clients demand it (RFC 5280, 4.2.1.1)
+        let key = KeyPair::generate()?;
+        Ok(Certified { certificate: parameters.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+    }
 }
 
 fn parameters(common_name: &str, hosts: &[String]) -> Result<CertificateParams, rcgen::Error> {
     let mut parameters = CertificateParams::new(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, common_name);
+    parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     // Fixed dates, because neither this machine nor its devices need to know the time.
     parameters.not_before = date_time_ymd(1970, 1, 1);
     parameters.not_after = date_time_ymd(2049, 12, 31);
     Ok(parameters)
+}
+
+/// Returns the constraints as an extension that is not critical, because Mbed TLS, which many devices use, refuses a
+/// critical one. rcgen writes only the critical form, so the content is taken from a draft certificate.
+fn name_constraints(permitted: &[String], key: &KeyPair) -> anyhow::Result<CustomExtension> {
+    let subtree = |host: &String| match network(host) {
+        Some(network) => GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(network.addr(), network.prefix_len())),
+        None => GeneralSubtree::DnsName(host.clone()),
+    };
+    let single_names = permitted.iter().filter(|host| network(host).is_none() && !has_subdomains(host));
+    let mut draft = CertificateParams::default();
+    draft.name_constraints = Some(NameConstraints {
+        permitted_subtrees: permitted.iter().map(subtree).collect(),
+        excluded_subtrees: single_names.map(|name| GeneralSubtree::DnsName(format!(".{name}"))).collect(),
+    });
+    let draft = draft.self_signed(key)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(draft.der())?;
+    let extension = parsed.get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)?.context("no name constraints")?;
+    Ok(CustomExtension::from_oid_content(NAME_CONSTRAINTS, extension.value.to_vec()))
+}
+
+/// Returns false for the bare name of a machine: a box called `shop` must not vouch for that top-level domain.
+fn has_subdomains(name: &str) -> bool {
+    name.contains('.') || name == LOCAL_DOMAIN
+}
+
+/// Reads an address or a network; `None` for a name.
+fn network(host: &str) -> Option<IpNet> {
+    host.parse().ok().or_else(|| host.parse::<IpAddr>().ok().map(IpNet::from))
+}
+
+/// Returns the private networks (RFC 1918) to which this machine has a route of their own.
+fn private_networks() -> Vec<Ipv4Net> {
+    let of_route = |line: &str| {
+        // The columns Destination and Mask are hexadecimal, in the byte order of the processor.
+        let column = |at| u32::from_str_radix(line.split_ascii_whitespace().nth(at)?, 16).ok().map(u32::from_be);
+        Ipv4Net::with_netmask(Ipv4Addr::from_bits(column(1)?), Ipv4Addr::from_bits(column(7)?)).ok()
+    };
+    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+    routes.lines().filter_map(of_route).filter(|net| net.addr().is_private() && net.broadcast().is_private()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: whoever had stolen a gateway could pose as any website to those who had imported its authority.
+    #[test]
+    fn clients_believe_the_authority_only_about_its_site() {
+        let authority =
+            Authority::new("shop", vec!["mqtt.example.com".into(), "192.0.2.9".into()], &["shop".into()]).unwrap();
+        let own = ["shop", "next.local", "mqtt.example.com", "b.mqtt.example.com", "192.0.2.9"];
+        let foreign = ["bank.example.com", "bank.shop", "192.0.2.10", "2001:db8::1"];
+        for host in own.iter().chain(&foreign) {
+            assert_eq!(authority.vouches_for(host), own.contains(host), "{host}");
+            assert_eq!(is_believed(&authority, host), own.contains(host), "{host}");
+        }
+    }
+
+    fn is_believed(authority: &Authority, host: &str) -> bool {
+        use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
+
+        let der = |one: &Certified| CertificateDer::from_pem_slice(one.certificate.as_bytes()).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(der(&authority.own)).unwrap();
+        let server = der(&authority.sign("box", &[host.to_owned()]).unwrap());
+        let server = (&server).try_into().unwrap();
+        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        rustls::client::verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)
+            .is_ok()
+    }
 }

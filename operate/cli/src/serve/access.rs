@@ -1,8 +1,9 @@
 //! Access control for the broker, from the configuration, with hashed passwords.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use primer_broker::{
     SCRAM_ITERATIONS,
     access::{AccessOptions, Authority, Guard},
@@ -30,6 +31,7 @@ pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<Ac
         files: access.files.clone(),
         realms: access.realms.clone(),
         exempts_bridges: !access.restrict_bridges,
+        has_operators_socket: access.has_operators_socket,
         users: users.collect::<anyhow::Result<_>>()?,
         shares_sessions: access.share_sessions,
         authorities: authorities(access, memory)?,
@@ -50,8 +52,12 @@ fn authorities(access: &Access, memory: &HookMemory) -> anyhow::Result<Vec<Arc<d
 
 /// Derives the credentials that verify a password. The password itself is not kept.
 fn credentials(name: &str, password: &str) -> anyhow::Result<Credentials> {
-    let mut salt = [0; SALT_BYTES];
-    getrandom::fill(&mut salt).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
+    // A name keeps its salt over reloads, so that the credentials change only with the password.
+    static SALTS: Mutex<BTreeMap<String, [u8; SALT_BYTES]>> = Mutex::new(BTreeMap::new());
+
+    let mut fresh = [0; SALT_BYTES];
+    getrandom::fill(&mut fresh).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
+    let salt = *SALTS.lock().entry(name.to_owned()).or_insert(fresh);
     Credentials::derive(password.as_bytes(), &salt, SCRAM_ITERATIONS)
         .with_context(|| format!("cannot use the password of user {name}"))
 }

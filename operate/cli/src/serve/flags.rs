@@ -1,7 +1,10 @@
 //! Options of `primer serve`, generated from the table of configuration keys: one for each key with an option. Values
 //! are passed to the configuration, which combines all sources.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, builder::PossibleValuesParser};
 use primer_config::{
@@ -9,12 +12,14 @@ use primer_config::{
     schema::{Default, Flag, Key, SECTIONS, Takes},
 };
 
+use crate::config::FILE;
+
 /// Configuration options of a broker. Sizes are bytes, or numbers with K, M or G (powers of 1024); times are seconds,
 /// or numbers with ms, s, m, h or d.
 #[derive(Debug, Args)]
 pub(crate) struct Said {
-    /// Configuration file [env: PRIMER_CONFIG]. Options override environment variables, which override the file.
-    /// config/primer.toml lists all keys.
+    /// Configuration file [default: ./primer.toml, if there is one] [env: PRIMER_CONFIG]. Options override environment
+    /// variables, which override the file. config/primer.toml lists all keys.
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Port to listen on; 0 for any free port [default: 1883] [env: PRIMER_PORT]. Applies to listeners.tcp.default
@@ -39,6 +44,9 @@ struct Keys(Vec<(String, Vec<String>)>);
 impl Said {
     pub(crate) fn into_flags(self) -> Flags {
         let Self { config, port, bind, queues, keys } = self;
+        let named =
+            config.or_else(|| std::env::var_os("PRIMER_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from));
+        let config = named.or_else(|| Some(Path::new(".").join(FILE)).filter(|here| here.symlink_metadata().is_ok()));
         Flags { config, port, bind, queues, keys: keys.0 }
     }
 }

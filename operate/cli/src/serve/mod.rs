@@ -29,17 +29,16 @@ use primer_mapping::{Host, Mapping};
 use primer_registry::DeviceRegistry;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(crate) use self::{
+    access::{authority, guard},
+    flags::Said,
+};
 use self::{
     log::Output,
     options::Process,
     reload::{InEffect, Running},
 };
 use crate::{config, features, systemd};
-
-pub(crate) use self::{
-    access::{authority, guard},
-    flags::Said,
-};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -73,6 +72,7 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     }
     let settings = config::load(&flags)?;
     let log = log::start(&settings.log)?;
+    tracing::info!("Configuration: {}", config::source(&flags));
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
@@ -88,7 +88,7 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
 
 async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let process = Process::prepare()?;
+    let process = Process::prepare(settings)?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
@@ -102,6 +102,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
+        crate::init::share_authority(node);
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
         let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes

@@ -6,7 +6,7 @@ use primer_broker::{
 };
 use primer_config::Settings;
 
-use crate::{machine, systemd};
+use crate::{machine, operators, systemd};
 
 /// Resources that the process has got at its start.
 pub(super) struct Process {
@@ -14,11 +14,13 @@ pub(super) struct Process {
     connections_max: usize,
     /// Sockets of the service manager, with their names.
     given: Vec<(String, Bind)>,
+    /// Socket for operators, unless the configuration has one.
+    operators: Option<ListenerOptions>,
 }
 
 impl Process {
     /// Raises the limit of open files, and takes the sockets of the service manager.
-    pub(super) fn prepare() -> anyhow::Result<Self> {
+    pub(super) fn prepare(settings: &Settings) -> anyhow::Result<Self> {
         let connections_max = match machine::raise_descriptor_limit() {
             Ok(limit) => {
                 tracing::debug!(limit, "file descriptors");
@@ -29,13 +31,19 @@ impl Process {
                 usize::MAX
             }
         };
-        Ok(Self { connections_max, given: systemd::given_sockets()? })
+        let operators = operators::default_listener(settings).unwrap_or_else(|error| {
+            tracing::warn!("No socket for operators: {error:#}; configure a Unix listener with `operators = true`");
+            None
+        });
+        Ok(Self { connections_max, given: systemd::given_sockets()?, operators })
     }
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
         let mut options = settings.broker.clone();
         options.connections_max = options.connections_max.min(self.connections_max);
         systemd::give(&mut options.listeners, settings.has_default_listener(), self.given.clone())?;
+        // First, so that the socket is there for a script that has waited for the port.
+        options.listeners.splice(..0, self.operators.clone());
         Ok(options)
     }
 

@@ -154,7 +154,7 @@ impl Running<'_> {
     fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<Reloaded> {
         const WRONG: &str = "the configuration is wrong and stays as it was";
         let new = Arc::new(config::load(self.flags).map_err(|error| anyhow::anyhow!("{WRONG}:\n{error}"))?);
-        check_opening(in_effect.of(Part::Admission), &new)?;
+        check_opening(in_effect.of(Part::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
         let policy =
             self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose().context(WRONG)?;
@@ -180,6 +180,7 @@ impl Running<'_> {
         }
         let since_start = in_effect.started.differences(&new).into_iter();
         reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
+        reloaded.warnings.extend(self.guard.unused_files());
         reloaded.warnings.extend(new.warnings.iter().map(ToString::to_string));
         Ok(reloaded)
     }
@@ -290,8 +291,9 @@ impl Running<'_> {
 
 /// Refuses new settings that admit all clients where the old ones have users or rules. A line that is missing by
 /// mistake must not open the broker.
-fn check_opening(old: &Settings, new: &Settings) -> anyhow::Result<()> {
-    if old.asks_for_passwords() && !new.asks_for_passwords() && !new.says_allow_anonymous() {
+fn check_opening(old: &Settings, new: &Settings, guard: &Guard) -> anyhow::Result<()> {
+    let stays_closed = new.asks_for_passwords() || guard.requires_login();
+    if old.asks_for_passwords() && !stays_closed && !new.says_allow_anonymous() {
         bail!(
             "the configuration names no users any more and would admit all clients; the old one stays in effect. To \
              admit all clients, set access.allow_anonymous = true"

@@ -9,6 +9,8 @@ use primer_broker::{
 };
 use primer_config::{Access, Settings};
 
+use crate::operators;
+
 /// Logs the listeners and the storage.
 pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: Instant) {
     broker.entrances().iter().for_each(|entrance| tell_entrance(settings, guard, entrance));
@@ -16,12 +18,16 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
         let users = if settings.asks_for_passwords() || guard.requires_login() {
             ""
         } else {
-            "; --user NAME:PASSWORD requires passwords"
+            "; `primer init` sets up passwords and TLS"
         };
         match settings.listeners_of_file() {
             0 => tracing::info!("Only local clients can connect; --bind 0.0.0.0 admits others{users}"),
             _ => tracing::info!("Only local clients can connect; set `bind` of a listener to admit others"),
         }
+    }
+    guard.unused_files().iter().for_each(|warning| tracing::warn!("{warning}"));
+    if !broker.console().has_accounts() {
+        tracing::info!("No client is admitted until this node has the users and rules of its cluster");
     }
     match (&settings.broker.data, broker.report()) {
         (Some(data), Some(report)) => crate::data::tell(data, report, begun.elapsed()),
@@ -40,6 +46,9 @@ pub(super) fn tell_ready(broker: &Broker) {
 
 /// Logs where a listener serves, and for which clients.
 pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entrance) {
+    if entrance.name == operators::LISTENER {
+        return tracing::info!("Commands of this user need no password at {}", entrance.place);
+    }
     let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
     let who = who(settings, guard, &entrance.name);
     tracing::info!("MQTT 3.1, 3.1.1 and 5.0{over} on {} ({}), for {who}", entrance.place, entrance.name);

@@ -27,7 +27,7 @@ use super::{Redact, format::Base64};
 
 primer::commands! {
     handler HANDLER;
-    Privileged "startBackup": StartBackup => Started;
+    Changes "startBackup": StartBackup => Started;
     Reads "readBackup": ReadBackup => Chunk;
     Reads "endBackup": EndBackup => ();
 }

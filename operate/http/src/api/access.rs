@@ -8,8 +8,8 @@ use axum::{
 #[cfg(feature = "openapi")]
 use primer_broker::accounts::commands::{Access, AclSubject};
 use primer_broker::accounts::commands::{
-    AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, GetAccess, RemoveAclRule, SetPassword,
-    SetRequirement,
+    AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, EffectiveRights, GetAccess, GetRights,
+    RemoveAclRule, SetPassword, SetRequirement,
 };
 use serde::Deserialize;
 
@@ -21,6 +21,7 @@ pub(super) fn add(all: &mut Routes) {
         Role::Administrator,
         [
             route!(get_access),
+            route!(get_rights),
             route!(create_user),
             route!(set_password),
             route!(delete_user),
@@ -31,13 +32,24 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-/// Lists the users and the ACL rules that were made at run time.
+/// Lists the users and the ACL rules in force.
 #[cfg_attr(
     feature = "openapi",
     utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))
 )]
 async fn get_access(app: AppState) -> Answer<AccountList> {
     app.call(GetAccess {}).await
+}
+
+/// Says what somebody may do, with the rule that decides.
+#[cfg_attr(feature = "openapi", utoipa::path(
+    get,
+    path = "/api/v5/access/rights",
+    params(GetRights),
+    responses((status = 200, body = EffectiveRights))
+))]
+async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<EffectiveRights> {
+    app.call(request).await
 }
 
 /// Creates a user at all nodes.
@@ -48,7 +60,8 @@ async fn get_access(app: AppState) -> Answer<AccountList> {
     responses((status = 200, body = AccessChanged))
 ))]
 async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
-    (Extension(Audit::Detail(request.name.clone())), app.call(request).await)
+    let rights = request.rights.map(|preset| format!(" {preset:?}").to_lowercase()).unwrap_or_default();
+    (Extension(Audit::Detail(format!("{}{rights}", request.name))), app.call(request).await)
 }
 
 /// Either a password or its hash.
@@ -69,10 +82,11 @@ struct NewPassword {
     responses((status = 200, body = AccessChanged))
 ))]
 async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
-    app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash })).await
+    app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash, rights: None }))
+        .await
 }
 
-/// Deletes a user, and disconnects the user's clients at all nodes.
+/// Deletes a user with its rights, and disconnects the user's clients at all nodes.
 #[cfg_attr(feature = "openapi", utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
 ))]

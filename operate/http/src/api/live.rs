@@ -177,7 +177,7 @@ impl View {
             events.push(event("trace", &fitted(traced, shrink)));
         }
         events.extend(events.is_empty().then(|| event("ping", "{}")));
-        self.caller.is_valid(&self.app).then_some((events, self))
+        self.caller.credential.holds().then_some((events, self))
     }
 }
 

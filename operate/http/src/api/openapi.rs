@@ -48,7 +48,6 @@ fn add_role(access: Access, paths: &mut Paths) {
         Access::Open => "none".to_owned(),
         Access::Metrics => "metrics".to_owned(),
         Access::Role(role) => role.name(),
-        Access::Worker => Role::Operator.name(),
     };
     for operation in paths
         .paths

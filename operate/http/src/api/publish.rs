@@ -173,8 +173,10 @@ impl Published {
 const FREE_BYTES_MAX: usize = 64 << 10;
 
 /// Reads a body within the limits that all publishes share. Returns the bytes with their permits.
-async fn receive(app: &App, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
+async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
     let busy = || ApiError::busy("too many publishes are under way: try again later, or use /publish/bulk");
+    let own_turn = timeout(GRACE, app.publishes_of(&caller.actor.name).acquire_owned());
+    let own_turn = own_turn.await.ok().and_then(Result::ok).ok_or_else(busy)?;
     let turn =
         timeout(GRACE, Arc::clone(&app.publishes).acquire_owned()).await.ok().and_then(Result::ok).ok_or_else(busy)?;
     let bytes_max = app.allow_publish_bytes();
@@ -190,6 +192,7 @@ async fn receive(app: &App, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePe
             permits.push(Arc::clone(&app.bodies).try_acquire_many_owned(FREE_BYTES_MAX as u32).map_err(|_| busy())?);
         }
     }
+    permits.push(own_turn);
     Ok((bytes, permits))
 }
 
@@ -214,7 +217,7 @@ async fn send(
     if let Some(cluster) = app.console.node().cluster() {
         cluster.ready().await;
     }
-    let (bytes, permits) = receive(app, body).await?;
+    let (bytes, permits) = receive(app, caller, body).await?;
     let console = app.console.clone();
     let actor = caller.actor.clone();
     let begin = move || {

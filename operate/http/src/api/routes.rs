@@ -21,6 +21,7 @@ use crate::{
     app::App,
     guard::{self, Access},
     limits::{BODY_BYTES_MAX, OPEN_BODY_BYTES_MAX},
+    options::Role,
 };
 
 /// Returns the [`Route`] of a handler that has the attribute `utoipa::path`.
@@ -67,7 +68,7 @@ impl Routes {
             let handler = (route.handler)();
             let service = on(method, move |State(app): State<Arc<App>>, request: Request| handler(request, app));
             let bytes_max = match access {
-                Access::Role(_) => BODY_BYTES_MAX,
+                Access::Role(role) if role != Role::Worker => BODY_BYTES_MAX,
                 _ => OPEN_BODY_BYTES_MAX,
             };
             let guard = middleware::from_fn_with_state((Arc::clone(app), access), guard::route);

@@ -14,9 +14,10 @@ use tokio::time::timeout;
 
 use super::routes::{Routes, route};
 use crate::{
-    app::AppState,
+    app::{App, AppState},
     auth::{
         caller::{Caller, Proof, set_cookie},
+        commands,
         tokens::Holder,
     },
     error::ApiError,
@@ -53,7 +54,13 @@ fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn>
     Json(SignedIn { token, username: actor.name.to_string(), role, version: env!("CARGO_PKG_VERSION") })
 }
 
-/// Signs in a user of the broker who has a role in `[http]`.
+/// Returns the role of a user. Whoever may make sign-in links needs none to be an administrator.
+fn role_of(app: &App, user: &Actor) -> Option<Role> {
+    let configured = app.policy.read().users.get(&*user.name).copied();
+    configured.or_else(|| app.entrance.may_command(user, commands::HANDLER).then_some(Role::Administrator))
+}
+
+/// Signs in a user of the broker who may give all commands, or has a role in `[http]`.
 #[cfg_attr(feature = "openapi", utoipa::path(
     post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn))
 ))]
@@ -64,22 +71,22 @@ async fn login(
     Json(login): Json<Login>,
 ) -> Result<Response, ApiError> {
     let actor = Actor { name: login.username.into(), peer: peer.address };
-    // Read first, so that a change during the check ends this session too.
-    let version = app.entrance.password_version(&actor.name);
     let check = timeout(HEAD_TIME, app.entrance.check_password(&actor, &login.password));
-    let is_right =
+    let password =
         check.await.map_err(|_| ApiError::busy("too many wrong passwords from this address: try again later"))?;
-    let role = app.policy.read().users.get(&*actor.name).copied().filter(|_| is_right);
-    let role = role.ok_or_else(|| {
-        app.console.note_refusal(&actor, "sign-in over HTTP");
-        ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "BAD_USERNAME_OR_PWD",
-            "wrong name or password, or the user has no role in [http]",
-        )
-    })?;
+    let (password, role) =
+        password.filter(|_| app.entrance.admits(&actor)).zip(role_of(&app, &actor)).ok_or_else(|| {
+            app.console.note_refusal(&actor, "sign-in over HTTP");
+            ApiError::new(
+                StatusCode::UNAUTHORIZED,
+                "BAD_USERNAME_OR_PWD",
+                "wrong name or password, or the user has neither the rights `admin` nor a role in [http]",
+            )
+        })?;
     app.console.note_sign_in(&actor, "with a password");
-    let token = app.sessions.issue(Holder::User(Arc::clone(&actor.name), version));
+    let user = actor.clone();
+    let credential = password.and(app.credential(move |app| role_of(app, &user) == Some(role)));
+    let token = app.sessions.issue(Holder { name: Arc::clone(&actor.name), role, credential });
     Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
 }
 
@@ -111,11 +118,11 @@ pub(super) async fn by_link(
     headers: HeaderMap,
     link: Query<Link>,
 ) -> Response {
-    let Some(holder) = link.token.as_ref().filter(|_| method == Method::GET).and_then(|token| app.links.take(token))
-    else {
+    let holder = link.token.as_ref().filter(|_| method == Method::GET).and_then(|token| app.links.take(token));
+    let Some(holder) = holder.filter(|holder| holder.credential.holds()) else {
         return Redirect::to("./#/?link=used").into_response();
     };
     tracing::info!("A sign-in link was used from {}", peer.address);
-    app.console.note_sign_in(&Actor { name: "sign-in link".into(), peer: peer.address }, "with a link");
+    app.console.note_sign_in(&Actor { name: Arc::clone(&holder.name), peer: peer.address }, "with a link");
     (set_cookie(&app, &headers, &app.sessions.issue(holder)), Redirect::to("./")).into_response()
 }

@@ -6,7 +6,11 @@ use axum::{Extension, Json, body::Bytes, extract::Path, http::StatusCode};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::{
     ConsumeOptions, DEFAULT_GROUP, Delivery,
-    frontend::{Lease, WorkerAnswer, unix_ms_of},
+    frontend::{
+        Lease, WorkerAnswer,
+        name::{GROUP_OF_RULE, is_for_operators},
+        unix_ms_of,
+    },
     log::LogDelivery,
 };
 use primer_core::{
@@ -22,13 +26,13 @@ use crate::{
     app::{App, AppState},
     auth::caller::Caller,
     error::{Answer, ApiError, Done},
-    guard::Access,
     limits::{BODY_BYTES_MAX, PULL_WAIT, PULL_WAIT_MAX, ROWS_MAX},
+    options::Role,
 };
 
 pub(super) fn add(all: &mut Routes) {
     let answers = [route!(ack), route!(nack), route!(reject), route!(extend)];
-    all.add(Access::Worker, [route!(pull_messages), route!(pull_records)].into_iter().chain(answers));
+    all.add(Role::Worker, [route!(pull_messages), route!(pull_records)].into_iter().chain(answers));
 }
 
 #[derive(Deserialize)]
@@ -99,8 +103,12 @@ struct LeaseExtension {
 }
 
 impl PullRequest {
-    fn group(&self) -> &str {
-        self.group.as_deref().unwrap_or(DEFAULT_GROUP)
+    fn group(&self) -> Result<&str, ApiError> {
+        let group = self.group.as_deref().unwrap_or(DEFAULT_GROUP);
+        if group.starts_with(GROUP_OF_RULE) {
+            return Err(ApiError::bad("groups named rule.ID belong to rules: choose another `group`"));
+        }
+        Ok(group)
     }
 
     fn max(&self) -> Result<u32, ApiError> {
@@ -174,9 +182,12 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
         return Err(ApiError::bad("`topic` is for logs: a queue gives all its messages"));
     }
     let (wait, _place) = request.wait(&app)?;
+    if is_for_operators(&name) {
+        caller.require(Role::Operator)?;
+    }
     let messages_max = request.max()? as usize;
     let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
-    let group = queue.group(request.group()).map_err(ApiError::of_node)?;
+    let group = queue.group(request.group()?).map_err(ApiError::of_node)?;
     let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::of_node)?;
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
 }
@@ -193,7 +204,7 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     let log = log.filtered(request.topic.as_deref().unwrap_or("#")).map_err(ApiError::of_node)?;
     let lease = log.info().await.map_err(ApiError::of_node)?.definition.lease.or(Some(ConsumeOptions::LEASE));
     let options = ConsumeOptions { lease, ..ConsumeOptions::prefetch(request.max()?) };
-    let mut consumer = log.group(request.group()).consume_with(options).map_err(ApiError::of_node)?;
+    let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::of_node)?;
     // Records come from the head of the log, which even a pull that does not want to wait has to ask.
     let deliveries = timeout(wait.max(PULL_WAIT), consumer.next_batch()).await.unwrap_or_default();
     if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
@@ -218,8 +229,10 @@ fn lend(
     let mut data = Vec::new();
     let mut leases = Vec::new();
     let mut bytes = 0;
+    // The key may have been removed while the pull was waiting.
+    let is_valid = caller.credential.holds();
     for (message, mut lease) in pulled {
-        if bytes < BODY_BYTES_MAX {
+        if is_valid && bytes < BODY_BYTES_MAX {
             bytes += message.payload.len();
             data.push(message);
             leases.push(lease);

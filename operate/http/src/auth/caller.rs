@@ -1,6 +1,6 @@
 //! Authentication of a request.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 use axum::http::{
     HeaderMap, HeaderName, StatusCode,
@@ -8,7 +8,7 @@ use axum::http::{
     uri::Authority,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer_broker::console::Actor;
+use primer_broker::{access::Credential, console::Actor};
 
 use super::{
     keys,
@@ -22,18 +22,19 @@ pub(crate) struct Caller {
     pub(crate) actor: Actor,
     pub(crate) role: Role,
     pub(crate) proof: Proof,
+    /// Check for whatever outlasts the request, such as a stream.
+    pub(crate) credential: Credential,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum Proof {
     Cookie(String),
     Bearer(String),
-    /// Digest of the secret.
-    Key(String),
+    Key,
 }
 
 impl Caller {
-    pub(crate) async fn of(app: &App, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
+    pub(crate) async fn of(app: &Arc<App>, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, Proof::Cookie));
         let (caller, code, message) = match given {
@@ -69,33 +70,17 @@ impl Caller {
         self.role.includes(Role::Operator)
     }
 
-    /// Returns true while the credentials hold, with the same role.
-    pub(crate) fn is_valid(&self, app: &App) -> bool {
-        Some(self.role)
-            == match &self.proof {
-                Proof::Cookie(token) | Proof::Bearer(token) => {
-                    Self::of_token(app, token, self.actor.peer, Proof::Bearer).map(|now| now.role)
-                }
-                Proof::Key(known) => keys::find(app.console.node(), &app.policy.read().keys, &self.actor.name)
-                    .filter(|key| key.sha256 == *known)
-                    .map(|key| key.role),
-            }
+    fn of_token(app: &Arc<App>, token: &str, peer: SocketAddr, proof: fn(String) -> Proof) -> Option<Self> {
+        let Holder { name, role, credential } = app.sessions.touch(token)?;
+        let actor = Actor { name, peer };
+        let holder = actor.clone();
+        let session = token.to_owned();
+        let credential = credential
+            .and(app.credential(move |app| app.sessions.touch(&session).is_some() && app.entrance.admits(&holder)));
+        credential.holds().then(|| Self { actor, role, proof: proof(token.to_owned()), credential })
     }
 
-    fn of_token(app: &App, token: &str, peer: SocketAddr, proof: fn(String) -> Proof) -> Option<Self> {
-        let proof = proof(token.to_owned());
-        match app.sessions.touch(token)? {
-            Holder::Link(role) => Some(Self { actor: Actor { name: "sign-in link".into(), peer }, role, proof }),
-            Holder::User(name, version) if version != app.entrance.password_version(&name) => None,
-            Holder::User(name, _) => {
-                let role = *app.policy.read().users.get(&*name)?;
-                Some(Self { actor: Actor { name, peer }, role, proof })
-                    .filter(|caller| app.entrance.knows_user(&caller.actor))
-            }
-        }
-    }
-
-    async fn of_key(app: &App, pair: &str, peer: SocketAddr, is_browser: bool) -> Option<Self> {
+    async fn of_key(app: &Arc<App>, pair: &str, peer: SocketAddr, is_browser: bool) -> Option<Self> {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
         let actor = Actor { name: name.into(), peer };
@@ -115,7 +100,13 @@ impl Caller {
         if key.is_from_file {
             app.entrance.throttle(&actor, secret, is_right).await;
         }
-        is_right.then_some(Self { actor, role: key.role, proof: Proof::Key(key.sha256) })
+        let role = key.role;
+        let holder = actor.clone();
+        let credential = app.credential(move |app| {
+            let present = keys::find(app.console.node(), &app.policy.read().keys, &holder.name);
+            present.as_ref() == Some(&key) && app.entrance.admits(&holder)
+        });
+        (is_right && credential.holds()).then_some(Self { actor, role, proof: Proof::Key, credential })
     }
 }
 

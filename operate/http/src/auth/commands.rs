@@ -12,8 +12,8 @@ pub(crate) const HANDLER: &str = "http";
 
 primer::commands! {
     handler HANDLER;
-    Privileged "createLink": CreateLink => Link;
-    Privileged "createKey": CreateKey => CreatedKey;
+    Changes "createLink": CreateLink => Link;
+    Changes "createKey": CreateKey => CreatedKey;
     Changes "deleteKey": DeleteKey => DeletedKey;
     Reads "listKeys": ListKeys => Keys;
 }
@@ -87,11 +87,11 @@ pub struct Keys {
 }
 
 pub(crate) fn router(app: Weak<App>) -> Router<Arc<App>> {
-    Router::new(move || app.upgrade()).on(create_link).on(create_key).on(delete_key).on(list_keys)
+    Router::new(move || app.upgrade()).on_call(create_link).on(create_key).on(delete_key).on(list_keys)
 }
 
-async fn create_link(app: Arc<App>, request: CreateLink) -> Result<Link, CommandError> {
-    Ok(Link { link: app.sign_in_link(request.role) })
+async fn create_link(app: Arc<App>, request: CreateLink, call: frontend::Call) -> Result<Link, CommandError> {
+    Ok(Link { link: app.sign_in_link(request.role, call.caller) })
 }
 
 async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Result<CreatedKey, CommandError> {

@@ -10,7 +10,7 @@ use crate::options::Role;
 
 pub(crate) const TABLE: &str = "api_keys";
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) role: Role,
     pub(crate) sha256: String,

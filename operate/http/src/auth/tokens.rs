@@ -8,15 +8,19 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
+use primer_broker::access::Credential;
 use sha2::{Digest, Sha256};
 
 use crate::{limits::TOKENS_MAX, options::Role};
 
+/// Owner of a link or of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Holder {
-    Link(Role),
-    /// Name of a user, and the version of the password with which the user has signed in.
-    User(Arc<str>, Option<String>),
+pub(crate) struct Holder {
+    /// User who has signed in, or who has made the link.
+    pub(crate) name: Arc<str>,
+    pub(crate) role: Role,
+    /// Login with which the token ends.
+    pub(crate) credential: Credential,
 }
 
 #[derive(Debug)]
@@ -47,8 +51,9 @@ impl Tokens {
         token
     }
 
-    pub(crate) fn retain_users(&self, stays: impl Fn(&str) -> bool) {
-        self.all.lock().retain(|_, (holder, _)| !matches!(holder, Holder::User(name, _) if !stays(name)));
+    /// Ends the tokens whose credentials have ended, so that they stay void when a ban is lifted or a role comes back.
+    pub(crate) fn end_revoked(&self) {
+        self.all.lock().retain(|_, (holder, _)| holder.credential.holds());
     }
 
     /// Returns the holder of a valid token, and prolongs the token.
@@ -81,18 +86,22 @@ pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
 mod tests {
     use super::*;
 
+    fn holder(name: &str) -> Holder {
+        Holder { name: name.into(), role: Role::Viewer, credential: Credential::default() }
+    }
+
     #[test]
     fn a_token_ends_with_its_life() {
         let tokens = Tokens::new(Duration::ZERO);
-        let token = tokens.issue(Holder::Link(Role::Viewer));
+        let token = tokens.issue(holder("link"));
         assert_eq!((tokens.touch(&token), tokens.take(&token)), (None, None));
     }
 
     #[test]
     fn a_script_that_signs_in_for_each_request_displaces_only_itself() {
         let tokens = Tokens::new(Duration::MAX);
-        let [alice, first] = ["alice", "script"].map(|name| tokens.issue(Holder::User(name.into(), None)));
-        (0..2 * TOKENS_MAX).for_each(|_| drop(tokens.issue(Holder::User("script".into(), None))));
+        let [alice, first] = ["alice", "script"].map(|name| tokens.issue(holder(name)));
+        (0..2 * TOKENS_MAX).for_each(|_| drop(tokens.issue(holder("script"))));
         assert!(tokens.touch(&alice).is_some() && tokens.touch(&first).is_none());
         assert_eq!(tokens.all.lock().len(), TOKENS_MAX + 1);
     }

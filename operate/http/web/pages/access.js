@@ -1,10 +1,9 @@
 // Users and ACL rules of MQTT clients, for all nodes at once.
 
 import { request, url, useGet } from '../api.js';
-import { count } from '../format.js';
 import { may } from '../live.js';
 import {
-  action, asCommand, choice, code, field, form, heading, html, incidents, pending, table, trouble,
+  action, asCommand, choice, code, field, form, go, heading, html, incidents, pending, place, table, trouble,
 } from '../ui.js';
 
 const ADMIN = 'administrator';
@@ -30,23 +29,26 @@ function requirement(name, isOn, label, question) {
   return action(ADMIN, label, work, question);
 }
 
-const inFiles = (number) => number > 0 && html`<p class="muted">The files of this node have ${count(number)} more.</p>`;
+const fromFile = (file) => html`
+  <p class="muted">This node takes them from ${code(file)}, until you run ${code('primer acl import')}.</p>`;
 
 /** @param {{accounts: Accounts}} properties */
 function Users({ accounts }) {
   const { users, admits_anonymous, requires_login } = accounts;
   const remove = (name) => {
     const work = () => request('delete', '/access/users/{name}', { name }).then(remarks);
-    return action(ADMIN, 'Delete', work, `Delete ${name}, and disconnect its clients?`);
+    return action(ADMIN, 'Delete', work, `Delete ${name} with its rules, and disconnect its clients?`);
   };
-  const save = ({ name, password }) => {
-    if (!users.includes(name)) return request('post', '/access/users', {}, { name, password }).then(remarks);
+  const save = ({ name, password, rights }) => {
+    const user = { name, password, rights: rights === 'none' ? undefined : rights };
+    if (!users.includes(name)) return request('post', '/access/users', {}, user).then(remarks);
     const change = () => request('put', '/access/users/{name}', { name }, { password }).then(remarks);
     return confirm(`Change the password of ${name}?`) && change();
   };
   const fields = [
     field('User name', 'name', { required: true }),
     field('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
+    choice('Rights of a new user', 'rights', ['none', 'sensor', 'viewer', 'device', 'app', 'admin']),
   ];
   const state = admits_anonymous
     ? trouble('warning', 'Clients connect without a login.')
@@ -59,8 +61,7 @@ function Users({ accounts }) {
       ${requires_login && requirement('login', true, 'Stop requiring a login', 'Admit clients without a login?')}
     </div>
     ${table(users, [['User', (name) => name], ['', remove, 'right']], { key: (name) => name, empty: 'No users yet.' })}
-    ${inFiles(accounts.users_in_files)}
-    ${form('Save user', save, fields)}`;
+    ${accounts.users_file ? fromFile(accounts.users_file) : form('Save user', save, fields)}`;
 }
 
 /** @param {{accounts: Accounts}} properties */
@@ -93,8 +94,26 @@ function AclRules({ accounts }) {
       ['Topic', (rule) => code(rule.topic)],
       ['', remove, 'right'],
     ], { key: (rule) => JSON.stringify(rule), empty: 'No rules yet.' })}
-    ${inFiles(accounts.rules_in_files)}
-    ${form('Add rule', add, fields)}`;
+    ${accounts.rules_file ? fromFile(accounts.rules_file) : form('Add rule', add, fields)}`;
+}
+
+/** Shows what somebody may really do, as the broker decides it. */
+function Rights() {
+  const { user, topic, check } = place().query;
+  const { data, error } = useGet('/access/rights', { user: user || undefined, topic: topic || undefined }, !!check);
+  const fields = [
+    field('User or device', 'user', { placeholder: 'empty for no login' }),
+    field('Topic to try', 'topic', { placeholder: 'optional' }),
+  ];
+  const decision = ({ access, is_allowed, reason }) => html`
+    <p>${trouble(is_allowed ? 'fine' : 'warning', `${access} ${topic} ${is_allowed ? 'allowed' : 'denied'}: ${reason}`)}</p>`;
+  const answer = data && html`
+    <p>${data.summary.join(' ')}</p>
+    ${topic ? data.decisions.map(decision) : html`<ul>${data.rules.map((rule) => html`<li>${rule}</li>`)}</ul>`}`;
+  return html`
+    <h2>What may somebody do?</h2>
+    ${form('Check', (asked) => void go({ ...asked, check: '1' }), fields)}
+    ${check && (answer ?? pending(error))}`;
 }
 
 export function Access() {
@@ -104,6 +123,8 @@ export function Access() {
   if (!data) return html`<h1>Access</h1>${pending(error)}`;
   return html`
     ${heading('Access', 'Who may connect over MQTT, and which topics they may use. A change holds at all nodes.')}
+    ${data.exceptions.map((text) => html`<p>${trouble('warning', text)}</p>`)}
+    <section class="panel"><${Rights} /></section>
     <div class="columns">
       <section class="panel"><${Users} accounts=${data} /></section>
       <section class="panel"><${AclRules} accounts=${data} /></section>

@@ -58,7 +58,7 @@ function Keys() {
     const { name, secret } = await request('post', '/keys', {}, values);
     return `Shown only now: \`${name}:${secret}\`${frame().store ? '' : ' The key ends with the broker: no --data.'}`;
   }
-  const roles = choice('Role', 'role', ['viewer', 'operator', ADMIN, 'publisher']);
+  const roles = choice('Role', 'role', ['viewer', 'operator', ADMIN, 'publisher', 'worker']);
   return html`
     <h2>API keys</h2>
     ${table(useGet('/keys').data, [

@@ -123,7 +123,11 @@ impl<'a> FilterAddress<'a> {
         let is_explicit = address.len() < filter.len();
         let form =
             DeliveryForm { address, suffix: None, is_explicit, keeps_topic: dialect == Dialect::Emqx && !is_explicit };
+        let is_of_rule = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
         let parsed = match Address::of(address) {
+            Address::Log(_) | Address::Queue(_) if is_of_rule => {
+                Err("groups named rule.ID belong to rules: choose another name")
+            }
             Address::Log(_) => log(form, group),
             Address::Queue(_) => queue(form, group),
             _ if filter.starts_with(ACK) => Err("$ack/+/ stands before $queue/NAME, $dead/NAME or $log/NAME"),
@@ -191,6 +195,9 @@ fn queue<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAdd
         "a queue is $queue/NAME or $queue/NAME/#, and its name has no wildcard. To share the topics of a filter, \
          subscribe to $share/GROUP/FILTER, or set mqtt.emqx_queues"
     })?;
+    if name::is_for_operators(name) && !name.starts_with(DEAD) {
+        return Err("bridge/NAME and rules/ID are the broker's own queues: see `primer queue browse` and `move`");
+    }
     Ok(FilterAddress::Queue { name, group: group.unwrap_or(DEFAULT_GROUP), may_be_shared: shorthand.is_some(), form })
 }
 

@@ -23,6 +23,15 @@ pub const DELAYED: &str = "$delayed";
 /// Prefix of the queues in which a node keeps records while their log is out of reach.
 pub const OUTBOX: &str = "$outbox/";
 
+/// Prefix of the outboxes of bridges.
+pub const OF_BRIDGES: &str = "bridge/";
+
+/// Prefix of the queues in which messages wait for a rule.
+pub const OF_RULES: &str = "rules/";
+
+/// Prefix of the groups in which rules consume from other queues and from logs. No client can join such a group.
+pub const GROUP_OF_RULE: &str = "rule.";
+
 /// Name of the group for consumers that name none.
 pub const DEFAULT_GROUP: &str = "default";
 
@@ -134,6 +143,14 @@ pub fn closest<'p>(patterns: impl Iterator<Item = &'p str>, name: &str) -> Optio
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
     name == DELAYED || name.starts_with(OUTBOX)
+}
+
+/// Returns true for the outbox of a bridge, the queue of a rule, and their dead letters. These have the messages of all
+/// users, so only operators reach them.
+#[must_use]
+pub fn is_for_operators(name: &str) -> bool {
+    let plain = name.strip_prefix(DEAD).unwrap_or(name);
+    plain.starts_with(OF_BRIDGES) || plain.starts_with(OF_RULES)
 }
 
 #[cfg(test)]

@@ -390,6 +390,12 @@ pub struct Progress {
     /// acknowledged it provisionally.
     #[prost(uint64, tag = "8")]
     pub replays_below: u64,
+    /// Party of the consumer for which the group was created.
+    #[prost(uint32, tag = "9")]
+    pub creator: u32,
+    /// Offset at which that consumer began; `None` once an operator has set the position.
+    #[prost(uint64, optional, tag = "10")]
+    pub first: Option<u64>,
 }
 
 /// Deliveries of one record to a group.

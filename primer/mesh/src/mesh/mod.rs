@@ -427,10 +427,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// [`LOST_MS`]. A client that publishes earlier would not reach all subscribers.
     #[must_use]
     pub fn is_ready(&self, now_ms: u64) -> bool {
-        let has_met_all =
-            self.seeds.iter().all(Option::is_some) && self.peers.values().all(|peer| peer.incarnation.has_told);
         let is_alone = self.peers.is_empty() && !self.seeds.is_empty();
-        now_ms >= self.started_ms + LOST_MS || (has_met_all && !is_alone)
+        now_ms >= self.started_ms + LOST_MS || (self.has_met_all() && !is_alone)
+    }
+
+    /// Returns true once a node has answered at each configured address, and each other node has sent all its rows.
+    #[must_use]
+    pub fn has_met_all(&self) -> bool {
+        self.seeds.iter().all(Option::is_some) && self.peers.values().all(|peer| peer.incarnation.has_told)
     }
 
     /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.

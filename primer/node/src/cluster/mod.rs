@@ -8,7 +8,6 @@ pub(crate) mod calls;
 mod channels;
 mod confirmation;
 mod driver;
-mod first_contact;
 pub(crate) mod host;
 mod link;
 pub(crate) mod saved_rows;
@@ -28,18 +27,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use primer_mesh::{
-    endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
-    id::Origin,
-};
-use tokio::sync::Notify;
-
-use self::{
-    host::{Departure, Host},
-    view::SharedView,
-};
-use crate::{clock::Clock, watched::Watched};
-
+pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::{Answer, Request},
     delivery,
@@ -59,6 +47,11 @@ pub use primer_mesh::{
     routes::{Audience, Interest, Reach},
     wall_clock::Skew,
 };
+use primer_mesh::{
+    endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
+    id::Origin,
+};
+use tokio::sync::Notify;
 
 #[cfg(feature = "cluster")]
 pub(crate) use self::driver::ACCEPT_PAUSE;
@@ -69,7 +62,11 @@ pub use self::{
     shares::LinkShare,
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
-pub(crate) use primer_mesh::channel::Encoded;
+use self::{
+    host::{Departure, Host},
+    view::SharedView,
+};
+use crate::{clock::Clock, watched::Watched};
 
 /// Nodes that get a message.
 pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;
@@ -127,7 +124,6 @@ struct Shared {
     busy_bytes: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
-    first_contact: first_contact::FirstContact,
     /// True once the node has stopped or has left the cluster.
     has_ended: AtomicBool,
     ended: Notify,
@@ -285,7 +281,9 @@ impl Cluster {
         self.is_ready() && !self.membership().is_waking(now_ms)
     }
 
-    pub(crate) fn is_first(&self) -> bool {
+    /// Returns true if the cluster has begun with this node.
+    #[must_use]
+    pub fn is_first(&self) -> bool {
         self.0.is_first
     }
 
@@ -358,6 +356,18 @@ impl Cluster {
         self.0.endpoint.lock().peers(self.0.now_ms())
     }
 
+    /// Returns true once a node has answered at each seed, and each other node has sent all its rows.
+    #[must_use]
+    pub fn has_met_all(&self) -> bool {
+        self.0.endpoint.lock().mesh.has_met_all()
+    }
+
+    /// Returns true if any other node has sent all its rows.
+    #[must_use]
+    pub fn has_rows_of_a_peer(&self) -> bool {
+        self.0.endpoint.lock().mesh.has_rows_of_a_peer()
+    }
+
     /// Returns the nodes of the cluster without the programs, which have no sessions and no bridges.
     #[must_use]
     pub fn brokers(&self) -> Vec<Peer> {
@@ -415,7 +425,6 @@ impl Shared {
             busy_bytes: AtomicU64::new(0),
             is_ready: AtomicBool::new(false),
             became_ready: Notify::new(),
-            first_contact: Default::default(),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
             is_removed: Watched::default(),
@@ -470,7 +479,6 @@ impl Shared {
         // Under the lock, because the outputs may promise another node that publishers here reach its subscribers.
         self.has_routes.store(endpoint.mesh.has_routes(), Ordering::Release);
         let is_ready = !self.is_ready.load(Ordering::Relaxed) && endpoint.is_ready(mesh_ms);
-        let _applying = self.first_contact.end_if(|| endpoint.mesh.has_rows_of_a_peer());
         drop(endpoint);
         if is_ready {
             self.is_ready.store(true, Ordering::Release);

@@ -24,9 +24,6 @@ pub enum Effect {
     Reads,
     /// The command changes something. The audit trail records it.
     Changes,
-    /// Like `Changes`, for a command that can give access to the messages of the whole cluster. A node that has never
-    /// reached its cluster does not know who may give such a command, and refuses it.
-    Privileged,
 }
 
 /// Answer of a command that has nothing to tell.

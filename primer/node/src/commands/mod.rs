@@ -5,17 +5,11 @@ mod changes;
 mod command;
 mod error;
 mod macros;
-mod new_node;
 pub(crate) mod page;
 pub(crate) mod request;
 mod router;
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    pin::Pin,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 
 use parking_lot::RwLock;
 use serde_json::{Map, Value};
@@ -25,7 +19,6 @@ pub use self::{
     changes::DefinitionChanges,
     command::{Command, Effect, Empty},
     error::{CommandError, ErrorCode},
-    new_node::AtNewNode,
     page::within,
     request::{execute, refuse},
     router::{Call, Caller, Router, read_request},
@@ -58,8 +51,6 @@ pub trait Commands: Send + Sync + std::fmt::Debug {
 #[derive(Debug, Default)]
 pub(crate) struct CommandHandlers {
     by_name: RwLock<BTreeMap<Box<str>, Arc<dyn Commands>>>,
-    /// True if privileged commands are refused until the node has reached its cluster.
-    pub(crate) awaits_cluster: AtomicBool,
 }
 
 impl CommandHandlers {

@@ -76,7 +76,10 @@ pub async fn execute(
     };
     let mut answers = Vec::with_capacity(requests.len());
     for Request { name, correlation, fields } in requests {
+        // A login can end in the middle of a request, whose later commands could otherwise make a new one.
+        let is_revoked = caller.as_ref().is_some_and(|caller| !caller.is_authorized());
         let done = match fields {
+            Ok(_) if is_revoked => Err("the login has ended, or may no longer give commands".into()),
             Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".into()),
             Ok(fields) => commands.carry_out(&name, fields, Call { caller: caller.clone(), room }).await,
             Err(why) => Err(why.into()),

@@ -14,12 +14,18 @@ use super::{
 pub trait Caller: Send + Sync + fmt::Debug {
     /// Returns true if the client may read messages of this topic.
     fn may_read(&self, topic: &str) -> bool;
+
+    /// Returns the user name that the client has proven, if any.
+    fn user(&self) -> Option<&str>;
+
+    /// Returns true if the client could still give the command. Whatever a command opens for its caller ends otherwise.
+    fn is_authorized(&self) -> bool;
 }
 
 /// Circumstances of one call of a command.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// Rights of the client; `None` for a caller that may read all topics.
+    /// Rights of the client; `None` for the program itself, which may do everything.
     pub caller: Option<Arc<dyn Caller>>,
     /// Number of bytes that the answer should take at most.
     pub room: usize,

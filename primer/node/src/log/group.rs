@@ -13,12 +13,13 @@ use futures_core::Stream;
 use primer_core::{
     address::Start,
     queue::{GroupOptions, Mode, Order, name},
+    shares::{PartyId, has_share_of},
 };
 use primer_mesh::log::{
     GROUP,
     dispatching::group_key,
-    limits::WINDOW_RECORDS_MAX,
-    query::{Answer, Pull, Query},
+    limits::{GROUPS_MAX, WINDOW_RECORDS_MAX},
+    query::{Answer, GroupStatus, Pull, Query},
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -103,7 +104,7 @@ impl LogGroup {
     /// # Errors
     /// Fails as [`consume`](Self::consume) does.
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<LogConsumer, LogError> {
-        self.check()?;
+        self.check(options.party)?;
         let prefetch = options.prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
         let member = Arc::new(Member {
             group: self.clone(),
@@ -140,11 +141,12 @@ impl LogGroup {
     /// # Errors
     /// Fails if the log is shorter, is out of reach, or has too many groups.
     pub async fn reset(&self, start: Start) -> Result<u64, LogError> {
-        self.check()?;
+        self.check(PartyId::NOBODY)?;
         let log = self.logs.find(&self.log).await?;
         let old = self.progress(&log).await?.filter(|_| self.options.is_none());
         let mut new = self.first_progress(&log, Start::Offset(self.logs.resolve_within(&log, start).await?)).await?;
         old.into_iter().for_each(|old| (new.is_at_most_once, new.is_by_key) = (old.is_at_most_once, old.is_by_key));
+        self.make_room(&log, PartyId::NOBODY).await?;
         self.logs.put(&log, Entry::of(self.entry_key(), &new), None).await.map(|_| new.next)
     }
 
@@ -158,19 +160,30 @@ impl LogGroup {
         self.logs.put(&log, Entry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
     }
 
-    fn check(&self) -> Result<(), LogError> {
+    fn check(&self, party: PartyId) -> Result<(), LogError> {
         name::check_group(&self.name).map_err(|why| DefinitionError { field: "group", why: why.to_string() })?;
         if self.start == Start::Last {
             return Err(LogError::NoOffset);
         }
         let is_full = |log: Arc<SharedLog>| {
             let state = log.state.lock();
-            state.is_member
-                && state.groups.len() >= primer_mesh::log::limits::GROUPS_MAX
-                && !state.groups.contains_key(&self.key())
+            let is_new = state.is_member && !state.groups.contains_key(&self.key());
+            is_new && to_replace(&state.status().groups, party).is_err()
         };
         let log = self.logs.catalog.borrow().named(&self.log);
         if log.is_some_and(is_full) { Err(LogError::TooMany("groups")) } else { Ok(()) }
+    }
+
+    /// Removes an abandoned group if this one is new, and needs its place.
+    async fn make_room(&self, log: &SharedLog, party: PartyId) -> Result<(), LogError> {
+        let groups = self.logs.status(log).await?.groups;
+        if groups.iter().any(|group| group.name == self.key()) {
+            return Ok(());
+        }
+        let Some(abandoned) = to_replace(&groups, party)? else { return Ok(()) };
+        tracing::info!("The group {:?} of the log {:?} ends: it was never used", abandoned.name, self.log);
+        let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
+        self.logs.put(log, removal, Some(abandoned.progress.clone())).await.map(drop)
     }
 
     /// Returns the name and the filter in one text, by which the log knows the group.
@@ -198,6 +211,27 @@ impl LogGroup {
     }
 }
 
+/// Returns the group that makes way for a new group of `party`; `None` if there is room.
+///
+/// As in a queue, that is a group without consumers that has never acknowledged a record. A party that has its share of
+/// the groups can only replace its own.
+fn to_replace(groups: &[GroupStatus], party: PartyId) -> Result<Option<&GroupStatus>, LogError> {
+    let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
+    let creator = |group: &GroupStatus| PartyId::from_bits(progress(group).creator);
+    let has_share = has_share_of(party, GROUPS_MAX, groups.iter().map(creator));
+    if groups.len() < GROUPS_MAX && !has_share {
+        return Ok(None);
+    }
+    let is_abandoned = |group: &&GroupStatus| {
+        let Progress { first, next, pending, .. } = progress(group);
+        // A rule has no consumer for a moment when the head changes.
+        let is_in_use = group.consumers > 0 || group.name.starts_with(name::GROUP_OF_RULE);
+        !is_in_use && first.is_some_and(|first| next <= first + pending.len() as u64)
+    };
+    let found = groups.iter().filter(is_abandoned).find(|group| !has_share || creator(group) == party);
+    found.map(Some).ok_or(LogError::TooMany("groups"))
+}
+
 impl Member {
     /// Creates the group if needed. Waits while the log is out of reach, unless the consumer can begin provisionally.
     /// The result then has the first progress of the group, which is not created yet.
@@ -213,7 +247,10 @@ impl Member {
                 if is_known_here && self.is_provisional(&log) || group.progress(&log).await?.is_some() {
                     return Ok((log, None));
                 }
-                let first = group.first_progress(&log, start).await?;
+                let mut first = group.first_progress(&log, start).await?;
+                first.creator = self.options.party.to_bits();
+                first.first = Some(first.next);
+                group.make_room(&log, self.options.party).await?;
                 match logs.create_group(&log, &group.key(), &first).await {
                     Err(LogError::Blocked) if self.is_provisional(&log) => Ok((log, Some(first))),
                     created => created.map(|()| (log, None)),

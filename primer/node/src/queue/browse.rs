@@ -14,8 +14,7 @@ use primer_core::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::at_leader::AtLeader;
-use super::{Envelope, Queue, item::Shared, reading::read};
+use super::{Envelope, Queue, at_leader::AtLeader, item::Shared, reading::read};
 use crate::journal::Want;
 
 /// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
@@ -117,6 +116,9 @@ const LOOKS_MAX: usize = 10_000;
 /// Maximum number of messages that are read at a time.
 const BATCH_MAX: usize = 256;
 
+/// Bytes of messages after which a page ends, and that are read from the disk at a time.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
 /// Longest time that one page waits for the disk.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -152,18 +154,23 @@ impl Queue {
         // Without conditions, one message behind the page tells whether the queue goes on.
         let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
         let mut looks = 0;
+        let mut page_bytes = 0;
         while let Some(from) = at
             && looks < LOOKS_MAX
             && page.messages.len() < messages_max
+            && page_bytes < PAGE_BYTES_MAX
         {
             let wanted = batch.min(LOOKS_MAX - looks);
-            let peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
+            let mut peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
+            let found = peeked.len();
+            peeked.truncate(readable_at_once(&peeked));
+            let is_at_end = found < wanted && peeked.len() == found;
             looks += peeked.len();
             let next = |position: Position| match is_backward {
                 true => position.0.checked_sub(1).map(Position),
                 false => position.0.checked_add(1).map(Position),
             };
-            at = if peeked.len() < wanted { None } else { peeked.last().and_then(|last| next(last.position)) };
+            at = if is_at_end { None } else { peeked.last().and_then(|last| next(last.position)) };
             let total = peeked.len();
             let envelopes = self.read_all(peeked).await;
             for (index, (position, standing, envelope)) in envelopes.into_iter().enumerate() {
@@ -174,6 +181,7 @@ impl Queue {
                 if !browse.wants(&envelope) {
                     continue;
                 }
+                page_bytes += envelope.payload().len();
                 page.messages.push(Seen { envelope, standing });
                 if page.messages.len() == messages_max {
                     if index + 1 < total {
@@ -236,6 +244,18 @@ impl Queue {
         }
         all
     }
+}
+
+/// Returns the number of messages at the front that one read from the disk may bring; at least one.
+fn readable_at_once(peeked: &[Peeked<Shared>]) -> usize {
+    let mut bytes = 0;
+    let fills_page = |one: &Peeked<Shared>| {
+        if let Left::Stub(stub) = &one.left {
+            bytes += stub.len as usize;
+        }
+        bytes >= PAGE_BYTES_MAX
+    };
+    peeked.iter().position(fills_page).map_or(peeked.len(), |last| last + 1)
 }
 
 impl Browse {

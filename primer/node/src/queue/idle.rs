@@ -1,7 +1,11 @@
 //! Removal of groups without consumers. Otherwise a group that was used once would keep all messages forever, and
 //! enough such groups would block new ones.
 
-use primer_core::queue::Idle;
+use primer_core::{
+    limits::GROUPS_MAX,
+    queue::Idle,
+    shares::{PartyId, has_share_of},
+};
 
 use super::{record, shared_queue::QueueState};
 use crate::{clock::millis, inner::Inner, journal::Change};
@@ -12,13 +16,22 @@ const NOTED_MS: u64 = 600_000;
 
 impl QueueState {
     /// Makes room for another group by removing the group that has been idle for the longest time among those that
-    /// never acknowledged a message. Returns `None` if there is none.
-    pub(super) fn remove_unused_group(&mut self, queue: &str, steady_ms: u64) -> Option<()> {
+    /// never acknowledged a message. With `of`, only the groups of that party count. Returns `None` if there is none.
+    pub(super) fn remove_unused_group(&mut self, queue: &str, steady_ms: u64, of: Option<PartyId>) -> Option<()> {
         self.definition.group_expiry?; // idle groups are never removed
         let unused = self.machine.idle_groups(steady_ms).filter(|idle| !idle.has_worked);
-        let oldest = unused.min_by_key(|idle| idle.since_ms)?;
+        let is_eligible = |idle: &Idle| of.is_none_or(|party| self.group_creators.get(&idle.group) == Some(&party));
+        let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since_ms)?;
         self.end_idle_group(queue, oldest, steady_ms);
         Some(())
+    }
+
+    /// Returns true if a party has created its share of the groups.
+    pub(super) fn has_share_of_groups(&mut self, party: PartyId) -> bool {
+        self.group_creators.retain(|group, _| self.machine.groups().any(|(known, ..)| known == *group));
+        let creators =
+            self.machine.groups().map(|(group, ..)| self.group_creators.get(&group).copied().unwrap_or_default());
+        has_share_of(party, GROUPS_MAX, creators)
     }
 
     fn end_idle_group(&mut self, queue: &str, idle: Idle, steady_ms: u64) {

@@ -27,22 +27,14 @@ pub(crate) mod timers;
 
 use std::{sync::Arc, time::SystemTime};
 
+pub use primer_core::queue::name::DEFAULT_GROUP;
 use primer_core::{
     address::queue_topic,
     queue::{Counts, GroupFigures, GroupOptions},
+    shares::PartyId,
 };
 
 use self::at_leader::AtLeader;
-use crate::{
-    cluster::{Confirmation, NodeId},
-    definition::{Definition, DefinitionError},
-    node::Node,
-};
-
-pub use primer_core::queue::name::DEFAULT_GROUP;
-
-pub(crate) use self::{consumer::QueueLease, dead_letter::REASON_BYTES_MAX};
-
 pub use self::{
     browse::{Browse, BrowseFrom, Page, Seen},
     consumer::{Consumer, Delivery, LeaseOver, Settled},
@@ -58,13 +50,19 @@ pub use self::{
     restore::FoundQueues,
 };
 pub(crate) use self::{
-    dead_letter::{PendingDeadLetters, with_reason},
+    consumer::QueueLease,
+    dead_letter::{PendingDeadLetters, REASON_BYTES_MAX, with_reason},
     effects::PushInDraft,
     item::PushOptions,
     push::Underway,
     registry::{Registry, check_definition},
     shared_queue::{QueueKey, SharedQueue},
     timers::{Timers, run},
+};
+use crate::{
+    cluster::{Confirmation, NodeId},
+    definition::{Definition, DefinitionError},
+    node::Node,
 };
 
 /// A message queue of a node. Cheap to clone; all clones refer to the same queue.
@@ -218,7 +216,15 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group(&self, name: &str) -> Result<Group, QueueError> {
-        self.join(name, None, false)
+        self.group_for(name, PartyId::NOBODY)
+    }
+
+    /// Like [`group`](Self::group), for a frontend whose user may create only a share of the groups.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid, or if the queue or the party has too many groups.
+    pub fn group_for(&self, name: &str, party: PartyId) -> Result<Group, QueueError> {
+        self.join(name, None, false, party)
     }
 
     /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
@@ -228,13 +234,21 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group_with(&self, name: &str, options: GroupOptions, from_now: bool) -> Result<Group, QueueError> {
-        self.join(name, Some(options), from_now)
+        self.join(name, Some(options), from_now, PartyId::NOBODY)
     }
 
-    fn join(&self, name: &str, options: Option<GroupOptions>, from_now: bool) -> Result<Group, QueueError> {
+    fn join(
+        &self,
+        name: &str,
+        options: Option<GroupOptions>,
+        from_now: bool,
+        party: PartyId,
+    ) -> Result<Group, QueueError> {
         primer_core::queue::name::check_group(name).map_err(|why| QueueError::Name { name: name.to_owned(), why })?;
-        let group =
-            self.shared_queue.group(&self.node.inner, name, options, from_now).ok_or(QueueError::TooManyGroups)?;
+        let group = self
+            .shared_queue
+            .group(&self.node.inner, name, options, from_now, party)
+            .ok_or(QueueError::TooManyGroups)?;
         Ok(Group::new(self.node.clone(), Arc::clone(&self.shared_queue), group, name))
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer_core::queue::Credit;
+use primer_core::{queue::Credit, shares::PartyId};
 
 use crate::{clock::millis, definition::GroupDefinition};
 
@@ -35,6 +35,8 @@ pub struct ConsumeOptions {
     /// True if, in a cluster, only the exclusive consumers of one node get the messages of the group. Those at other
     /// nodes stand by, and take over when that node is lost. Each side of a network partition has an active node.
     pub is_exclusive: bool,
+    /// User in whose share a group counts that is created for the consumer. For frontends.
+    pub party: PartyId,
 }
 
 impl ConsumeOptions {
@@ -44,7 +46,14 @@ impl ConsumeOptions {
     /// Returns options for `prefetch` messages at a time, with the queue's lease.
     #[must_use]
     pub const fn prefetch(prefetch: u32) -> Self {
-        Self { prefetch, is_adaptive: false, lease: None, keeps_leases: false, is_exclusive: false }
+        Self {
+            prefetch,
+            is_adaptive: false,
+            lease: None,
+            keeps_leases: false,
+            is_exclusive: false,
+            party: PartyId::NOBODY,
+        }
     }
 
     /// Returns the credit under a definition, of which `lease` and `group` are parts.

@@ -20,7 +20,10 @@ use parking_lot::Mutex;
 use primer_core::{
     commit::{Accepted, Refused},
     message::Message,
-    queue::{ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name},
+    queue::{
+        ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name,
+        name::DEFAULT_GROUP,
+    },
     shares::PartyId,
 };
 use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
@@ -106,6 +109,8 @@ pub(crate) struct QueueState {
     pub(crate) is_own: bool,
     pub(crate) kept: Option<Box<StoredQueue>>,
     pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<Inbox>>,
+    /// Users for whom this node has created groups since its start.
+    pub(crate) group_creators: BTreeMap<GroupId, PartyId>,
     /// Buffer for events, empty between calls of `drive`.
     pub(crate) events: Vec<Event<Shared>>,
     /// Messages given up during the current call of `drive`.
@@ -175,6 +180,7 @@ impl SharedQueue {
     pub(crate) fn new(name: &str, key: QueueKey, definition: Definition, is_own: bool) -> Self {
         let machine = Queue::new(definition.terms(name.starts_with(name::DEAD)));
         let state = QueueState {
+            group_creators: BTreeMap::new(),
             machine,
             definition: Arc::new(definition),
             is_own,
@@ -333,19 +339,27 @@ impl SharedQueue {
         name: &str,
         options: Option<GroupOptions>,
         from_now: bool,
+        party: PartyId,
     ) -> Option<GroupId> {
         self.with(inner, |state, _| {
             let options = options.unwrap_or_else(|| state.definition.group());
+            let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
+            if needs_place && state.has_share_of_groups(party) {
+                state.remove_unused_group(&self.name, inner.clock.stamp().steady_ms, Some(party))?;
+            }
             let added = state.machine.add_group(name, options, from_now);
             let (group, is_new) = match added {
                 Some(added) => added,
                 None => {
-                    state.remove_unused_group(&self.name, inner.clock.stamp().steady_ms)?;
+                    state.remove_unused_group(&self.name, inner.clock.stamp().steady_ms, None)?;
                     state.machine.add_group(name, options, from_now)?
                 }
             };
             if is_new {
                 let from = if from_now { state.machine.next_position().0 } else { 0 };
+                if party != PartyId::NOBODY {
+                    state.group_creators.insert(group, party);
+                }
                 state.keep_group(inner, group, name, options, from);
                 state.share_group(inner, group);
                 if from_now && let Some(replicated) = &mut state.replicated {

@@ -4,16 +4,16 @@
 //! security file come first, and then the ACL file. The methods about topics return `None` if there are no rules.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
 use primer::Node;
 use primer_access::{
-    Accounts, Acl, Client, DynamicSecurity, Hash, Passwords, Reading, Rights, Scratch, fingerprint,
+    Accounts, Acl, AclLine, Client, DynamicSecurity, Passwords, Reading, Rights, Scratch, acl::Access, fingerprint,
     limits::FILE_BYTES_MAX,
 };
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
@@ -24,19 +24,28 @@ use crate::access::{Action, Attempt, Authority, Identity, Ruling, Scope};
 /// Fingerprints of files, by a name for the operator. `None` stands for a file that is not configured.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
 
+const PASSWORD_FILE: &str = "password file";
+const ACL_FILE: &str = "ACL file";
+
+/// Users and rules in force. Each of the two has one source: the files, or the accounts.
 #[derive(Debug, Clone)]
-pub(super) struct Realm {
-    files: AccessFiles,
+pub(crate) struct Realm {
+    /// File from which the users come; `None` if they come from the accounts.
+    pub(crate) users_file: Option<PathBuf>,
+    /// File from which the rules come; `None` if they come from the accounts.
+    pub(crate) rules_file: Option<PathBuf>,
+    acl_file: Option<PathBuf>,
     pub(super) fingerprints: Fingerprints,
-    passwords: Option<Arc<Passwords>>,
-    acl_file: Option<Arc<Acl>>,
-    /// Rules of the ACL file and of the accounts together.
-    acl: Option<Arc<Acl>>,
+    pub(crate) passwords: Option<Arc<Passwords>>,
+    pub(crate) acl: Option<Arc<Acl>>,
+    /// Dynamic security file as a source of users.
     security: Option<Arc<DynamicSecurity>>,
-    /// Users and rules that commands have made; `None` before the first such command.
+    /// The same file as a source of rules.
+    pub(crate) roles: Option<Arc<DynamicSecurity>>,
+    /// Users and rules of the cluster; `None` before the first command about them, and for a listener's own realm.
     pub(super) accounts: Option<Arc<Accounts>>,
     pub(super) users: BTreeMap<Box<str>, Credentials>,
-    pub(super) authorities: Vec<Arc<dyn Authority>>,
+    pub(crate) authorities: Vec<Arc<dyn Authority>>,
 }
 
 impl Realm {
@@ -47,14 +56,15 @@ impl Realm {
         let (passwords, of_passwords) = passwords.unzip();
         let (acl, of_acl) = acl.unzip();
         let (security, of_security) = security.unzip();
-        let fingerprints =
-            [("password file", of_passwords), ("ACL file", of_acl), ("dynamic security file", of_security)];
+        let fingerprints = [(PASSWORD_FILE, of_passwords), (ACL_FILE, of_acl), ("dynamic security file", of_security)];
         Ok(Self {
-            files: files.clone(),
+            users_file: files.dynamic_security_file.clone().or_else(|| files.password_file.clone()),
+            rules_file: files.dynamic_security_file.clone().or_else(|| files.acl_file.clone()),
             fingerprints: fingerprints.map(|(name, fingerprint)| (name.to_owned(), fingerprint)).into(),
             passwords,
-            acl_file: acl.clone(),
+            acl_file: files.acl_file.clone(),
             acl,
+            roles: security.clone(),
             security,
             accounts: None,
             users: BTreeMap::new(),
@@ -62,11 +72,23 @@ impl Realm {
         })
     }
 
-    /// Replaces the users and the rules that commands have made.
-    pub(super) fn with_accounts(self, accounts: Option<Arc<Accounts>>) -> Self {
+    /// Puts the accounts in the place of the files, as far as the cluster requires a login or a rule. No file at a single
+    /// node can then open what the cluster has closed.
+    pub(super) fn with_accounts(mut self, accounts: Option<Arc<Accounts>>) -> Self {
         let Some(accounts) = accounts else { return self };
-        let acl = accounts.acl_with(self.acl_file.as_deref()).map(Arc::new);
-        Self { acl, accounts: Some(accounts), ..self }
+        if accounts.requires_login || self.users_file.is_none() {
+            self.passwords = Some(Arc::clone(&accounts.users));
+            self.security = None;
+            self.users_file = None;
+            self.fingerprints.insert(PASSWORD_FILE.to_owned(), None);
+        }
+        if accounts.requires_rule {
+            self.acl = Some(Arc::clone(&accounts.acl));
+            self.roles = None;
+            self.rules_file = None;
+            self.fingerprints.insert(ACL_FILE.to_owned(), None);
+        }
+        Self { accounts: Some(accounts), ..self }
     }
 
     /// Adds the users and the authorities that are in no file.
@@ -76,6 +98,7 @@ impl Realm {
     }
 
     pub(super) fn users_in_files(&self) -> Option<usize> {
+        self.users_file.as_ref()?;
         let with_passwords = self.passwords.as_ref().map(|file| file.users().len());
         with_passwords
             .into_iter()
@@ -83,21 +106,24 @@ impl Realm {
             .reduce(usize::saturating_add)
     }
 
+    /// Returns the sorted names of the users, without those of a dynamic security file.
+    pub(crate) fn user_names(&self) -> Vec<String> {
+        let with_hashes = self.passwords.iter().flat_map(|all| all.users()).map(|(name, _)| name);
+        let names: BTreeSet<&str> = with_hashes.chain(self.users.keys().map(|name| &**name)).collect();
+        names.into_iter().map(str::to_owned).collect()
+    }
+
     pub(super) fn acl_rules(&self) -> Option<usize> {
-        self.acl_file.as_deref().map(Acl::rules)
+        self.rules_file.as_ref().and(self.acl.as_deref()).map(Acl::rules)
     }
 
-    pub(super) const fn has_acl(&self) -> bool {
-        self.acl.is_some()
-    }
-
-    pub(super) const fn has_rules(&self) -> bool {
-        self.acl.is_some() || self.security.is_some()
+    pub(crate) const fn has_rules(&self) -> bool {
+        self.acl.is_some() || self.roles.is_some()
     }
 
     /// Returns true if there are users, so that a user name can be verified.
     pub(super) fn has_users(&self) -> bool {
-        self.has_configured_users() || self.managed_users().is_some_and(|users| users.users().len() > 0)
+        self.has_configured_users() || self.passwords.as_ref().is_some_and(|users| users.users().len() > 0)
     }
 
     pub(super) fn has_configured_logins(&self) -> bool {
@@ -116,12 +142,7 @@ impl Realm {
     }
 
     /// Returns true if the user exists, regardless of the password.
-    pub(super) fn knows(&self, username: &str) -> bool {
-        self.has_configured(username) || self.managed_users().is_some_and(|users| users.knows(username))
-    }
-
-    /// Returns true if a file or the options have the user. They take precedence over the accounts.
-    pub(super) fn has_configured(&self, username: &str) -> bool {
+    pub(crate) fn knows(&self, username: &str) -> bool {
         self.users.contains_key(username)
             || self.passwords.as_ref().is_some_and(|file| file.knows(username))
             || self.security_of(username).is_some()
@@ -139,26 +160,52 @@ impl Realm {
 
     pub(super) fn is_right(&self, username: &str, password: &[u8], scratch: &mut Scratch) -> bool {
         // Each name takes the time of all checks, so that clients cannot find out which names exist.
-        let by_file = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
+        let by_passwords = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
         let by_security = self.security.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
-        let by_accounts = self.managed_users().is_some_and(|users| users.verify_in(username, password, scratch));
         let listed = self.users.get(username);
         let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
         match (listed, self.security_of(username)) {
             (Some(_), _) => by_list,
             (None, Some(_)) => by_security,
-            (None, None) if self.has_configured(username) => by_file,
-            (None, None) => by_accounts,
+            (None, None) => by_passwords,
         }
     }
 
-    /// Returns the hash that decides about a user's password. A listed user has none that outlasts a reload.
-    pub(super) fn hash_of(&self, username: &str) -> Option<&Hash> {
-        match self.security_of(username) {
-            _ if self.users.contains_key(username) => None,
+    /// Returns a text that changes with the password of a user; `None` for an unknown user.
+    pub(super) fn password_version(&self, username: &str) -> Option<String> {
+        if let Some(listed) = self.users.get(username) {
+            return Some(fingerprint(format!("{:?}", listed.stored_key).as_bytes()));
+        }
+        let hash = match self.security_of(username) {
             Some(file) => file.hash_of(username),
-            None if self.has_configured(username) => self.passwords.as_ref()?.hash_of(username),
-            None => self.managed_users()?.hash_of(username),
+            None => self.passwords.as_ref()?.hash_of(username),
+        };
+        Some(fingerprint(hash?.to_string().as_bytes()))
+    }
+
+    pub(super) fn has_signed(&self, password: &[u8]) -> bool {
+        self.authorities.iter().any(|authority| authority.has_signed(password))
+    }
+
+    /// Returns true if a rule of the accounts lets a client publish, whether the cluster requires rules or not.
+    pub(super) fn has_rule_to_write(&self, identity: &Identity, topic: &str) -> bool {
+        self.accounts.as_ref().is_some_and(|accounts| accounts.acl.may_write(client(identity), topic))
+    }
+
+    /// Returns the rules that apply to a client, each with its source.
+    pub(crate) fn rules_for(&self, identity: &Identity) -> Vec<String> {
+        self.acl.iter().flat_map(|acl| acl.lines_for(client(identity))).map(|line| self.cite(line)).collect()
+    }
+
+    /// Returns the rule that gives or denies a client the access to all of `topic`, with its source.
+    pub(crate) fn covering_rule(&self, identity: &Identity, access: Access, topic: &str) -> Option<String> {
+        Some(self.cite(self.acl.as_ref()?.covering_line(client(identity), access, topic)?))
+    }
+
+    fn cite(&self, line: &AclLine) -> String {
+        match (&line.in_file, &self.acl_file) {
+            (Some((number, text)), Some(path)) => format!("{}, line {number}: {text}", path.display()),
+            _ => format!("a rule of `primer acl`: {}", line.rule),
         }
     }
 
@@ -226,25 +273,18 @@ impl Realm {
             None => who,
         };
         let verb = if action == Action::Read { "read" } else { "write" };
-        if let Some(path) = &self.files.dynamic_security_file {
+        if let Some(path) = self.roles.as_ref().and(self.rules_file.as_ref()) {
             return Some(format!("the roles in {} do not let {who} {verb} it", path.display()));
         }
-        let denial = self.acl.as_ref()?.denying_line(client(identity), topic);
-        let path = self.files.acl_file.as_ref().map(|path| path.display());
-        Some(match (denial, path) {
-            (Some((Some(line), text)), Some(path)) => format!("{path}, line {line}: {text}"),
-            (Some((_, text)), _) => format!("a rule of `primer acl`: {text}"),
-            (None, Some(path)) => format!("no line of {path} lets {who} {verb} it"),
-            (None, None) => format!("no rule of `primer acl` lets {who} {verb} it"),
-        })
+        self.acl.as_ref()?;
+        Some(self.covering_rule(identity, Access::Deny, topic).unwrap_or_else(|| match &self.rules_file {
+            Some(path) => format!("no line of {} lets {who} {verb} it", path.display()),
+            None => format!("no rule of `primer acl` lets {who} {verb} it"),
+        }))
     }
 
     fn has_configured_users(&self) -> bool {
-        self.files.has_users() || !self.users.is_empty()
-    }
-
-    fn managed_users(&self) -> Option<&Passwords> {
-        self.accounts.as_ref().map(|accounts| &accounts.users)
+        self.users_file.is_some() || !self.users.is_empty()
     }
 
     /// Returns the dynamic security file if it has the user.
@@ -255,7 +295,7 @@ impl Realm {
     /// Returns the dynamic security file, unless the client has brought its own rights.
     fn roles_for(&self, identity: &Identity) -> Option<&DynamicSecurity> {
         let has_own = identity.grant.as_ref().is_some_and(|grant| grant.is_superuser || grant.restricts());
-        self.security.as_deref().filter(|_| !has_own)
+        self.roles.as_deref().filter(|_| !has_own)
     }
 
     fn rights<'r>(&'r self, identity: &'r Identity) -> Option<Rights<'r>> {

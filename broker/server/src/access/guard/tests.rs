@@ -41,7 +41,18 @@ fn identity(username: Option<&str>, peer: &str) -> Identity {
     let is_certified = false;
     let allow_anonymous = None;
     let is_operator = false;
-    Identity { client_id, username, peer, standing, is_local, is_certified, allow_anonymous, is_operator, grant: None }
+    Identity {
+        client_id,
+        username,
+        peer,
+        standing,
+        is_local,
+        is_certified,
+        allow_anonymous,
+        is_operator,
+        grant: None,
+        credential: Default::default(),
+    }
 }
 
 fn may_publish(guard: &Guard, identity: &Identity, topic: &str) -> bool {
@@ -267,7 +278,7 @@ fn guests_may_stay_while_guests_are_let_in() {
 
 #[test]
 fn without_an_acl_the_brokers_own_topics_are_protected_all_the_same() {
-    let guard = Guard::load(AccessOptions::default()).unwrap();
+    let guard = Guard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
     let here = identity(None, HERE);
     let away = identity(None, AWAY);
     for identity in [&here, &away] {

@@ -36,3 +36,20 @@ async fn a_publish_does_not_overtake_a_subscription_that_was_sent_before_it() {
     }
     broker.shutdown(Duration::ZERO).await;
 }
+
+/// Regression: a connection that flooded PINGREQ had dozens of turns before the runtime looked at any other socket.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_flood_has_one_turn_before_the_other_sockets() {
+    let broker = broker(|_| ());
+    let flood = [&b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01f"[..], &b"\xc0\0".repeat(8 << 20)].concat();
+    let hub = Arc::clone(&broker.hub);
+    let measure = tokio::spawn(async move {
+        broker.serve_stream(tokio::io::join(io::Cursor::new(flood), Vec::new()), ([127, 0, 0, 1], 1).into());
+        let (mut near, mut far) = tokio::net::UnixStream::pair().unwrap();
+        near.write_u8(7).await.unwrap();
+        far.read_u8().await.unwrap();
+        hub.counters.bytes_received.get()
+    });
+    let bytes = measure.await.unwrap();
+    assert!(bytes < 1 << 20, "{bytes} bytes of the flood came first");
+}

@@ -16,6 +16,10 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
+pub(crate) use self::{
+    bind::{Listening, bind, bind_tcp, is_absent},
+    origin::{Listener, Origin, Stream},
+};
 use self::{
     heard::{Heard, Listened},
     origin::Counted,
@@ -27,11 +31,6 @@ use crate::{
     hub::Hub,
     limits,
     sys::events,
-};
-
-pub(crate) use self::{
-    bind::{Listening, bind, bind_tcp, is_absent},
-    origin::{Listener, Origin, Stream},
 };
 
 const DAY_S: u64 = 24 * 3600;
@@ -61,7 +60,10 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
             let outcome = primer::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
-                Ok(Ok(true)) => tracing::info!(listener = listener.name(), "serves new certificates"),
+                Ok(Ok(true)) => {
+                    tracing::info!(listener = listener.name(), "serves new certificates");
+                    crate::heavy::run(true, || hub.check_logins());
+                }
                 Ok(Ok(false)) => {}
                 Ok(Err(error)) => tracing::error!(
                     listener = listener.name(),

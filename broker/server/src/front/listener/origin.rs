@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{heard::Heard, proxy};
 use crate::{
-    access::{Identity, is_loopback},
+    access::{Credential, Identity, is_loopback},
     front::{
         arrival::{Arrival, Order},
         transport::{
@@ -182,6 +182,8 @@ pub(crate) struct Origin {
     pub(crate) listener: Arc<Listener>,
     /// User name from a client certificate, if the listener uses certificates for authentication.
     pub(crate) certified: Option<Arc<str>>,
+    /// Certificate of the client, whether or not it gives the user name.
+    pub(crate) credential: Credential,
     /// True if the client is a program on this machine.
     pub(crate) is_local: bool,
     /// Order of arrival of the connection and its bytes.
@@ -202,7 +204,15 @@ impl Origin {
 
     pub(crate) fn new(order: &Arc<Order>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
         let arrival = Arrival::new(order);
-        Self { peer, listener, certified: None, is_local: is_loopback(peer), is_operator: false, arrival }
+        Self {
+            peer,
+            listener,
+            certified: None,
+            credential: Credential::default(),
+            is_local: is_loopback(peer),
+            is_operator: false,
+            arrival,
+        }
     }
 
     /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if root or the socket's owner connects.
@@ -236,6 +246,7 @@ impl Origin {
             let (inner, name) = tls.accept(stream).await.map_err(|error| format!("TLS: {error}"))?;
             stream = Box::new(inner);
             if let Some(name) = name {
+                self.credential = name.credential.clone();
                 self.certified = certified(name, options.certificate_name)?.or(self.certified);
             }
         }

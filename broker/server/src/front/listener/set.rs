@@ -11,7 +11,7 @@ use super::{Listener, Listening, bind, endpoint::Endpoint, is_absent};
 use crate::{
     front::{Front, transport::TlsError},
     inspect::model::ListenerRow,
-    options::{Bind, ListenerOptions},
+    options::{Bind, ListenerOptions, Options},
 };
 
 /// Error of a listener that cannot serve. All listeners are as they were before.
@@ -96,8 +96,8 @@ impl Listeners {
     }
 }
 
-/// Opens the first listeners. A missing address is an error only if no other listener can serve: at boot, an address
-/// may appear a little later than the broker.
+/// Opens the first listeners. A missing address is an error only if no other listener can serve devices: at boot, an
+/// address may appear a little later than the broker.
 pub(crate) fn open_first(front: &Arc<Front>, wanted: &[ListenerOptions]) -> Result<(), ListenerError> {
     let mut change = ListenerChange::begin(front);
     let mut absent = None;
@@ -113,7 +113,10 @@ pub(crate) fn open_first(front: &Arc<Front>, wanted: &[ListenerOptions]) -> Resu
             Err(error) => return Err(bind_error(options, error)),
         }
     }
-    let has_socket = change.planned.iter().any(|planned| matches!(planned, Planned::New(_, Some(_))));
+    let has_socket = change
+        .planned
+        .iter()
+        .any(|planned| matches!(planned, Planned::New(listener, Some(_)) if !listener.options().trusts_operators));
     if let Some(error) = absent.filter(|_| !has_socket) {
         return Err(error);
     }
@@ -200,6 +203,8 @@ impl<'b> ListenerChange<'b> {
         certificates.retain(|name, _| before.iter().all(|listener| listener.name() != name));
         certificates.extend(front.listeners.all().iter().filter_map(|listener| listener.certificate_end()));
         drop(certificates);
+        let listeners = front.listeners.all().iter().map(|listener| listener.options().clone()).collect();
+        front.hub.options.store(Arc::new(Options { listeners, ..Options::clone(&front.hub.options.load()) }));
         front.hub.note_reload();
     }
 

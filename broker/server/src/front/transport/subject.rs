@@ -9,6 +9,8 @@ use x509_parser::{
     x509::X509Name,
 };
 
+use crate::access::Credential;
+
 /// Name of a client in its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientName {
@@ -18,6 +20,8 @@ pub struct ClientName {
     /// The whole subject in the notation of RFC 4514, with the most specific part first: `CN=sensor 7,O=Example`. Empty
     /// for a certificate without a subject.
     pub subject: String,
+    /// Check that the certificate is still accepted.
+    pub credential: Credential,
 }
 
 impl ClientName {
@@ -31,6 +35,7 @@ impl ClientName {
         // With two common names, the right one is unknown.
         let common = names.next().filter(|_| names.next().is_none()).and_then(|name| name.as_str().ok());
         Ok(Self {
+            credential: Credential::default(),
             common: common.filter(|name| !name.chars().any(char::is_control)).map(str::to_owned),
             subject: write(certificate.subject()),
         })

@@ -16,7 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use rustls::{
     RootCertStore, ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, ring},
-    server::{Acceptor, WebPkiClientVerifier},
+    pki_types::{CertificateDer, UnixTime},
+    server::{Acceptor, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::{TLS12, TLS13},
 };
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,7 +29,7 @@ use super::{
     certificates::{Material, TlsError, files},
     subject::ClientName,
 };
-use crate::{limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions};
+use crate::{access::Credential, limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions};
 
 /// ALPN name for MQTT directly after the handshake.
 pub const ALPN_MQTT: &str = "mqtt";
@@ -57,6 +58,7 @@ struct Serving {
     config: Arc<ServerConfig>,
     /// Configuration without ALPN, so that clients that offer only other protocols are not refused.
     without_alpn: Arc<ServerConfig>,
+    verifier: Arc<dyn ClientCertVerifier>,
     expires_at_s: i64,
     digest: u64,
 }
@@ -136,7 +138,21 @@ impl Tls {
         let name = certificate.map(|certificate| ClientName::of(certificate)).transpose().map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("the client's certificate: {error}"))
         })?;
-        Ok((TlsStream::new(stream), name))
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let credential = self.credential(serving.digest, chain);
+        Ok((TlsStream::new(stream), name.map(|name| ClientName { credential, ..name })))
+    }
+
+    /// Returns a credential that ends when the files, which had `digest` at the handshake, refuse a client's chain.
+    fn credential(&self, digest: u64, chain: &[CertificateDer<'static>]) -> Credential {
+        let Some((own, others)) = chain.split_first() else { return Credential::default() };
+        let own = own.clone();
+        let others = others.to_vec();
+        let shared = Arc::clone(&self.0);
+        Credential::new(move || {
+            let serving = Arc::clone(&shared.serving.read());
+            serving.digest == digest || serving.verifier.verify_client_cert(&own, &others, UnixTime::now()).is_ok()
+        })
     }
 }
 
@@ -152,8 +168,8 @@ impl Serving {
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(versions)
             .map_err(|error| unusable(&options.certificates, error.to_string()))?;
-        let builder = match authorities {
-            None => builder.with_no_client_auth(),
+        let verifier = match authorities {
+            None => WebPkiClientVerifier::no_client_auth(),
             Some(authorities) => {
                 // Only the client's own certificate is checked for revocation, as with OpenSSL's CRL_CHECK. This
                 // requires a list from its own authority. Lists from higher authorities are rarely available.
@@ -170,13 +186,14 @@ impl Serving {
                 let inner = verifier.build().map_err(|error| unusable(path, error.to_string()))?;
                 let algorithms = provider.signature_verification_algorithms;
                 let version1 = primer_dial::tls::Version1 { authorities, revoked, algorithms };
-                builder.with_client_cert_verifier(Arc::new(AlsoVersion1 { inner, version1 }))
+                Arc::new(AlsoVersion1 { inner, version1 })
             }
         };
+        let builder = builder.with_client_cert_verifier(Arc::clone(&verifier));
         let without_alpn = builder.with_cert_resolver(Arc::new(names));
         let mut config = without_alpn.clone();
         config.alpn_protocols = vec![alpn.as_bytes().to_vec()];
-        Ok(Self { config: Arc::new(config), without_alpn: Arc::new(without_alpn), expires_at_s, digest })
+        Ok(Self { config: Arc::new(config), without_alpn: Arc::new(without_alpn), verifier, expires_at_s, digest })
     }
 }
 

@@ -140,6 +140,7 @@ impl SessionState {
         let window = u32::try_from(self.machine.credit() + self.machine.in_flight()).unwrap_or(u32::MAX);
         let prefetch = window.min(consuming.prefetch.unwrap_or(u32::MAX)).clamp(1, PREFETCH_MAX);
         let is_adaptive = consuming.prefetch.is_none();
+        let party = self.reader.as_ref().map(|reader| reader.party()).unwrap_or_default();
         let worker = Worker {
             node: &hub.plane.node,
             budget: &hub.plane.budget,
@@ -150,7 +151,7 @@ impl SessionState {
             is_stopping: hub.is_stopping(),
             membership: &self.membership,
             restricted: self.reader.as_deref().filter(|reader| hub.decider.restricts(reader)),
-            options: ConsumeOptions { is_adaptive, keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) },
+            options: ConsumeOptions { is_adaptive, keeps_leases: true, party, ..ConsumeOptions::prefetch(prefetch) },
             is_v5: self.machine.version().is_some_and(Version::is_v5),
         };
         Some(act(consuming, worker))

@@ -397,6 +397,7 @@ mod tests {
             allow_anonymous: None,
             is_operator: false,
             grant: None,
+            credential: Default::default(),
         };
         let mut connected = Connected::new(Arc::new(identity), 90_000);
         connected.is_idle = true;

@@ -90,16 +90,20 @@ impl SessionState {
     /// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and
     /// publishing of the will that is not permitted any more.
     pub(crate) fn access_changed(&mut self, hub: &Hub) {
-        if let Some(identity) = self.identity()
-            && !hub.may_stay(identity)
-        {
-            tracing::info!(client = &*self.client_id, "is not let in any more, and is disconnected");
-            self.attachment.request_close(ReasonCode::NOT_AUTHORIZED);
-        }
+        self.check_login(hub);
         self.ask_anew(hub, true);
-        self.ask_about_will(hub);
         if self.is_connected() {
             self.join_queues_anew(hub);
+            self.wake();
+        }
+    }
+
+    /// Disconnects a client whose login is revoked, and drops a will that it may not publish any more.
+    pub(crate) fn check_login(&mut self, hub: &Hub) {
+        self.ask_about_will(hub);
+        if let Some(reason) = self.identity().and_then(|identity| hub.revocation(identity)) {
+            tracing::info!(client = &*self.client_id, "is not let in any more, and is disconnected");
+            self.attachment.request_close(reason);
             self.wake();
         }
     }

@@ -1,0 +1,60 @@
+//! Stream to a PostgreSQL server that no certificate vouches for.
+//!
+//! The server chooses the kind of login, and tokio-postgres obeys. A false server would simply ask for the password.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use primer_dial::Link;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The message AuthenticationCleartextPassword (PostgreSQL manual, "Message Formats"). The client answers it only as
+/// the first message of the server.
+const ASKS_FOR_PASSWORD: [u8; 9] = [b'R', 0, 0, 0, 8, 0, 0, 0, 3];
+
+const REFUSAL: &str = "the database asks for the password in clear, and nothing proves that it is the right server: \
+                       use scram-sha-256 there, or give the bridge a `cafile`";
+
+/// Stream that fails if the server asks for the password in clear.
+#[derive(Debug)]
+pub(super) struct Unverified<S> {
+    stream: S,
+    first_bytes: Vec<u8>,
+}
+
+impl Unverified<Link> {
+    pub(super) fn wrap(stream: Link) -> Link {
+        Box::new(Self { stream, first_bytes: Vec::new() })
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Unverified<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        let missing = ASKS_FOR_PASSWORD.len() - self.first_bytes.len();
+        self.first_bytes.extend(buffer.filled().iter().skip(before).take(missing));
+        if self.first_bytes == ASKS_FOR_PASSWORD {
+            buffer.set_filled(before);
+            return Poll::Ready(Err(io::Error::other(REFUSAL)));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Unverified<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,112 @@
+//! The part of a site that is in the data directory: users, rules, the cluster, and the certificate authority.
+//!
+//! A broker without listeners runs for a moment and takes the ordinary commands, so `init` knows no stored format.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use primer::frontend::{self, Command};
+use primer_broker::{
+    Broker, Options,
+    access::{AccessOptions, Guard},
+    accounts::commands::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
+    cluster::{Secret, commands::Join},
+};
+use tokio::time::{Instant, sleep};
+
+use super::certificates::Authority;
+
+/// Shared table with the authority. Like all tables with this prefix, it is only in backups with secrets.
+const AUTHORITY_TABLE: &str = "$cluster-authority";
+const AUTHORITY_KEY: &str = "authority";
+
+/// Time for the tables of a cluster to arrive over a slow link.
+const JOIN_PATIENCE: Duration = Duration::from_secs(300);
+
+pub(super) struct Site(Broker);
+
+/// Passwords of the first two users.
+pub(super) struct Logins {
+    pub(super) admin: String,
+    pub(super) device: String,
+}
+
+impl Site {
+    pub(super) fn open(options: Options) -> anyhow::Result<Self> {
+        let guard = Guard::load(AccessOptions::default())?;
+        let broker = Broker::start(Options { listeners: Vec::new(), ..options }, guard.clone(), guard);
+        broker.map(Self).context("`primer init` needs the data directory to itself, so the broker has to be stopped")
+    }
+
+    /// Joins a cluster, and waits for its tables.
+    pub(super) async fn join(&self, line: &str) -> anyhow::Result<()> {
+        // An earlier attempt may have come this far.
+        if self.0.node().cluster().is_none() {
+            self.call(Join { join: Some(line.to_owned()), with_messages: false }).await?;
+        }
+        let end = Instant::now() + JOIN_PATIENCE;
+        while !self.0.console().has_accounts() {
+            ensure!(Instant::now() < end, "the users of the cluster have not arrived: check the link, and try again");
+            sleep(Duration::from_millis(50)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns true if the cluster requires a login and a rule.
+    pub(super) async fn is_closed(&self) -> anyhow::Result<bool> {
+        let accounts = self.call(GetAccess {}).await?;
+        Ok(accounts.requires_login && accounts.requires_rule)
+    }
+
+    /// Requires a login and a rule. Creates the first users, unless the data directory has some.
+    pub(super) async fn close(&self) -> anyhow::Result<Option<Logins>> {
+        let mut logins = None;
+        if self.call(GetAccess {}).await?.users.is_empty() {
+            let admin = self.add_user("admin", Preset::Admin).await?;
+            let device = self.add_user("device", Preset::Device).await?;
+            logins = Some(Logins { admin, device });
+        }
+        for name in [Requirement::Login, Requirement::Rule] {
+            self.call(SetRequirement { name, is_on: true }).await?;
+        }
+        Ok(logins)
+    }
+
+    pub(super) fn authority(&self) -> anyhow::Result<Option<Authority>> {
+        let stored = self.0.node().shared_table(AUTHORITY_TABLE).get(AUTHORITY_KEY);
+        stored.map(|json| serde_json::from_slice(&json)).transpose().context("the stored authority is damaged")
+    }
+
+    pub(super) async fn set_authority(&self, authority: &Authority) -> anyhow::Result<()> {
+        let node = self.0.node();
+        node.shared_table(AUTHORITY_TABLE).set(AUTHORITY_KEY, Some(&serde_json::to_vec(authority)?))?;
+        Ok(frontend::stored(&node).await?)
+    }
+
+    pub(super) async fn stop(self) {
+        self.0.shutdown(Duration::ZERO).await;
+    }
+
+    /// Creates a user, and returns the password.
+    async fn add_user(&self, name: &str, rights: Preset) -> anyhow::Result<String> {
+        let password = Secret::generate().context("cannot get random bytes for a password")?.reveal().to_owned();
+        let user = CreateUser {
+            name: name.to_owned(),
+            password: Some(password.clone()),
+            password_hash: None,
+            rights: Some(rights),
+        };
+        self.call(user).await?;
+        Ok(password)
+    }
+
+    async fn call<C: Command>(&self, request: C) -> anyhow::Result<C::Answer> {
+        Ok(frontend::call(&self.0.node(), request, usize::MAX).await?)
+    }
+}
+
+/// Lets the other boxes of a running broker's cluster have the authority.
+pub(crate) fn share_authority(node: &primer::Node) {
+    // Opening the table shares it.
+    let _ = node.backend().find_shared_table(AUTHORITY_TABLE);
+}

@@ -1,0 +1,124 @@
+//! Sites as `primer init` makes them.
+
+use primer_harness::{
+    Broker, Client, peers, program,
+    ran::{self, against},
+};
+
+use super::{
+    login::{NOT_AUTHORIZED, login, may_write, start, write},
+    place::Place,
+};
+
+/// Runs `two_boxes.sh` for one kind of installation.
+fn two_boxes(kind: &str) {
+    let place = Place::new();
+    write(&place, "two_boxes.sh", include_str!("two_boxes.sh"));
+    let mut command = peers::command("unshare");
+    // All processes end with their namespace.
+    command.args(["--mount-proc", "--pid", "--net", "--kill-child", "timeout", "300", "bash", "two_boxes.sh", kind]);
+    command.arg(program::command().get_program()).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging"));
+    let output = command.current_dir(&place.0).output().expect("the script runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+#[ignore = "needs root, network namespaces and mosquitto"]
+fn two_boxes_in_directories_withstand_a_stolen_sensor() {
+    two_boxes("directory");
+}
+
+#[test]
+#[ignore = "needs root, network namespaces and mosquitto"]
+fn two_boxes_with_the_debian_configuration_withstand_a_stolen_sensor() {
+    two_boxes("debian");
+}
+
+#[test]
+#[ignore = "needs root, network namespaces and mosquitto"]
+fn two_boxes_with_the_configuration_of_the_image_withstand_a_stolen_sensor() {
+    two_boxes("image");
+}
+
+/// Starts the broker of a new site, without its fixed ports.
+fn site(place: &Place) -> Broker {
+    ran::run(&["init", &place.path(".")], b"").said(0, &[]);
+    start(place, place.read("primer.toml").split_once("[listeners").expect("listeners").0)
+}
+
+fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
+    ran::run(&[&["user", "add", "-p", &broker.port().to_string()], words].concat(), b"secret")
+}
+
+#[test]
+fn no_file_is_replaced() {
+    let place = Place::new();
+    write(&place, "server.key", "mine");
+    ran::run(&["init", &place.path(".")], b"").failed(1, &["server.key exists"]);
+    assert_eq!(place.names(), ["server.key"]);
+}
+
+#[test]
+fn a_new_certificate_keeps_the_authority() {
+    let place = Place::new();
+    let init = |more: &[&str]| ran::run(&[&["init", &place.path(".")], more].concat(), b"");
+    init(&[]).said(0, &[]);
+    let authority = place.read("ca.crt");
+    init(&["--renew", "--host", "gate.local"]).printed(0, &["gate.local"]);
+    init(&["--renew", "--host", "gate.example"]).said(0, &["not valid for gate.example"]);
+    assert_eq!(place.read("ca.crt"), authority);
+    init(&["--renew", "--new-authority", "--host", "gate.example"]).printed(0, &["gate.example"]);
+    assert_ne!(place.read("ca.crt"), authority);
+}
+
+/// Regression: the ACL file of `init` let every user do everything, whatever `primer acl` said.
+#[test]
+fn a_new_user_may_do_only_what_its_rules_allow() {
+    let place = Place::new();
+    let broker = site(&place);
+    let created = add_user(&broker, &["bob"]);
+    let mut bob = Client::open(broker.addr(), &login("bob", "bob", "secret"));
+    assert_eq!(bob.subscribe("#", 1), NOT_AUTHORIZED);
+    created.said(0, &["may do nothing yet"]);
+    against(&broker, "acl add --user bob read plant/#").text();
+    assert_eq!(["plant/#", "$queue/jobs"].map(|filter| bob.subscribe(filter, 1)), [1, NOT_AUTHORIZED]);
+    assert_eq!(may_write(&mut bob, ["door/open", "plant/1"]), [false; 2]);
+    against(&broker, "acl check bob plant/1").printed(0, &["read allowed", "bob read 'plant/#'", "write denied"]);
+    against(&broker, "acl add --user bob read plant/1").said(0, &["changes nothing"]);
+    against(&broker, "acl rm --user bob read plant/1").said(0, &["changes nothing"]);
+    against(&broker, "acl add --user bbo read plant/1").said(0, &["no user or device"]);
+    against(&broker, "acl require on").said(0, &["changes nothing"]);
+    against(&broker, "user rm bob").text();
+    add_user(&broker, &["bob"]).said(0, &["may do nothing yet"]);
+
+    against(&broker, "device add pump --group pumps").said(0, &["may do nothing yet"]);
+    against(&broker, "acl add --group pumps write pumps/%u").text();
+    against(&broker, "acl check pump pumps/pump").printed(0, &["write allowed", "--group pumps"]);
+    against(&broker, "acl require off").text();
+    against(&broker, "audit").printed(0, &["rule is_on=true", "rule is_on=false"]);
+}
+
+#[test]
+fn each_set_of_rights_has_its_bounds() {
+    let place = Place::new();
+    let broker = site(&place);
+    for (allowed, set) in ["viewer", "sensor", "device", "app", "admin"].into_iter().enumerate() {
+        let name = format!("a-{set}");
+        add_user(&broker, &[&name, "--rights", set]).text();
+        let mut client = Client::open(broker.addr(), &login(set, &name, "secret"));
+        let topics = ["devices/a-sensor/t", "door/open", "$queue/jobs", "$CONTROL/queue/v1"];
+        assert_eq!(may_write(&mut client, topics), [0, 1, 2, 3].map(|topic| topic < allowed), "{set}");
+    }
+    add_user(&broker, &["+", "--rights", "sensor"]).failed(1, &["leave out +"]);
+}
+
+/// Regression: `config check` said `ok` beside a broken file.
+#[test]
+fn the_file_in_the_working_directory_is_read_and_named() {
+    let place = Place::new();
+    let check = || program::command().args(["config", "check"]).current_dir(&place.0).output().expect("it runs");
+    write(&place, "primer.toml", "[mqtt]\nmax_qso = 1");
+    assert!(String::from_utf8_lossy(&check().stderr).contains("primer.toml:2"));
+    write(&place, "primer.toml", "");
+    assert_eq!(check().stdout, b"checked ./primer.toml\nok\n");
+}

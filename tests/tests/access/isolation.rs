@@ -1,0 +1,189 @@
+//! A user with all topics and queues still cannot command the broker, or take what belongs to others.
+
+use std::{
+    io::{Read, Write},
+    net::TcpListener,
+};
+
+use primer_harness::{
+    Broker, Client, Raw, TIMEOUT, eventually,
+    ran::against,
+    wire::{self, Version, prop},
+};
+
+use super::{
+    login::{NOT_AUTHORIZED, login, may_write, start, write},
+    place::Place,
+};
+
+const USERS: &str = "[access]\nusers = ['eve:secret', 'ann:secret']\n";
+const SMALL: &str = "[node]\nmemory_limit = '64M'\n";
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+fn connect(broker: &Broker, user: &str) -> Client {
+    Client::open(broker.addr(), &login("", user, "secret"))
+}
+
+/// Returns the most memory that the process has had, in megabytes.
+fn peak_mb(broker: &Broker) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a line");
+    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1_000
+}
+
+#[test]
+fn the_loopback_address_proves_nothing_beside_users_or_a_configured_socket() {
+    let place = Place::new();
+    let broker = start(&place, &format!("{USERS}allow_anonymous = true"));
+    for who in ["-u eve -P secret", "-h 127.0.0.1"] {
+        against(&broker, &format!("queue ls {who}")).failed(1, &["operators' socket"]);
+    }
+    against(&broker, "queue ls").text();
+    drop(broker);
+    let broker = start(&place, "[listeners.unix.operators]\nbind = 'sock'\noperators = true");
+    against(&broker, "queue ls -h 127.0.0.1").failed(1, &["operators' socket"]);
+}
+
+/// Regression: a device took the acknowledged messages of another one out of an outbox.
+#[test]
+fn the_queues_of_bridges_and_rules_are_out_of_reach() {
+    let place = Place::new();
+    let broker =
+        start(&place, &format!("{USERS}[bridges.up]\naddress = 'mqtt://127.0.0.1:1'\nout = [{{ topic = 'a' }}]"));
+    assert_eq!(connect(&broker, "ann").publish("a", "reading", 1), 0);
+    let mut eve = connect(&broker, "eve");
+    for filter in [
+        "$share/bridge/$queue/bridge/up",
+        "$ack/+/$queue/bridge/up/#",
+        "$browse/bridge/up",
+        "$dead/bridge/up",
+        "$queue/$dead/rules/r",
+        "$queue/rules/r",
+        "$share/rule.r/$queue/jobs",
+    ] {
+        assert!(eve.subscribe(filter, 1) >= 0x80, "{filter}");
+    }
+    assert_eq!(may_write(&mut eve, ["$queue/bridge/up", "$delayed/1/$queue/rules/r", "$dead/bridge/up"]), [false; 3]);
+    let will = [
+        "pub",
+        "-p",
+        &broker.port().to_string(),
+        "-V",
+        "5",
+        "-u",
+        "eve",
+        "-P",
+        "secret",
+        "-t",
+        "b",
+        "-n",
+        "--will-topic",
+        "$queue/bridge/up",
+    ];
+    assert_eq!(primer_harness::ran::run(&will, b"").code, Some(NOT_AUTHORIZED.into()));
+    against(&broker, "queue browse bridge/up").printed(0, &["reading"]);
+}
+
+/// Regression: five large messages suspended the rule for everybody, and the PINs of others passed.
+#[test]
+fn an_ingress_rule_rests_only_for_the_client_that_exhausts_it() {
+    let place = Place::new();
+    let body = r#"let all = msg.json; for one in all.list { one += 1; } all.remove("pin"); msg.json = all; ok"#;
+    write(&place, "pin.rhai", &format!(r#"rule("pin", "door", #{{ stage: "ingress" }}, |msg| {{ {body} }});"#));
+    let broker = start(&place, &format!("{USERS}[rules]\ndirectory = '.'"));
+    let [mut eve, mut same_login, mut ann] = ["eve", "eve", "ann"].map(|user| connect(&broker, user));
+    let large = format!(r#"{{"pin":1,"list":[{}0]}}"#, "0,".repeat(77_000));
+    let codes = [(); 6].map(|()| eve.publish("door", &large, 1));
+    ann.subscribe("door", 1);
+    assert_eq!(same_login.publish("door", r#"{"pin":1234,"list":[]}"#, 1), 0);
+    assert_eq!(ann.recv().text(), r#"{"list":[]}"#);
+    assert_eq!(codes, [0x83; 6]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_user_leaves_room_for_the_twins_of_others() {
+    let place = Place::new();
+    let broker = start(&place, &format!("{USERS}[node]\nmemory_limit = '8M'\n[devices]\ntwin = true"));
+    let is_accepted = |user, thing: u32| {
+        let mut client = connect(&broker, user);
+        let topic = format!("$aws/things/{user}{thing}/shadow/update");
+        client.subscribe(&format!("{topic}/+"), 0);
+        client.publish(&topic, format!(r#"{{"state":{{"reported":{{"a":"{:07000}"}}}}}}"#, 0), 1);
+        client.recv().topic.ends_with("accepted")
+    };
+    assert!((0..1_000).any(|thing| !is_accepted("eve", thing)));
+    assert!(is_accepted("ann", 1_000));
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_user_leaves_room_for_the_groups_of_others() {
+    for (source, acknowledges) in [("$log/a", false), ("$log/a", true), ("$queue/a", true)] {
+        let place = Place::new();
+        let broker = start(&place, &format!("{USERS}[logs.a]\n"));
+        let mut ann = connect(&broker, "ann");
+        for group in 0..70 {
+            let mut eve = connect(&broker, "eve");
+            if eve.subscribe(&format!("$share/{group}/{source}"), 1) == 1 && acknowledges {
+                assert_eq!(ann.publish(source, "job", 1), 0);
+                // The head of a log can refuse a group after the SUBACK.
+                let _job = eve.recv_publish(TIMEOUT / 10);
+            }
+            eve.disconnect();
+        }
+        // Groups that were never used make way even for their own creator.
+        let mut worker = connect(&broker, if acknowledges { "ann" } else { "eve" });
+        assert_eq!(worker.subscribe(&format!("$share/new/{source}"), 1), 1, "{source}");
+        assert_eq!(ann.publish(source, "job", 1), 0);
+        assert_eq!(worker.recv().text(), "job");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_topic_alias_does_not_multiply_the_memory_of_a_read() {
+    let place = Place::new();
+    let broker = start(&place, SMALL);
+    let publish = |topic: &str| wire::publish(Version::V5, topic, b"x").retain().props(&[prop::topic_alias(1)]).build();
+    let mut eve = Client::v5(broker.addr(), "eve");
+    eve.send(&publish(&"a".repeat(65_000)));
+    eve.ping();
+    let before = peak_mb(&broker);
+    eve.send(&publish("").repeat(3_000));
+    eve.ping();
+    assert!(peak_mb(&broker) < before + 128, "{before} MB, then {} MB", peak_mb(&broker));
+}
+
+#[test]
+#[ignore = "slow"]
+fn browsing_does_not_multiply_the_memory_of_a_queue() {
+    let place = Place::new();
+    let broker = start(&place, SMALL);
+    let mut eve = Client::v5(broker.addr(), "eve");
+    (0..100).for_each(|_| assert_eq!(eve.publish("$queue/q", [7; 100_000], 1), 0));
+    let before = peak_mb(&broker);
+    let mut deaf = Raw::connect(broker.addr());
+    deaf.send(&wire::connect(Version::V5, "deaf").build());
+    deaf.send(&wire::subscribe(Version::V5, 1, &[("$browse/q", 0); 100]));
+    deaf.recv(true);
+    deaf.recv(true);
+    assert!(eve.subscribe_with(&[("$browse/q", 0); 64], &[]).contains(&QUOTA_EXCEEDED));
+    assert!(peak_mb(&broker) < before + 64, "{before} MB, then {} MB", peak_mb(&broker));
+}
+
+#[test]
+fn a_false_database_does_not_get_the_password() {
+    let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = format!("postgres://primer:hunter2@{}/plant", server.local_addr().expect("an address"));
+    let place = Place::new();
+    let broker = start(&place, &format!("[bridges.up]\naddress = '{address}'\nout = [{{ topic = 'a' }}]"));
+    let (mut stream, _) = server.accept().expect("the bridge");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("no TLS, and the password in clear");
+    let mut heard = Vec::new();
+    // A bridge that has sent the password waits for an answer.
+    let _ = stream.read_to_end(&mut heard);
+    assert!(!String::from_utf8_lossy(&heard).contains("hunter2"));
+    eventually("the bridge says why", || against(&broker, "bridge show up").stdout.contains("password in clear"));
+}
