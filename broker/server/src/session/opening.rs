@@ -8,7 +8,7 @@
 //! A connection is newer than another if its CONNECT arrived after the other's CONNACK was sent. Among simultaneous
 //! connections, the last accepted is the newest, because the order in which their bytes arrived is not reliable.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, task::Poll, time::Duration};
 
 use primer::{
     cluster::Confirmation,
@@ -78,6 +78,21 @@ pub(crate) struct Entering<'e> {
     pub(crate) arrival: &'e Arrival,
     /// True if the client has sent more than the CONNECT.
     pub(crate) has_more: bool,
+}
+
+/// Waits until the runtime has looked at the sockets, and the tasks that are ready have had a turn.
+async fn let_others_run() {
+    tokio::task::yield_now().await;
+    // The runtime can end that wait early, ahead of the others. A task that wakes itself goes behind them.
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Outcome of one attempt to open a session.
@@ -166,7 +181,7 @@ impl Entering<'_> {
             return Err(ANOTHERS); // before connections that wait are affected
         }
         let _claim = Claim::new(session, self.arrival.accepted);
-        tokio::task::yield_now().await; // lets simultaneous connections add their claims
+        let_others_run().await; // lets simultaneous connections add their claims
         loop {
             if self.hub.is_stopping() {
                 return Err(STOPPING);
