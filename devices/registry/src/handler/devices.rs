@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use primer::{Message, frontend::CommandError};
+use primer::{
+    Message,
+    cluster::{Call, Calls},
+    frontend::CommandError,
+};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_devices::registration::{Registration, Stage, is_id};
@@ -135,7 +139,33 @@ pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Resu
         service.host.node().publish(empty).await.map_err(|error| error.to_string())?;
     }
     saved(&service).await?;
+    service.host.node().backend().call_others(&RemovePresence { id: id.to_owned() }, |_| true).await;
     Ok(RemovedDevice { id: id.to_owned(), cleared: topics.len() })
+}
+
+/// Follows the removal of a device. Its node may have a newer presence, which would bring it back into the list.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct RemovePresence {
+    id: String,
+}
+
+impl Call for RemovePresence {
+    const CHANNEL: &'static str = "$cluster/devices/remove-presence";
+    type Reply = ();
+}
+
+/// Lets this node take part in the removals of the other nodes.
+pub(super) fn serve_removals(service: &Arc<Service>) {
+    let weak = Arc::downgrade(service);
+    Calls::serve(service.host.node().backend().channels(), move |RemovePresence { id }: RemovePresence| {
+        let service = weak.upgrade();
+        async move {
+            let service = service?;
+            service.host.end_session(&id).await;
+            service.presences.remove(&id);
+            saved(&service).await.ok()
+        }
+    });
 }
 
 fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {
