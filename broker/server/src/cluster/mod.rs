@@ -233,12 +233,14 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
 
 /// Leaves the cluster for good.
 async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), String> {
-    if !sessions::leaving::drain(hub, DRAIN_PATIENCE).await && sessions::leaving::has_successor(hub) {
+    let is_drained = sessions::leaving::drain(hub, DRAIN_PATIENCE).await;
+    if !is_drained && sessions::leaving::has_successor(hub) {
         return Err(sessions::leaving::NOT_DRAINED.to_owned());
     }
     // The messages of the queues at risk stay at this node.
     let _ = hub.plane.node.backend().queues_at_risk().await;
-    let are_logs_safe = hub.plane.node.backend().are_logs_safe().await;
+    // The drain has asked already. A second answer could be a passing no, while the chains drop this node.
+    let are_logs_safe = is_drained || hub.plane.node.backend().are_logs_safe().await;
     cluster.leave().await;
     if are_logs_safe {
         hub.plane.node.backend().leave_logs().await;
