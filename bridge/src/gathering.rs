@@ -32,7 +32,12 @@ pub(crate) fn serve(registry: &Arc<Registry>) {
     let weak = Arc::downgrade(registry);
     Calls::serve(registry.node().backend().channels(), move |question: AskBridges| {
         let registry = weak.upgrade();
-        async move { Some(question.at_this_node(&*registry?).await) }
+        async move {
+            let registry = registry?;
+            // The caller may just have changed a definition, and takes the answer as proof that it is in effect.
+            registry.tick(&mut registry.state.lock());
+            Some(question.at_this_node(&registry).await)
+        }
     });
 }
 

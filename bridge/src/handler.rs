@@ -136,10 +136,11 @@ fn release(registry: &Registry, name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until a change is durable, and returns the bridge. The other nodes may not know the change yet.
+/// Waits until a change is durable, and in effect at the nodes that answer. Returns the bridge.
 async fn changed(registry: &Registry, name: &str) -> Result<BridgeDetails, CommandError> {
     stored(registry.node()).await?;
-    at_this_node(registry, name).await
+    let replies = registry.node().backend().call_after_changes(&AskBridges { name: Some(name.to_owned()) }).await;
+    Ok(BridgeDetails { missing: replies.missing, ..at_this_node(registry, name).await? })
 }
 
 async fn at_this_node(registry: &Registry, name: &str) -> Result<BridgeDetails, CommandError> {

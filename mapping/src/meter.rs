@@ -30,7 +30,8 @@ thread_local! {
             over: Cell::new(None),
             operations: Cell::new(u64::MAX),
             wall: Cell::new(Duration::MAX),
-            begun: Cell::new(None), late_at: Cell::new(None),
+            begun: Cell::new(None),
+            late_at: Cell::new(None),
             prints: RefCell::new(Vec::new()),
         }
     };

@@ -8,7 +8,6 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
-    task::{Context, Poll, Waker},
 };
 
 use primer_scratch::ScratchDir;
@@ -32,14 +31,7 @@ fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Found) {
 }
 
 fn wait(store: &Store, commit: CommitId) {
-    let mut ended = Box::pin(store.ended(commit));
-    loop {
-        if let Poll::Ready(is_durable) = ended.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            assert!(is_durable);
-            return;
-        }
-        std::thread::yield_now();
-    }
+    assert!(crate::sim::drive::wait(store, commit));
 }
 
 fn put(draft: &mut Draft, to: &[(QueueId, u64)], content: &[u8]) -> Arc<Ticket> {
@@ -96,7 +88,7 @@ fn fill(path: &Path, messages: u64) -> Found {
             draft.change(Change::Gone { queue: a, position, floor: 0, at });
         }
         if position % 50 == 0 {
-            wait(&store, store.next());
+            wait(&store, group);
         }
     }
     draft.change(Change::Lease { queue: a, position: 30, tag: 77, ticket: None });

@@ -6,17 +6,17 @@
 use std::{
     path::Path,
     sync::Arc,
-    task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, CommitId, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want,
-    Whereabouts,
+    Change, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want, Whereabouts,
     draft::Destinations,
     limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
+
+use crate::sim::drive::wait;
 
 /// A message in the store: queue, position, sequence number, length, content.
 type Found = (u32, u64, u64, u32, Vec<u8>);
@@ -29,18 +29,6 @@ fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found
     };
     let (store, state, report) = Store::open(Arc::new(folder), options.clone(), &mut visit).unwrap();
     (store, state, report, found)
-}
-
-fn wait(store: &Store, commit: CommitId) -> bool {
-    let end = Instant::now() + Duration::from_secs(30);
-    let mut ended = Box::pin(store.ended(commit));
-    loop {
-        if let Poll::Ready(is_durable) = ended.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return is_durable;
-        }
-        assert!(Instant::now() < end, "a commit did not come to its end");
-        std::thread::yield_now();
-    }
 }
 
 fn define(store: &Store, draft: &mut Draft, name: &[u8]) -> QueueId {

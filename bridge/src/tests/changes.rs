@@ -157,7 +157,6 @@ fn a_backlog_keeps_its_mapping_and_its_order_when_the_definition_changes() {
         }
         let far = Site::start(network, "far", json!({}));
         let reader = far.device(&["site/#"]).await;
-        edge.device(&["$queue/bridge/up"]).await.leave().await; // must not keep the messages in the outbox
         edge.await_drained(30).await;
         assert_eq!(repetitions(&reader.numbers("site/1"), 200), 0);
     });

@@ -67,10 +67,6 @@ impl Device {
         answer.reason().unwrap()
     }
 
-    pub(super) async fn leave(self) {
-        self.output.lock().await.write_all(&wire::disconnect()).await.unwrap();
-    }
-
     pub(super) fn messages(&self) -> Vec<Publish> {
         self.messages.lock().clone()
     }

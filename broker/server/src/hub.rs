@@ -339,6 +339,15 @@ impl Hub {
         self.authenticator.may_stay(identity) && self.devices.service().is_none_or(|service| service.may_stay(identity))
     }
 
+    /// Returns true if the broker may publish what a client has left with it: a will, or a delayed message.
+    pub(crate) fn may_still_publish(&self, by: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
+        let present = self.devices.service().and_then(|service| service.present_identity(by));
+        let by = present.as_ref().unwrap_or(by);
+        // A bridge does not log in, so no list of users has it.
+        let exists = by.is_bridge() || self.may_stay(by);
+        exists && !bans::is_banned(&self.plane.node, by) && self.decider.may_publish(by, topic, qos, retain)
+    }
+
     /// Returns the reason to end whatever a login has opened: its user or its credential is gone, or it is banned.
     pub(crate) fn revocation(&self, identity: &Identity) -> Option<ReasonCode> {
         if bans::is_banned(&self.plane.node, identity) {

@@ -59,6 +59,7 @@ impl DeviceRegistry {
         service.host.set_service(Arc::downgrade(&port), service.prefixes());
         service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
         handler::activity::serve(&service);
+        handler::devices::serve_removals(&service);
         Self { task: primer::system::spawn(task::run(Arc::clone(&service))), service }
     }
 

@@ -67,7 +67,7 @@ fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, valu
 fn target_of(topic: &ImmutableString) -> Fallible<Target> {
     checked_topic(topic)?;
     // The topic may be the response topic of a client.
-    if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_internal()) {
+    if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
         return Err(format!("{:?} is one of the broker's own queues: name it in `enqueue`", cut(topic)).into());
     }
     if let Some(queue) = topic.strip_prefix(QUEUE) {

@@ -22,6 +22,8 @@ const REST_MS: u64 = 10_000;
 /// Pause at stage `group`, as a multiple of the time worked in vain. The rule keeps a fifth of a thread.
 const GROUP_REST: u32 = 4;
 
+/// Time after which the strikes of a client may be forgotten, in milliseconds.
+const MEMORY_MS: u64 = 600_000;
 /// Number of clients whose strikes a rule remembers.
 const CLIENTS_MAX: usize = 1_024;
 
@@ -58,6 +60,10 @@ impl CircuitBreaker {
         let mut strikes = by_client.remove(&client_of(origin)).unwrap_or_default();
         if !is_strike {
             self.in_a_row.store(0, Ordering::Relaxed);
+            // One entry for each call, so that clients that never return do not make a sound rule lock for good.
+            if let Some(old) = by_client.first_entry().filter(|first| now_ms > first.get().last_ms + MEMORY_MS) {
+                old.remove();
+            }
             self.has_strikes.store(!by_client.is_empty(), Ordering::Relaxed);
             return false;
         }

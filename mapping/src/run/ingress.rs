@@ -231,9 +231,9 @@ impl Gate {
     }
 }
 
-/// Returns true if a call lacked time or room. The messages of others may have filled the state.
+/// Returns true if a call panicked, or lacked time or room. The messages of others may have filled the state.
 fn was_cut_short(reason: FailureReason) -> bool {
-    reason.is_limit() || reason == FailureReason::State
+    reason.is_limit() || matches!(reason, FailureReason::State | FailureReason::Panic)
 }
 
 /// Returns the policy for a failed call. A message that the rule had no time or room for never passes unchecked.

@@ -71,7 +71,7 @@ pub(crate) enum Acl {
         #[command(flatten)]
         target: Target,
     },
-    /// Take the password file and the ACL file of the broker into its cluster.
+    /// Take the files that the broker has in access.password_file and access.acl_file into its cluster.
     #[command(disable_help_flag = true)]
     Import(Target),
     /// Deny everything that no rule allows, or end that.

@@ -85,6 +85,9 @@ pub(crate) struct Join {
     /// Let a restored broker bring the waiting messages of its dump along. Those that the cluster has had come again.
     #[arg(long)]
     with_messages: bool,
+    /// Bring the broker's users, rules and API keys along. They then count at all nodes.
+    #[arg(long)]
+    with_accounts: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -146,8 +149,8 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             })
         }
         Cluster::Zones(Only { target }) => show(&target, &GetStatus {}, zones),
-        Cluster::Join(Join { invitation, with_messages, target }) => {
-            show(&target, &commands::Join { join: invitation, with_messages }, |_| {
+        Cluster::Join(Join { invitation, with_messages, with_accounts, target }) => {
+            show(&target, &commands::Join { join: invitation, with_messages, with_accounts }, |_| {
                 "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
             })
         }

@@ -165,6 +165,10 @@ pub(crate) async fn route(
     let request = Request::from_parts(head, bytes.map_err(|_| ApiError::too_large())?.into());
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
+    // The caller may have held the body back until the login has ended.
+    if !caller.credential.holds() {
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "the login has ended"));
+    }
     let change = primer::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {

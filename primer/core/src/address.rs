@@ -94,7 +94,7 @@ impl<'a> Address<'a> {
 
     /// Returns true for a queue into which no client publishes, whatever its rights are.
     #[must_use]
-    pub fn is_internal(self) -> bool {
+    pub fn is_for_operators(self) -> bool {
         matches!(self, Self::Queue(name) if crate::queue::name::is_for_operators(name))
     }
 

@@ -101,7 +101,7 @@ impl Queue {
 
 /// Answers a message that has a response topic.
 pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
-    let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_internal());
+    let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
     let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
     let mut message = Message::new(payload).topic(topic);
     if let Some(data) = asked.correlation_data() {

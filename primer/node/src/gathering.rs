@@ -26,6 +26,15 @@ impl Backend<'_> {
         replies
     }
 
+    /// Calls all other brokers once they have this node's changes of shared tables.
+    pub async fn call_after_changes<C: Call>(self, call: &C) -> Replies<C::Reply> {
+        if let Some(known) = self.node.cluster().and_then(Cluster::routes_known) {
+            // A node that does not answer is missing from the replies.
+            let _ = known.wait().await;
+        }
+        self.call_others(call, |_| true).await
+    }
+
     /// Starts a task for each wanted broker. Returns the names, each with the task that gives the JSON of the reply.
     fn begin_calls(
         self,

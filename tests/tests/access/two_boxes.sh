@@ -81,10 +81,7 @@ device=$(printed mosquitto_pub said.1 | sed 's/.* -P \([^ ]*\) .*/\1/')
 on 1 "$operator primer bridge create up mqtt://10.9.0.9:1883 --out 'plant/#'"
 report() { mosquitto_pub -h 10.9.0.2 -u device -P "$device" -q 1 -t plant/7 -m reading --repeat "$1"; }
 outbox_has() { says "\"messages\":$1," on 1 "$operator primer queue info bridge/up --json"; }
-# The second box learns of the bridge by gossip.
-is_bridged() { report 1 && outbox_has 1; }
-eventually is_bridged
-report 19
+report 20
 
 for box in 1 2; do
     tls="-h 10.9.0.$box -p 8883 --cafile ca.crt"

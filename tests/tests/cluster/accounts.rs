@@ -294,3 +294,41 @@ fn removing_a_user_gives_its_name_no_new_right() {
     against(&broker, "user rm van").said(0, &[]);
     against(&broker, "acl ls").printed(0, &["deny", "safe"]);
 }
+
+/// Regression: the logins of a test broker silently worked at all nodes of the site that it joined.
+#[test]
+fn a_broker_brings_its_users_into_a_cluster_only_on_request() {
+    let cluster = Cluster::start_with(1, DATA);
+    let line = json(&cluster.nodes[0], &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
+    let other = Broker::with_args(&["--cluster-bind", "127.0.0.1:0"]);
+    with_password(&other, "add", "test", "test").said(0, &[]);
+    against(&other, &format!("cluster join {line}")).failed(1, &["--with-accounts"]);
+    against(&other, &format!("cluster join {line} --with-accounts")).said(0, &[]);
+}
+
+#[test]
+fn a_will_ends_with_its_login() {
+    let broker = Broker::start();
+    let mut door = Client::v5(broker.addr(), "door");
+    door.subscribe("door", 1);
+    with_password(&broker, "add", "eve", "stolen").said(0, &[]);
+    let connect = wire::connect(Version::V5, "eve").user("eve").password(b"stolen");
+    let mut eve = Client::open(broker.addr(), &connect.will(wire::Will::new("door", b"open").qos(1)));
+    with_password(&broker, "passwd", "eve", "new").said(0, &[]);
+    assert_eq!(eve.expect_closed(), Some(NOT_AUTHORIZED));
+    log_in(&broker, "eve", "new").expect("a user").publish("door", "shut", 1);
+    assert_eq!(door.recv().text(), "shut");
+}
+
+#[test]
+fn a_request_ends_at_the_command_that_removes_its_login() {
+    let broker = Broker::start();
+    with_password(&broker, "add", "eve", "secret").said(0, &[]);
+    against(&broker, "acl add --user eve write $CONTROL/#").said(0, &[]);
+    let remove = json!({"command": "deleteUser", "name": "eve"});
+    let create = json!({"command": "createUser", "name": "heir", "password": "x"});
+    let request = json!({"commands": [remove, create]}).to_string();
+    log_in(&broker, "eve", "secret").expect("a user").publish("$CONTROL/access/v1", request, 0);
+    eventually("the request has ended", || against(&broker, "audit").stdout.contains("deleteUser"));
+    assert_eq!(json(&broker, &["user", "ls"])["users"], json!([]));
+}

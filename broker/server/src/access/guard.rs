@@ -208,6 +208,12 @@ impl Guard {
         self.now().general.requires_login()
     }
 
+    /// Returns a warning if a file decides in the place of users that the cluster has.
+    pub(crate) fn unused_accounts(&self) -> Option<String> {
+        let file = self.in_force().users_file.filter(|_| self.accounts().users.users().len() > 0)?;
+        Some(format!("the users of `primer user` have no effect: {} decides", file.display()))
+    }
+
     /// Returns a warning for each configured file in whose place the accounts of the cluster decide.
     #[must_use]
     pub fn unused_files(&self) -> Vec<String> {

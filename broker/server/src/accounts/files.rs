@@ -36,7 +36,10 @@ pub(crate) fn alarms(hub: &Hub) -> Vec<Finding> {
     let unused = hub.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
     let advice = "remove its key from [access]. If it was never imported, `primer acl import` first adds its content";
     let unused = unused.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
-    unused.chain(differences(hub)).collect()
+    let advice = "run `primer acl import` unless you have, and remove the file from [access]";
+    let overridden = hub.authenticator.guard().and_then(|guard| guard.unused_accounts());
+    let overridden = overridden.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
+    unused.chain(overridden).chain(differences(hub)).collect()
 }
 
 /// Returns an alarm for each file that differs between this node and a node that answers.

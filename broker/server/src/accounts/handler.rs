@@ -110,7 +110,7 @@ impl Context {
         frontend::stored(node).await?;
         markers::saved(&self.hub).await;
         let missing = match entries.pop() {
-            Some((key, value)) => node.backend().call_others(&AwaitEntry { key, value }, |_| true).await.missing,
+            Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
             None => Vec::new(),
         };
         Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning })
@@ -234,8 +234,12 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
         entries.push(present(REQUIRE_RULE));
     }
     let names = files.passwords.iter().flat_map(|file| file.users()).map(|(name, _)| name);
-    let skipped: Vec<_> = names.filter(|name| !is_new(name)).collect();
-    let warning = (!skipped.is_empty()).then(|| format!("these users exist, and keep their passwords: {skipped:?}"));
+    let (added, skipped): (Vec<_>, Vec<_>) = names.partition(|name| is_new(name));
+    let new_rules = lines.iter().filter(|line| accounts.rules().all(|known| *known != line.rule)).count();
+    // An old file may bring back what was removed since its first import.
+    let warning = (accounts.requires_login || accounts.requires_rule).then(|| {
+        format!("added {new_rules} rules and the users {added:?}; these exist, and keep their passwords: {skipped:?}")
+    });
     context.change(entries, warning).await
 }
 

@@ -19,6 +19,15 @@ pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
 /// Name of the table with the accounts.
 pub const TABLE: &str = "access";
 
+/// Name of the table with the keys of the REST API.
+pub const KEYS_TABLE: &str = "api_keys";
+
+/// Returns true if the node has a user, a rule, a requirement or an API key.
+pub(crate) fn exist(hub: &Hub) -> bool {
+    let mut tables = [TABLE, KEYS_TABLE].into_iter().filter_map(|name| hub.plane.node.backend().find_table(name));
+    tables.any(|table| !table.entries("").is_empty())
+}
+
 /// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages
 /// and wills are dropped if their rights are missing.
 pub(crate) fn restore(hub: &Hub) {

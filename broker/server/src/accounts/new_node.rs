@@ -62,6 +62,9 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     if cluster.is_first() {
         return remember(hub);
     }
+    if super::exist(hub) {
+        tracing::warn!("This node brings its users, rules and API keys into the cluster: check `primer user ls`");
+    }
     hub.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
     primer::system::spawn(async move {

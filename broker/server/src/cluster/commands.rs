@@ -53,6 +53,9 @@ pub struct Join {
     /// True to let a restored broker join while messages wait.
     #[serde(default)]
     pub with_messages: bool,
+    /// True to bring this broker's users, rules and API keys into the cluster.
+    #[serde(default)]
+    pub with_accounts: bool,
 }
 
 /// Deletes all that the cluster knows about a lost node.

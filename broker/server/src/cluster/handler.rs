@@ -17,7 +17,7 @@ use super::{
     heal_reports, questions,
     sessions::leaving,
 };
-use crate::{hub::Hub, limits::DRAIN_PATIENCE, restored};
+use crate::{accounts, hub::Hub, limits::DRAIN_PATIENCE, restored};
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -26,6 +26,9 @@ const RESTORED: &str = "this broker was restored from a dump, and stays alone: `
 const CONFIGURED: &str = "the configuration names a cluster: join that one without a line. For another cluster or a \
     new secret, change the configuration, and restart the broker";
 
+const HAS_ACCOUNTS: &str = "this broker has users, rules or API keys of its own, which would count at all nodes. For a \
+    further box of a site, run `primer init --join` in an empty directory. `primer cluster join --with-accounts` \
+    brings them along; of two users with one name, and of two certificate authorities, only one remains";
 const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
     them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
     empty data directory. If no other node has these messages, add --with-messages";
@@ -124,7 +127,8 @@ fn invite(hub: &Hub) -> Result<Invited, CommandError> {
     Ok(Invited { join: invitation.to_string(), is_kept: super::is_kept(hub) })
 }
 
-async fn join(hub: Arc<Hub>, Join { join: line, with_messages }: Join) -> Result<Joined, CommandError> {
+async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
+    let Join { join: line, with_messages, with_accounts } = request;
     if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub) {
         return Err(WOULD_REPEAT.into());
     }
@@ -135,6 +139,9 @@ async fn join(hub: Arc<Hub>, Join { join: line, with_messages }: Join) -> Result
         Some(line) => {
             let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
             invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+            if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub) {
+                return Err(HAS_ACCOUNTS.into());
+            }
             super::join_now(&hub, &invitation).await?;
             invitation
         }

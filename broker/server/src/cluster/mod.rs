@@ -208,7 +208,7 @@ fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String
         }
         Some(_) => Err("this broker is in a cluster already: run `primer cluster leave` first".to_owned()),
         None => listen(hub, invitation)
-            .map_err(|error| format!("cannot listen on {}: {error}", hub.options.load().cluster.bind)),
+            .map_err(|error| format!("cannot listen on {} (cluster.bind): {error}", hub.options.load().cluster.bind)),
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action
     let decider = &*hub.decider;
     let address = hub.address_of(topic);
     let (is_allowed, topic) = match action {
-        Action::Write if Address::of(undelayed(topic)).is_internal() => return Some(INTERNAL.to_owned()),
+        Action::Write if Address::of(undelayed(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
         Action::Read => {
             let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);

@@ -440,7 +440,7 @@ fn admit<'a>(
     if hub.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }
-    if target.address.is_internal() || !hub.decider.may_publish(identity, target.topic, qos, retain) {
+    if target.address.is_for_operators() || !hub.decider.may_publish(identity, target.topic, qos, retain) {
         return Err(Refused::NotAuthorized);
     }
     Ok(target)

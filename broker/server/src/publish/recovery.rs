@@ -10,7 +10,6 @@ use primer::{
 use primer_core::commit::Refused;
 
 use crate::{
-    bans,
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
@@ -86,13 +85,7 @@ pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> 
 
 /// Returns true if the publisher of a delayed message still has the right to publish it.
 fn is_allowed(hub: &Hub, later: &Later) -> bool {
-    let Some(by) = &later.by else { return true };
-    let present = hub.devices.service().and_then(|service| service.present_identity(by));
-    let by = present.as_ref().unwrap_or(by);
-    // A bridge does not log in, so no list of users has it.
-    (by.is_bridge() || hub.may_stay(by))
-        && !bans::is_banned(&hub.plane.node, by)
-        && hub.decider.may_publish(by, later.message.topic(), later.qos, later.retain)
+    later.by.as_ref().is_none_or(|by| hub.may_still_publish(by, later.message.topic(), later.qos, later.retain))
 }
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.

@@ -17,6 +17,6 @@ pub(crate) fn undelayed(topic: &str) -> &str {
 /// Returns true if a will may have this topic name. Delays are excluded, because a will has its own delay.
 pub(crate) fn is_plain(topic: &str) -> bool {
     target(topic).is_ok_and(|target| {
-        target.delay_s.is_none() && !target.address.needs_connection() && !target.address.is_internal()
+        target.delay_s.is_none() && !target.address.needs_connection() && !target.address.is_for_operators()
     })
 }

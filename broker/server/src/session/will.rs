@@ -156,8 +156,8 @@ impl Will {
     /// Returns true if the client may publish the will.
     pub(crate) fn is_allowed(&self, hub: &Hub, identity: &Identity) -> bool {
         targets::is_plain(self.message.topic())
-            && !crate::bans::is_banned(&hub.plane.node, identity)
-            && hub.decider.may_publish(identity, self.message.topic(), self.qos, self.retain)
+            && identity.credential.holds()
+            && hub.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
     }
 
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied

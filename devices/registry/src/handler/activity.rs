@@ -32,7 +32,6 @@ impl Call for AskActivity {
 
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(service: &Arc<Service>) {
-    super::devices::serve_removals(service);
     let weak = Arc::downgrade(service);
     Calls::serve(service.host.node().backend().channels(), move |AskActivity { id }: AskActivity| {
         let service = weak.upgrade();

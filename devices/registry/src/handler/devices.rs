@@ -155,7 +155,7 @@ impl Call for RemovePresence {
 }
 
 /// Lets this node take part in the removals of the other nodes.
-pub(super) fn serve_removals(service: &Arc<Service>) {
+pub(crate) fn serve_removals(service: &Arc<Service>) {
     let weak = Arc::downgrade(service);
     Calls::serve(service.host.node().backend().channels(), move |RemovePresence { id }: RemovePresence| {
         let service = weak.upgrade();

@@ -2,7 +2,7 @@
 
 pub(crate) mod activity;
 mod claims;
-mod devices;
+pub(crate) mod devices;
 mod list;
 
 use std::sync::{Arc, Weak};

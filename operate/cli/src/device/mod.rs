@@ -108,6 +108,9 @@ pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
             let (kind, subject) = banned.describe();
             let request = AddBan { r#as: Some(kind), who: banned.who, reason, seconds: Some(duration.as_secs()) };
             let span = units::span(units::millis(duration));
+            if kind == BanKind::ClientId && !banned.target.json {
+                eprintln!("primer: the client can return under another identifier; --user bans its login");
+            }
             control::show(&banned.target, &request, |_| format!("{subject} is banned for {span}\n"))
         }
         DeviceCommand::Unban(banned) => {

@@ -106,6 +106,8 @@ impl<'i> Setup<'i> {
     /// Creates the directory, and checks that nothing in it would be lost.
     fn check_directory(&self) -> anyhow::Result<()> {
         if self.init.renew {
+            let file = self.directory.join(config::FILE);
+            ensure!(file.exists(), "there is no {}: name the directory of the box, or add --install", file.display());
             return Ok(());
         }
         let names =
@@ -147,18 +149,19 @@ impl<'i> Setup<'i> {
         let authority = self.authority(site).await?;
         let hosts = self.hosts(&authority);
         let server = authority.sign(&self.name, &hosts).context("cannot make the certificate")?;
-        let is_first = self.init.join.is_none() && !self.init.renew;
-        let logins = if is_first { site.close().await? } else { None };
 
         self.write("ca.crt", PUBLIC, &authority.own.certificate)?;
         self.write("server.crt", PUBLIC, &server.certificate)?;
         self.write("server.key", if self.init.install { install::SERVICE_MODE } else { PRIVATE }, &server.key)?;
         if self.init.renew {
             println!("The new certificate is for {}. Start the broker again.", hosts.join(", "));
+            println!("The dashboard answers under a new name once that is in http.hosts.");
             return Ok(());
         }
         let mode = if self.init.install { install::SERVICE_MODE } else { PUBLIC };
         self.write(config::FILE, mode, &self.configuration(&hosts))?;
+        // The users come last, because a failure after that would lose their passwords.
+        let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
         if !site.is_closed().await? {
             eprintln!(
@@ -176,7 +179,7 @@ impl<'i> Setup<'i> {
         {
             return Ok(known);
         }
-        if self.init.join.is_some() || self.init.renew {
+        if self.init.join.is_some() || self.init.renew || site.has_users().await? {
             eprintln!("primer: the site has a new certificate authority: devices with TLS need the ca.crt of this box");
         }
         let authority = Authority::new(&self.name, self.init.host.clone(), &own_hosts())?;
@@ -186,6 +189,9 @@ impl<'i> Setup<'i> {
 
     /// Returns the names and addresses for the certificate, and warns of those that it cannot have.
     fn hosts(&self, authority: &Authority) -> Vec<String> {
+        if own_ips().is_empty() {
+            eprintln!("primer: this machine has no network address yet: run `primer init --renew` once it has one");
+        }
         let mut hosts = Vec::new();
         for host in [self.init.host.clone(), own_hosts(), authority.shared_hosts.clone()].concat() {
             if hosts.contains(&host) {
@@ -235,7 +241,7 @@ impl<'i> Setup<'i> {
         println!("The files of the box {} are in {}.\n", self.name, directory.display());
         println!("Start the broker:\n  {start}\n");
         let Some(Logins { admin, device }) = logins else {
-            println!("Devices connect to {host} with the logins and the ca.crt that the site has already.");
+            println!("Devices connect to {host} with the logins of the site. For TLS they need this ca.crt.");
             return Ok(());
         };
         let cafile = quoted(&self.directory.join("ca.crt"));

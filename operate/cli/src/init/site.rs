@@ -10,7 +10,10 @@ use primer_broker::{
     Broker, Options,
     access::{AccessOptions, Guard},
     accounts::commands::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
-    cluster::{Secret, commands::Join},
+    cluster::{
+        Invitation, Secret,
+        commands::{Create, Join},
+    },
 };
 use tokio::time::{Instant, sleep};
 
@@ -40,9 +43,13 @@ impl Site {
 
     /// Joins a cluster, and waits for its tables.
     pub(super) async fn join(&self, line: &str) -> anyhow::Result<()> {
-        // An earlier attempt may have come this far.
         if self.0.node().cluster().is_none() {
-            self.call(Join { join: Some(line.to_owned()), with_messages: false }).await?;
+            self.call(Join { join: Some(line.to_owned()), with_messages: false, with_accounts: false }).await?;
+        } else {
+            // An earlier attempt may have come this far.
+            let known: Invitation = self.call(Create {}).await?.join.parse()?;
+            let is_same = known.secret.reveal() == line.parse::<Invitation>()?.secret.reveal();
+            ensure!(is_same, "the data directory belongs to another cluster: name an empty directory");
         }
         let end = Instant::now() + JOIN_PATIENCE;
         while !self.0.console().has_accounts() {
@@ -58,10 +65,14 @@ impl Site {
         Ok(accounts.requires_login && accounts.requires_rule)
     }
 
+    pub(super) async fn has_users(&self) -> anyhow::Result<bool> {
+        Ok(!self.call(GetAccess {}).await?.users.is_empty())
+    }
+
     /// Requires a login and a rule. Creates the first users, unless the data directory has some.
     pub(super) async fn close(&self) -> anyhow::Result<Option<Logins>> {
         let mut logins = None;
-        if self.call(GetAccess {}).await?.users.is_empty() {
+        if !self.has_users().await? {
             let admin = self.add_user("admin", Preset::Admin).await?;
             let device = self.add_user("device", Preset::Device).await?;
             logins = Some(Logins { admin, device });

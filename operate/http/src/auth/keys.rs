@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::tokens::{digest, secret};
 use crate::options::Role;
 
-pub(crate) const TABLE: &str = "api_keys";
+pub(crate) const TABLE: &str = primer_broker::accounts::KEYS_TABLE;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Key {

@@ -214,7 +214,7 @@ impl LogGroup {
 /// Returns the group that makes way for a new group of `party`; `None` if there is room.
 ///
 /// As in a queue, that is a group without consumers that has never acknowledged a record. A party that has its share of
-/// the groups can only replace its own.
+/// the groups can only replace its own. Otherwise the party with the most groups loses one.
 fn to_replace(groups: &[GroupStatus], party: PartyId) -> Result<Option<&GroupStatus>, LogError> {
     let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
     let creator = |group: &GroupStatus| PartyId::from_bits(progress(group).creator);
@@ -228,7 +228,8 @@ fn to_replace(groups: &[GroupStatus], party: PartyId) -> Result<Option<&GroupSta
         let is_in_use = group.consumers > 0 || group.name.starts_with(name::GROUP_OF_RULE);
         !is_in_use && first.is_some_and(|first| next <= first + pending.len() as u64)
     };
-    let found = groups.iter().filter(is_abandoned).find(|group| !has_share || creator(group) == party);
+    let eligible = groups.iter().filter(is_abandoned).filter(|group| !has_share || creator(group) == party);
+    let found = eligible.max_by_key(|group| groups.iter().filter(|other| creator(other) == creator(group)).count());
     found.map(Some).ok_or(LogError::TooMany("groups"))
 }
 
@@ -423,5 +424,22 @@ impl Drop for LogConsumer {
         self.member.is_closed.store(true, Ordering::Relaxed);
         self.member.joined.confirm(Ok(()));
         self.verdicts.send(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unused(name: String, user: &str) -> GroupStatus {
+        let progress = Progress { creator: PartyId::named(user).to_bits(), first: Some(0), ..Progress::default() };
+        GroupStatus { name, progress: progress.encode_to_vec().into(), ..GroupStatus::default() }
+    }
+
+    #[test]
+    fn the_party_with_the_most_groups_makes_way_and_a_rule_never_does() {
+        let mut groups = vec![unused("of-ann".into(), "ann"), unused("of-eve".into(), "eve")];
+        groups.extend((2..GROUPS_MAX).map(|number| unused(format!("rule.{number}"), "eve")));
+        assert_eq!(to_replace(&groups, PartyId::named("bob")).unwrap().unwrap().name, "of-eve");
     }
 }

@@ -115,7 +115,7 @@ impl TlsTransport {
             };
             last = format!("there is no node of this cluster at {address}: {why}");
         }
-        Err(last)
+        Err(format!("{last}. Check that the other box runs, and compare the line with `primer cluster invite` there"))
     }
 
     /// Returns the refusal of the secret, if any node answers and none takes it.
