@@ -108,6 +108,7 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
     let queued = Definition {
         bytes_max: bytes.0.min(disk.unwrap_or(memory as u64) / 4),
         messages_max: messages.unwrap_or(memory / 4 / STUB_BYTES),
+        retry_delay: Some(Duration::ZERO), // the connection has a back-off of its own
         overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
         ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),
         deliveries_max: 0,

@@ -30,7 +30,7 @@ async def work(client):
             answer = f"reject {error}"  # to the dead letters
         except Exception as error:
             print("failed:", error, file=sys.stderr)
-            answer = "nack 10s"  # it may work later
+            answer = "nack"  # it may work later
         await client.publish(job.topic.value, answer, qos=1)
 
 

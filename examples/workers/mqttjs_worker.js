@@ -14,7 +14,7 @@ const client = mqtt.connect({ host, port: Number(port) });
 client.on('error', (error) => console.error('connecting again:', error.message));
 client.subscribe('$ack/+/$queue/jobs', { qos: 1 }); // MQTT.js subscribes again on each new connection
 
-// Several jobs can be in `handle` at once. To run slow jobs side by side: primer queue update jobs --prefetch 10
+// One job at a time is in `handle`. To run slow jobs side by side: primer queue update jobs --prefetch 10
 client.on('message', async (topic, payload) => {
   let answer = 'ack';
   try {
@@ -22,7 +22,7 @@ client.on('message', async (topic, payload) => {
   } catch (error) {
     console.error('failed:', error.message);
     // A job that will never work goes to the dead letters. Any other may work later.
-    answer = error instanceof BadJob ? `reject ${error.message}` : 'nack 10s';
+    answer = error instanceof BadJob ? `reject ${error.message}` : 'nack';
   }
   client.publish(topic, answer, { qos: 1 });
 });

@@ -34,5 +34,5 @@ while True:
         answer = f"reject {error}"  # to the dead letters
     except Exception as error:
         print("failed:", error, file=sys.stderr)
-        answer = "nack 10s"  # it may work later
+        answer = "nack"  # it may work later
     client.publish(job.topic, answer, qos=1)

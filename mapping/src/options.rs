@@ -125,7 +125,7 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 15] = [
     ),
     ("messages_max", "a number", "The most messages that wait for a rule on a topic."),
     ("bytes_max", "a number", "The most bytes that wait for a rule on a topic."),
-    ("overflow", "`\"dead_letter\"`, `\"drop_oldest\"`, `\"reject\"`", "What happens beyond either."),
+    ("overflow", "`\"drop_oldest\"`, `\"dead_letter\"`, `\"reject\"`", "What happens beyond either."),
     ("from", "`\"oldest\"`, `\"now\"`", "Where a rule on a queue begins."),
     ("may_loop", "`true`, `false`", "Whether the rule may stand in a circle of rules."),
     ("operations", "a number", "The most operations of a call."),

@@ -1,7 +1,7 @@
 // Three nodes, watched from the one that has no clients.
 
 const assert = require('node:assert/strict');
-const plant = require('./plant.js');
+const troubles = require('./troubles.js');
 const { DESK, PHONE, Tab, play, sleep, until } = require('./stage.js');
 
 let first, second, office, tab, devices;
@@ -21,10 +21,9 @@ async function portray(name, height) {
 
 play({
   async 'a lane leads from one node to another'() {
-    first = await plant.gateway('gate-1', ' --zone hall');
-    second = await plant.secondSite(first, 'gate-2', ' --zone hall');
-    office = await plant.secondSite(first, 'office', ' --zone town');
-    devices = await plant.work(first);
+    [first, second] = await troubles.plant();
+    office = await troubles.office(first);
+    devices = await troubles.suspects(first);
     await second.says('log create climate --bind hall/+/climate', /open/);
     for (const [at, side] of ['north', 'south'].entries()) {
       const climate = (n) => JSON.stringify({ celsius: wave(n + 40 * at, 21, 2), air: { humidity: wave(n, 48, 6) } });
@@ -33,9 +32,9 @@ play({
     await second.subscriber('lobby', 'door/#');
     tab = await Tab.open(office.link, DESK);
     await tab.shows(/across 3 nodes.* Clients 18 /);
-    await tab.shows(/door\/hall lobby, panel/, '.lanes');
-    await tab.shows(/overheat alarms [1-9].*worker-\* \(2\) [1-9]/, '.lanes');
-    plant.stall(devices.nvr);
+    await tab.shows(/door\/hall.*lobby, panel/, '.lanes');
+    await tab.shows(/overheat.* alarms (0\.)?[1-9].*pager-\* \(2\), worker (0\.)?[1-9]/, '.lanes');
+    troubles.stall(devices.nvr);
     await tab.shows(/nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
     await portray('activity', 900);
   },
@@ -54,13 +53,13 @@ play({
   async 'the pages are narrowed to one node'() {
     await tab.go('clients');
     await tab.page.getByLabel('Node', { exact: true }).selectOption('gate-2');
-    await tab.shows(/^Only gate-2.* 3 clients connected(?!.*plc-1).*lobby/, 'main');
+    await tab.shows(/^Only gate-2.* 7 clients connected(?!.*plc-1).*lobby/, 'main');
     await tab.press('Activity', 'link');
-    await tab.shows(/^Only gate-2(?!.*plant\/).*hall\/\+\/climate/, 'main');
+    await tab.shows(/^Only gate-2(?!.*cam\/).*hall\/\+\/climate/, 'main');
     await tab.press('Topics', 'link');
-    await tab.shows(/^Only gate-2.* 2 topics in use/, 'main');
+    await tab.shows(/^Only gate-2(?!.*cam\/).* hall\/ 2 topics/, 'main');
     await tab.press('Show all nodes', 'link');
-    await tab.shows(/plant\//, 'main');
+    await tab.shows(/cam\//, 'main');
   },
   async 'Prometheus can tell that the nodes are one cluster'() {
     const { secret } = JSON.parse(await office.run('key add prometheus --json'));
@@ -74,19 +73,26 @@ play({
   },
   async 'a number in the tree is plotted back in time'() {
     await tab.go('topics');
-    await tab.shows(/hall\/ 2 topics.*plant\/ 4 topics.*4\/temp celsius \d+/);
+    await tab.shows(/fahrenheit\/ 4 topics.*hall\/ 2 topics.*lamp\/state.*plant\/ 4 topics.*4\/temp celsius \d+/);
     await tab.press('cam/');
     await tab.shows(/^(?!.*frame)/, '.tree');
     await tab.press('north/climate', 'link');
     await tab.shows(/[1-9]\d* from the log climate/);
     await tab.page.getByRole('row', { name: 'air.humidity' }).getByRole('button').click();
-    await tab.shows(/air.humidity/, '.chart');
-    assert.match(tab.page.url(), /field=air.humidity/);
+    await tab.shows(/celsius.*air.humidity/, '.chart');
+    assert.match(tab.page.url(), /field=celsius%7Cair.humidity/);
     await portray('topics', 740);
+    await tab.press('Pin the chart');
+    await tab.go('topics');
+    await tab.page.reload();
+    await tab.shows(/north\/climate.*celsius.*air.humidity.*[1-9]\d* from the log/, '.pins');
+    await tab.audit('pinned');
+    await tab.press('Unpin');
+    await tab.shows(/^$/, '.pins');
   },
   async 'a missing node is named'() {
     await tab.go('cluster');
-    await tab.shows(/gate-2 connected hall.* 3 clients/, '.nodes');
+    await tab.shows(/gate-2 connected hall.* 7 clients/, '.nodes');
     await portray('cluster', 800);
     await second.kill();
     await tab.shows(/No answer from gate-2.*1 node does not answer/);
@@ -97,6 +103,8 @@ play({
   },
   async 'a lost node is forgotten'() {
     await tab.go('alarms');
+    await tab.shows(/^(?!.*(Forget|Purge|Ban)).*gate-2 does not answer/, '.findings');
+    await tab.page.locator('.findings li', { hasText: 'gate-2 does not answer' }).getByText('More…').click();
     await tab.press('Forget the node');
     assert.match(tab.question, /^Forget gate-2 for good/);
     await tab.go('cluster');

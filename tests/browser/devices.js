@@ -1,7 +1,7 @@
 // A device from its registration to its removal, and a claim with approval, on a phone.
 
 const assert = require('node:assert/strict');
-const plant = require('./plant.js');
+const troubles = require('./troubles.js');
 const { Broker, PHONE, Tab, play } = require('./stage.js');
 
 let broker, tab;
@@ -61,11 +61,11 @@ play({
     await tab.page.getByLabel('Approval').selectOption('manual');
     await tab.submit({ 'Allowed names': 'valve-*' });
     const claim = JSON.parse(await copied());
-    assert.equal((await plant.provision(broker, claim, 'valve-1')).status, 'FAILURE');
+    assert.equal((await troubles.provision(broker, claim, 'valve-1')).status, 'FAILURE');
     await tab.press('Pending');
     await tab.press('Approve');
     await tab.shows(/No device matches/);
-    assert.equal((await plant.provision(broker, claim, 'valve-1')).status, 'SUCCESS');
+    assert.equal((await troubles.provision(broker, claim, 'valve-1')).status, 'SUCCESS');
     await tab.press('Delete');
     await tab.shows(/None\. With a claim/);
   },

@@ -2,7 +2,7 @@
 // The trouble is at gate-1 or gate-2. Each question is asked at the third node, `office`, which has no clients.
 
 const assert = require('node:assert/strict');
-const plant = require('./plant.js');
+const troubles = require('./troubles.js');
 const { PHONE, Tab, play } = require('./stage.js');
 
 let broker, second, office, tab, devices;
@@ -12,26 +12,26 @@ const remedy = (text, name) => alarm(text).getByRole('button', { name }).click()
 
 play({
   async 'Is it healthy?'() {
-    broker = await plant.gateway('gate-1');
-    second = await plant.secondSite(broker);
-    office = await plant.secondSite(broker, 'office');
-    devices = await plant.work(broker);
+    [broker, second] = await troubles.plant();
+    await broker.says('rules apply heat.rhai', /is active/);
+    office = await troubles.office(broker);
+    devices = await troubles.suspects(broker);
     tab = await Tab.open(office.link, PHONE);
     await tab.press('✓ All is well', 'link');
     await tab.shows(/All is well Clients 15 /);
     assert.equal(await (await fetch(`http://${office.address}/readyz`)).text(), 'ok\n');
-    devices.workers.forEach(plant.stall);
-    await broker.run('queue update alarms --max-messages 3000');
+    devices.workers.forEach(troubles.stall);
+    await broker.run('queue update alarms --max-messages 1500');
     await tab.shows(/1 thing needs you ▲ the queue alarms/);
     await tab.picture('healthy', 524);
     await office.says('top --once', /! the queue alarms/);
     // These two troubles take a while to show.
-    await plant.slowWorker(second);
-    plant.restless(second, 'pump');
+    await troubles.slowWorker(second);
+    troubles.restless(second, 'pump');
   },
   async 'What is piling up, and when is it full?'() {
     await tab.press('queue →', 'link');
-    await tab.shows(/Outlook full in \d+ min.*consumers at their limit.*"celsius":8/);
+    await tab.shows(/Outlook full in \d+ min.*At their limit of unacknowledged messages: pager-\* \(2\).*"celsius":8/);
     await tab.picture('piling-up', 520);
     await office.says('queue ls', /alarms +\d\d/);
   },
@@ -65,11 +65,11 @@ play({
     stop();
   },
   async 'What was lost, whose, why?'() {
-    plant.stall(devices.nvr);
+    troubles.stall(devices.nvr);
     await office.says('why nvr', /dropped so far: \d+ slow_consumer/);
     await tab.go('activity');
     await tab.shows(/cam-\* \(2\).*cam\/\+\/frame nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
-    await tab.shows(/^overheat alarms.*full in.*at the limit: worker-\* \(2\)/, 'tr.warning');
+    await tab.shows(/^overheat alarms.*full in.*at the limit: pager-\* \(2\)/, 'tr.warning');
     await tab.picture('lost', 580);
     await tab.page.setViewportSize({ width: 1280, height: 900 });
     await tab.shows(/acknowledged after/);
@@ -88,14 +88,14 @@ play({
     await office.says('top --once store --node gate-1', /TODAY[^]*plc-\* \(4\)/);
   },
   async 'Why does it keep reconnecting?'() {
-    await plant.twins(second);
+    await troubles.twins(second);
     await tab.go('clients?name=plc-7');
     await tab.shows(/two devices seem to call themselves plc-7.*127.0.0.7, 127.0.0.8.*gone/);
     await tab.picture('reconnecting', 560);
     await office.says('why plc-7', /127.0.0.7, 127.0.0.8/);
   },
   async 'Which retained message switches my lamp?'() {
-    await plant.stuckCommand(broker);
+    await troubles.stuckCommand(broker);
     await tab.go('topics');
     await tab.press('Retained');
     await tab.press('lamp/', 'link');
@@ -108,9 +108,9 @@ play({
   async 'What does this rule do to real messages?'() {
     await tab.go('rules');
     await tab.press('overheat', 'link');
-    await tab.page.getByLabel('Script', { exact: true }).fill(plant.heat(''));
+    await tab.page.getByLabel('Script', { exact: true }).fill(troubles.heat(''));
     await tab.shows(/✕ heat.rhai:\d/);
-    await tab.page.getByLabel('Script', { exact: true }).fill(plant.heat(75));
+    await tab.page.getByLabel('Script', { exact: true }).fill(troubles.heat(75));
     await tab.shows(/^$/, 'main .fault');
     await tab.press('Dry run');
     await tab.shows(/version 1 is active.* (\d+) of the last \d{3} messages.* \1 more go to \$queue\/alarms/);
@@ -128,6 +128,7 @@ play({
   },
   async 'a device that reconnects every 4 seconds is an alarm, with a button that bans it'() {
     await tab.go('alarms');
+    await remedy('pump has disconnected', 'More…');
     await remedy('pump has disconnected', 'Ban for an hour');
     await tab.shows(/Banned/);
     await office.says('why pump', /banned/i);
@@ -143,7 +144,7 @@ play({
   },
   async 'Has the other site caught up?'() {
     await tab.go('cluster');
-    const heal = await plant.cutOff(office, second);
+    const heal = await troubles.cutOff(office, second);
     await tab.shows(/No answer from gate-2.*1 node does not answer/);
     heal();
     await tab.shows(/All 3 nodes have caught up.*Merged at.*This side: gate-1, office.*Other side: gate-2/);

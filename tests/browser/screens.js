@@ -1,16 +1,16 @@
 // Every page in four states, two sizes and two schemes: pictures into target/screenshots, and checks by axe-core.
 
-const plant = require('./plant.js');
-const { DESK, PHONE, Tab, play } = require('./stage.js');
+const troubles = require('./troubles.js');
+const { Broker, DESK, PHONE, Tab, play } = require('./stage.js');
 
 const PAGES = [
   'overview', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
-  'logs', 'logs?name=temperatures', 'bridges', 'bridges?name=office', 'devices', 'devices?name=lamp',
+  'logs', 'logs?name=history', 'bridges', 'bridges?name=cloud', 'devices', 'devices?name=lamp',
   'topics?view=retained&prefix=lamp/',
   'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'access', 'settings', 'test',
 ].filter((place) => place.match(process.env.PAGES ?? '')); // `PAGES=bridges` is quicker
 
-let broker, tab, devices, other, office;
+let broker, tab, devices, other, cloud;
 
 async function shoot(name) {
   for (const [size, viewport] of Object.entries({ phone: PHONE, desk: DESK })) {
@@ -41,7 +41,7 @@ async function setOffline(isOffline) {
 
 play({
   async empty() {
-    broker = await plant.gateway('gate-1');
+    broker = await new Broker('--data data').start();
     tab = await Tab.open(`http://${broker.address}`, DESK);
     await tab.shows(/Sign in/);
     await shoot('empty/sign-in');
@@ -49,23 +49,24 @@ play({
     await tour('empty');
   },
   async busy() {
-    devices = await plant.work(broker);
-    office = await plant.headOffice(tab);
-    await plant.fleet(broker, tab);
-    other = await plant.secondSite(broker);
+    await broker.kill();
+    [broker, other, cloud] = await troubles.plant();
+    await tab.page.goto(await broker.run('dashboard'));
+    devices = await troubles.suspects(broker);
+    await troubles.fleet(broker, tab);
     await tab.go('activity');
     await tab.shows(/door\/hall/);
     await tour('busy');
   },
   async 'in trouble, and disconnected'() {
-    await office.kill();
-    [devices.nvr, ...devices.workers].forEach(plant.stall);
-    await broker.run('queue update alarms --max-messages 3000');
+    await cloud.kill();
+    [devices.nvr, ...devices.workers].forEach(troubles.stall);
+    await broker.run('queue update alarms --max-messages 1500');
     await broker.run('pub -t plant/1/temp -m hot -q 1');
-    await plant.stuckCommand(broker);
-    await plant.cutOff(broker, other);
+    await troubles.stuckCommand(broker);
+    await troubles.cutOff(broker, other);
     await broker.says('why nvr', /slow_consumer/);
-    await plant.twins(broker);
+    await troubles.twins(broker);
     await tour('trouble', async (name) => {
       await setOffline(true);
       await shoot(`disconnected/${name}`);

@@ -90,6 +90,20 @@ class Broker {
   }
 }
 
+/** Runs `primer demo`, and returns its two nodes and its cloud broker. */
+async function demo() {
+  const child = spawn(PROGRAM, ['demo', '--manual'], { env: {}, stdio: ['ignore', 'pipe', 'inherit'] });
+  cleanups.push(() => child.kill());
+  let said = '';
+  child.stdout.on('data', (text) => (said += text));
+  await until(() => said, () => said.includes('Dashboard'));
+  return [...said.matchAll(/port (\d+), pid (\d+), files in (.*)/g)].map(([, port, pid, dir]) => {
+    const address = fs.readFileSync(`${dir}/primer.toml`, 'utf8').match(/\[http\]\nbind = "(.*)"/)[1];
+    const kill = (signal = 'SIGKILL') => process.kill(Number(pid), signal);
+    return Object.assign(Object.create(Broker.prototype), { port, dir, address, kill });
+  });
+}
+
 class Tab {
   static faults = [];
   static browser;
@@ -171,4 +185,4 @@ async function play(scenes) {
   process.exit();
 }
 
-module.exports = { Broker, DESK, PHONE, Tab, play, sleep, until };
+module.exports = { Broker, DESK, PHONE, Tab, demo, play, sleep, until };

@@ -7,6 +7,8 @@ mod bridge;
 mod client;
 mod cluster;
 mod config;
+mod defaults;
+mod demo;
 mod dump;
 mod durable;
 mod greedy;

@@ -39,20 +39,12 @@ venv/bin/pip() {
 cargo() {
     case "$*" in
     test) ;; # CI runs this command by itself.
-    "run -- serve") serve_until_ready ;;
+    "run -- demo") "$TESTED" demo --for 1s --manual >demo.log ;; # The reader ends it with a key.
     "new --quiet spooler") mkdir -p spooler/src ;;
     "build --quiet") check_spooler ;;
     "run --quiet -- "*) { "$TESTED" "${@:4}" 2>&1; } 2>/dev/null ;; # Without the shell's notice of a crash.
     *) no_substitute cargo "$@" ;;
     esac
-}
-
-# The reader of the README starts a broker in the foreground, and stops it with Ctrl-C.
-serve_until_ready() {
-    "$TESTED" serve 2>serve.log &
-    until "$TESTED" pub -q 1 -t hello -m world 2>/dev/null; do sleep 0.5; done
-    builtin kill -INT $!
-    wait $!
 }
 
 # The page shows the source of the tested program, and a path that leads to the crate.

@@ -180,6 +180,7 @@ impl Broker {
         let watched = Arc::clone(&front);
         let tasks = vec![
             primer::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
+            primer::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
             primer::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || watched.listeners.all())),
         ];
         let program_listener = Arc::new(Listener::of_the_program());

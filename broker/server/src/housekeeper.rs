@@ -92,6 +92,7 @@ async fn run(hub: Arc<Hub>) {
             hub.parties.delayed.release(batch.now_ms);
             hub.pulls.forget(batch.now_ms);
             hub.watch.end_leases(batch.now_ms);
+            hub.topics.forget_old(batch.now_ms);
             relief::relieve(&hub).await;
             dropped.tell(&hub, now);
             events::tell_repeats(&hub, batch.now_ms);

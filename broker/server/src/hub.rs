@@ -37,6 +37,7 @@ use crate::{
         audit::Audit,
         incidents::{Event, Incidents},
         model::{AuditEntry, AuditKind, Kind, cut},
+        topics::RecentTopics,
         watch::Watch,
     },
     limits::{CONTROL_TASKS_MAX, PUMP_BYTES_MAX},
@@ -131,6 +132,7 @@ pub(crate) struct Hub {
     pub(crate) incidents: Incidents,
     pub(crate) audit: Audit,
     pub(crate) watch: Watch,
+    pub(crate) topics: RecentTopics,
     /// Expiry of each listener's certificate, in seconds since 1970.
     pub(crate) certificates: Mutex<BTreeMap<String, i64>>,
     /// Time of the housekeeper's last turn.
@@ -201,6 +203,7 @@ impl Hub {
             incidents: Incidents::default(),
             audit: Audit::default(),
             watch: Watch::default(),
+            topics: RecentTopics::default(),
             certificates: Mutex::default(),
             ticked_at_ms: AtomicU64::new(0),
             arrivals: Repeats::default(),

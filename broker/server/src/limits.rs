@@ -211,8 +211,7 @@ pub(crate) const RENEWAL_INTERVAL_MS: u64 = 100;
 /// doubles with each further delivery without an answer, up to about an hour.
 pub(crate) const SUSPECT_PAUSE_MS: Backoff<u64> = Backoff { first: 2_000, max: 4_096_000 };
 
-/// Time between the first two messages of a consumer at QoS 0, and after a first message that is a suspect, in
-/// milliseconds. A client that wants one message has left by then.
+/// Pause after a first message that is a suspect, in milliseconds. A client that wants one message has left by then.
 pub(crate) const FIRST_MESSAGE_PAUSE_MS: u64 = 250;
 
 /// Maximum number of copies that one publish causes for the overlapping subscriptions of Node-RED. A session with more

@@ -1,5 +1,7 @@
 //! Queues and consumer groups for rules of stage `group`.
 
+use std::time::Duration;
+
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
 use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
 
@@ -151,11 +153,12 @@ fn definition(rule: &Rule, filter: &str) -> Definition {
         messages_max: messages_max.unwrap_or(default.messages_max),
         bytes_max: options.bytes_max.unwrap_or(default.bytes_max),
         overflow: match options.overflow {
-            None | Some(Overflow::DeadLetter) => Full::DeadLetter,
-            Some(Overflow::DropOldest) => Full::DropOldest,
+            Some(Overflow::DeadLetter) => Full::DeadLetter,
+            None | Some(Overflow::DropOldest) => Full::DropOldest,
             Some(Overflow::Reject) => Full::Reject,
         },
         deliveries_max: 0, // the rule's `on_error` handles messages that fail
+        retry_delay: Some(Duration::ZERO),
         at_most_once: options.mode == Delivery::AtMostOnce,
         by_key: true,
         key: match &options.key {

@@ -11,6 +11,7 @@ use primer_broker::cluster::{
 use serde_json::json;
 
 use crate::{
+    consent::Destructive,
     control::{self, NodeScope, Target, missing_nodes, show},
     table::{Align, Table, plain},
     units,
@@ -23,7 +24,8 @@ pub(crate) enum Cluster {
     /// is a cluster already.
     #[command(visible_alias = "invite")]
     Create(Create),
-    /// Show all nodes, how the broker reaches them, and pairs of nodes that do not reach each other.
+    /// Show all nodes, how the broker reaches them, and pairs of nodes that do not reach each other. Exits with 3 if a
+    /// node does not answer, or cannot write.
     Status(Only),
     /// Let the running broker join a cluster.
     Join(Join),
@@ -32,7 +34,7 @@ pub(crate) enum Cluster {
     /// Let the running broker leave its cluster. The other nodes forget it.
     Leave(Only),
     /// Remove a lost node for good. The node is refused if it is switched on again.
-    Forget(Forget),
+    Forget(Destructive<Forget>),
     /// Show the zones with their nodes.
     Zones(Only),
     /// Check that a node may be stopped now: other nodes have its sessions and queues. Exits with 1 otherwise.
@@ -118,10 +120,11 @@ pub(crate) struct Ready {
 
 /// Runs one command. A closed standard output is not an error.
 pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
-    control::unless_unread(carry_out(cluster).map(|()| ExitCode::SUCCESS))
+    control::unless_unread(carry_out(cluster))
 }
 
-fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
+fn carry_out(cluster: Cluster) -> anyhow::Result<ExitCode> {
+    let mut is_in_trouble = false;
     match cluster {
         Cluster::Create(Create { offline: true, target }) => {
             let secret = Secret::generate().map_err(|_| anyhow::anyhow!("the system gives no random bytes"))?;
@@ -131,7 +134,12 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             })
         }
         Cluster::Create(Create { target, .. }) => show(&target, &commands::Create {}, created),
-        Cluster::Status(Only { target }) => show(&target, &GetStatus {}, status),
+        Cluster::Status(Only { target }) => {
+            let members = control::call(&target, &GetStatus {})?;
+            is_in_trouble =
+                members.nodes.iter().any(|node| matches!(&*node.state, "silent" | "lost") || node.is_unwritable);
+            control::print(&target, &members, status)
+        }
         Cluster::Ready(Ready { node, target }) => ready(&target, node),
         Cluster::Drain(Only { target }) => show(&target, &commands::Drain {}, |left| {
             format!(
@@ -159,15 +167,18 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<()> {
             let advice = "; remove the secret from its configuration, or it joins again at the next start";
             format!("the broker has left the cluster{}\n", if left.is_configured { advice } else { "" })
         }),
-        Cluster::Forget(Forget { node, undo: true, target, .. }) => {
+        Cluster::Forget(Destructive { options: Forget { node, undo: true, target, .. }, .. }) => {
             show(&target, &commands::Readmit { node }, |_| "the node may be started again\n".to_owned())
         }
-        Cluster::Forget(Forget { node, force, target, .. }) => {
+        Cluster::Forget(asking) => {
+            let Forget { node, force, target, .. } =
+                asking.confirm(|one| format!("Forget the node {:?}, and the messages that only it has?", one.node))?;
             show(&target, &commands::Forget { node, force }, |forgotten| {
                 format!("the cluster has forgotten the node {}\n", plain(&forgotten.name))
             })
         }
-    }
+    }?;
+    Ok(control::exit_code(is_in_trouble))
 }
 
 fn created(Invited { join, is_kept }: &Invited) -> String {

@@ -9,7 +9,8 @@ use serde::Serialize;
 /// Options for the MQTT consumers of all groups, or of one.
 #[derive(Debug, Args)]
 pub(crate) struct Consumers {
-    /// Number of unacknowledged messages at each consumer, or `auto` (default) for about a second of its work.
+    /// Number of unacknowledged messages at each consumer, or `auto` (default) for about a second of its work, and
+    /// one message with explicit acknowledgements.
     #[arg(long, value_name = "N", value_parser = prefetch)]
     prefetch: Option<Prefetch>,
     /// Consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received" (default

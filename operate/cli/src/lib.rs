@@ -9,6 +9,7 @@ mod bridge;
 mod clients;
 mod cluster;
 mod config;
+mod consent;
 mod consumers;
 mod control;
 mod data;
@@ -52,6 +53,9 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a small plant: two nodes, devices, a rule, a worker and a bridge. Break it, and see what is lost.
+    #[cfg(feature = "tools")]
+    Demo(primer_demo::Demo),
     /// Run the broker. The default is port 1883 on the loopback addresses, without authentication.
     Serve(Box<serve::Serve>),
     /// Set up a box for the local network, with users, rules and TLS: the first of a site, or with --join the next.
@@ -74,6 +78,10 @@ enum Command {
     /// Check, inspect or compact a data directory. The broker must be stopped.
     #[command(subcommand)]
     Store(store::Store),
+    /// Show on one screen whether a running broker and its cluster are well. Exits with 3 if there is an alarm.
+    #[command(disable_help_flag = true)]
+    #[cfg(feature = "tools")]
+    Status(Box<control::Target>),
     /// Show the clients, flows, queues and alarms of a running broker.
     #[cfg(feature = "tools")]
     Top(Box<inspect::top::Top>),
@@ -150,6 +158,10 @@ pub fn run() -> ExitCode {
     }
     let arguments = Arguments::from_arg_matches(&program().get_matches()).unwrap_or_else(|error| error.exit());
     let result = match arguments.command {
+        #[cfg(feature = "tools")]
+        Command::Demo(demo) => demo.run().map(|()| ExitCode::SUCCESS),
+        #[cfg(feature = "tools")]
+        Command::Status(target) => control::unless_unread(inspect::status::run(&target)),
         Command::Serve(arguments) => serve::run(*arguments),
         Command::Init(arguments) => init::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Config(what) => config::run(*what),

@@ -3,12 +3,11 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use primer::KeyOf;
-use serde::Serialize;
-
 pub(crate) use primer_core::{
     quantity::{count_text as count, time},
     readable::span,
 };
+use serde::Serialize;
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
@@ -41,12 +40,16 @@ pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Time span in milliseconds; `None` for `never`.
+/// Time span in milliseconds; `None` for `never` or `auto`.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Span(Option<u64>);
 
 pub(crate) fn time_or_never(text: &str) -> Result<Span, String> {
     if text == "never" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(millis(time)))) }
+}
+
+pub(crate) fn time_or_auto(text: &str) -> Result<Span, String> {
+    if text == "auto" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(millis(time)))) }
 }
 
 pub(crate) fn key(text: &str) -> Result<KeyOf, String> {

@@ -1,12 +1,15 @@
 //! Transport of a session: moves bytes between the session and its connection, keeps the connection alive, and
 //! reconnects. Decisions about messages are made elsewhere.
 
-use std::future::poll_fn;
-use std::io::{self, ErrorKind};
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
+use std::{
+    future::poll_fn,
+    io::{self, ErrorKind, IsTerminal},
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
+use primer_core::address::{Dialect, FilterAddress};
 use primer_dial::{Link, reason, tls};
 use primer_mqtt::{
     ReasonCode, Violation,
@@ -19,6 +22,7 @@ use tokio::{
 };
 
 use crate::{
+    complain,
     failure::Failure,
     limits::{FAREWELL_PATIENCE, READ_BYTES, RECONNECT_DELAY},
     options::Options,
@@ -98,10 +102,21 @@ impl<'a> Client<'a> {
         self.session.publish(Outgoing { topic: topic.to_owned(), payload, qos, retain, properties })
     }
 
-    /// Subscribes to filters with the options of the command line.
+    /// Subscribes to filters with the options of the command line, but at QoS 1 at least if one joins a consumer group.
     pub(crate) fn subscribe(&mut self, filters: &[impl AsRef<str>]) -> Result<(), EncodeError> {
         let properties = self.options.subscribe_properties.as_properties();
-        self.session.subscribe(filters, self.options.subscription(), properties)
+        let mut options = self.options.subscription();
+        let mut addresses = filters.iter().filter_map(|filter| FilterAddress::of(filter.as_ref(), Dialect::Standard));
+        if addresses.any(|one| matches!(one, FilterAddress::Queue { .. } | FilterAddress::Log { group: Some(_), .. })) {
+            if options.qos == QoS::AtMostOnce && io::stderr().is_terminal() {
+                complain(
+                    self.options,
+                    "This takes messages from their group, at QoS 1. $browse/NAME only shows a queue.",
+                );
+            }
+            options.qos = options.qos.max(QoS::AtLeastOnce);
+        }
+        self.session.subscribe(filters, options, properties)
     }
 
     /// Unsubscribes from a filter with the options of the command line.

@@ -1,10 +1,12 @@
 //! `primer sub`: subscribes and prints messages.
 
-use primer_mqtt::client::{Event, Message};
 use std::future::pending;
 
 use primer_core::topic::matches;
-use primer_mqtt::ReasonCode;
+use primer_mqtt::{
+    ReasonCode,
+    client::{Event, Message},
+};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Duration, Instant, MissedTickBehavior, interval, sleep_until},
@@ -93,7 +95,7 @@ impl<'a> Subscriber<'a> {
                 }
                 self.unsubscribing = options.unsubscribe.len();
             }
-            Event::Subscribed { mid, codes, .. } => self.handle_suback(mid, &codes),
+            Event::Subscribed { mid, codes, why } => self.handle_suback(mid, &codes, why.as_deref()),
             Event::Unsubscribed => {
                 self.unsubscribing = self.unsubscribing.saturating_sub(1);
                 if self.unsubscribing == 0 && options.topics.is_empty() {
@@ -115,14 +117,14 @@ impl<'a> Subscriber<'a> {
         Ok(())
     }
 
-    fn handle_suback(&mut self, mid: u16, codes: &[u8]) {
+    fn handle_suback(&mut self, mid: u16, codes: &[u8], why: Option<&str>) {
         if self.options.debug && !self.options.quiet {
             let codes: Vec<String> = codes.iter().map(u8::to_string).collect();
             print_lines(&[format!("Subscribed (mid: {mid}): {}", codes.join(", "))]);
         }
         for (filter, code) in self.options.topics.iter().zip(codes).filter(|(_, code)| **code >= 0x80) {
             let name = match self.options.version.is_v5() {
-                true => format!(": {}", ReasonCode(*code).name()),
+                true => format!(": {}", why.unwrap_or_else(|| ReasonCode(*code).name())),
                 false => String::new(),
             };
             let why = format!("Warning: the subscription to {filter:?} was refused (0x{code:02x}{name}).");

@@ -271,6 +271,7 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, Wrong> {
         })
     });
     let extra = queues::Extra {
+        is_tapped: false,
         publisher: place.publisher.as_deref().map(Into::into),
         key: place.key.as_ref().map(|key| key.0.clone()),
         id: place.id.as_ref().map(|id| id.0.clone()),

@@ -12,19 +12,27 @@ const HEIGHT = 200;
 /** Looks of the first, the second and the third line. The second one also differs without colour. */
 const STYLES = [{ name: 'accent', isFilled: true }, { name: 'second', dash: [6, 4] }, { name: 'fault' }];
 
+/** Looks of measurements, of which none is a fault. */
+const VALUE_STYLES = [undefined, [2, 3]].flatMap((dash) =>
+  ['accent', 'second', 'ink'].map((name) => ({ name, dash, isFilled: false })));
+
+export const VALUES_MAX = VALUE_STYLES.length;
+
 const colour = (name) => () => getComputedStyle(document.body).getPropertyValue(`--${name}`);
 
 /** Counts and rates begin at zero. Measurements keep their digits, and fill the height. */
 function options(labels, isMeasurement) {
   const font = `11px ${getComputedStyle(document.body).fontFamily}`;
   const axis = { font, stroke: colour('muted'), ticks: { show: false }, grid: { stroke: colour('rule'), width: 1 } };
+  const styles = isMeasurement && labels.length > 1 ? VALUE_STYLES : STYLES;
   const shown = isMeasurement ? String : about;
   const line = (label, at) => ({
     label,
-    stroke: colour(STYLES[at].name),
-    fill: STYLES[at].isFilled ? colour('wash') : undefined,
-    dash: STYLES[at].dash,
+    stroke: colour(styles[at].name),
+    fill: styles[at].isFilled ? colour('wash') : undefined,
+    dash: styles[at].dash,
     width: 2,
+    spanGaps: isMeasurement,
     value: (_, value) => (value == null ? '' : shown(value)),
     points: isMeasurement ? {} : { show: false },
   });
@@ -34,7 +42,7 @@ function options(labels, isMeasurement) {
     width: 0,
     height: HEIGHT,
     padding: /** @type {uPlot.Padding} */ ([12, 28, 0, 0]),
-    legend: { markers: { stroke: (_, at) => `var(--${STYLES[at - 1]?.name})` } },
+    legend: { markers: { stroke: (_, at) => `var(--${styles[at - 1]?.name})` } },
     cursor: { y: false, drag: { x: false } },
     scales: { y: isMeasurement ? {} : fromZero },
     axes: [
@@ -46,7 +54,7 @@ function options(labels, isMeasurement) {
 }
 
 /**
- * Draws up to three lines, whose names stay the same. Times are milliseconds since 1970, ascending.
+ * Draws three lines or `VALUES_MAX` measurements, with fixed names. Times are milliseconds since 1970, ascending.
  * @param {{times: number[], lines: Record<string, (number | null)[]>, isMeasurement?: boolean}} props
  */
 export function Chart({ times, lines, isMeasurement }) {

@@ -36,8 +36,13 @@ export const QUEUE = [
       {
         key: 'overflow',
         label: 'When it is full',
-        usual: 'reject',
-        options: { reject: 'refuse new ones', drop_oldest: 'drop the oldest', dead_letter: 'dead-letter the oldest' },
+        usual: 'auto',
+        options: {
+          auto: 'refuse pushes, but trim for topics',
+          reject: 'refuse new ones',
+          drop_oldest: 'drop the oldest',
+          dead_letter: 'dead-letter the oldest',
+        },
         isLimit: true,
       },
     ],
@@ -46,7 +51,7 @@ export const QUEUE = [
     title: 'Delivery',
     isFolded: true,
     fields: [
-      { key: 'retry_delay_ms', label: 'Pause between attempts', kind: 'duration', usual: '0s' },
+      { key: 'retry_delay_ms', label: 'Pause between attempts', kind: 'duration', usual: 'growing to 10m' },
       { key: 'dedupe_window_ms', label: 'Drop duplicates within', kind: 'duration', usual: '0s' },
       { key: 'group_expiry_ms', label: 'Idle groups expire after', kind: 'duration', usual: '30d', isLimit: true },
       { key: 'priority', label: 'Priority, 0 to 9', kind: 'number', usual: '4' },

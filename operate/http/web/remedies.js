@@ -1,5 +1,6 @@
 // Alarms, each with a link to its subject, and with buttons for the remedies that the caller's role allows.
 
+import { useState } from 'preact/hooks';
 import { request } from './api.js';
 import { count, cut } from './format.js';
 import { frame, may } from './live.js';
@@ -20,6 +21,14 @@ const PAGES = {
   store: 'store',
   twins_full: 'devices',
 };
+
+/** Keeps a remedy that destroys data or locks somebody out behind a second click. */
+function LastResort({ children }) {
+  const [isShown, setShown] = useState(false);
+  return isShown ? children : html`<button onClick=${() => setShown(true)}>More…</button>`;
+}
+
+const lastResort = (button) => button && html`<${LastResort}>${button}<//>`;
 
 /** Opens the form of a queue, a log or a bridge. */
 const edit = (page, name, label) =>
@@ -60,7 +69,7 @@ function ofQueue(kind, name) {
     sendBack(name),
     isPaused && action('operator', 'Resume deliveries', resume),
     ['queue_full', 'queue_fills'].includes(kind) && edit('queues', name, 'Raise the limit'),
-    action('operator', 'Purge', purge, `Purge all messages of ${name}? Nobody gets them then.`),
+    lastResort(action('operator', 'Purge', purge, `Purge all messages of ${name}? Nobody gets them then.`)),
   ];
 }
 
@@ -80,7 +89,7 @@ function ofClient(kind, clientid) {
     case 'slow_consumer':
       return action('operator', `Disconnect ${name}`, end(false), `Disconnect ${clientid}?`);
     case 'queue_overflow':
-      return action('operator', `End the session of ${name}`, end(true), `Drop all that waits for ${clientid}?`);
+      return lastResort(action('operator', `End the session of ${name}`, end(true), 'Drop its waiting messages?'));
     case 'connect_refused':
     case 'not_authorized':
     case 'subscribe_denied':
@@ -88,7 +97,7 @@ function ofClient(kind, clientid) {
     case 'flapping':
     case 'reconnects':
     case 'two_devices':
-      return ban(clientid, `alarm ${kind}`);
+      return lastResort(ban(clientid, `alarm ${kind}`));
   }
 }
 
@@ -98,7 +107,7 @@ function remedies({ name, bridge, client, log, node, queue }) {
   if (queue) return ofQueue(name, queue);
   if (client) return ofClient(name, client);
   if (name === 'log_room' && log) return edit('logs', log, 'Change the limits');
-  return name === 'node' && node && forget(node);
+  return name === 'node' && node && lastResort(forget(node));
 }
 
 /** @param {Alarm} alarm */
@@ -119,7 +128,7 @@ export function alarmList(all, isAtSubject = false) {
   /** @param {Alarm} one */
   const row = (one) => {
     const key = [one.name, one.bridge, one.client, one.log, one.node, one.queue].join();
-    return finding(one, key, !isAtSubject && html`<div class="remedies">${remedies(one)}${target(one)}</div>`);
+    return finding(one, key, !isAtSubject && html`<div class="remedies">${target(one)}${remedies(one)}</div>`);
   };
   return html`<ul class="findings">${all.map(row)}</ul>`;
 }

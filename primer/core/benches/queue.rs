@@ -12,7 +12,7 @@ const TERMS: Terms = Terms {
     bytes_max: 1 << 30,
     overflow: Overflow::Reject,
     deliveries_max: 5,
-    retry_delay_ms: 1_000,
+    retry_delay_ms: Some(1_000),
     dedupe_window_ms: 0,
 };
 

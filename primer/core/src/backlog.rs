@@ -157,8 +157,7 @@ impl<T: Item> Backlog<T> {
     /// Appends a message.
     ///
     /// # Errors
-    /// [`Refused::QueueFull`] if the queue is at its high watermark and its policy is to reject, or if the message does
-    /// not fit beside the leased ones. Only expired messages have been dropped in this case.
+    /// [`Refused::QueueFull`] if the queue is at its high watermark and its policy is to reject, or if the message is larger than the watermark. Only expired messages have been dropped in this case.
     pub fn push(&mut self, now_ms: u64, item: T) -> Result<Accepted, Refused> {
         let cost = item.cost();
         if !self.has_room(cost) && !self.make_room(now_ms, cost) {
@@ -415,12 +414,13 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Trims expired messages first, then, if the policy allows, the oldest ones down to the low watermark. Returns
-    /// true if a message of `cost` bytes fits afterwards.
+    /// true if a message of `cost` bytes may be added. Leased messages do not keep it out, because a consumer that
+    /// hangs would stop the publishers.
     fn make_room(&mut self, now_ms: u64, cost: usize) -> bool {
         self.expire(now_ms);
         let Bounds { messages_max, bytes_max, overflow } = *self.bounds;
-        let fits_beside_leased = self.leased_count < messages_max && self.leased_bytes + cost <= bytes_max;
-        if self.has_room(cost) || overflow == OverflowPolicy::Reject || !fits_beside_leased {
+        let never_fits = messages_max == 0 || cost > bytes_max;
+        if self.has_room(cost) || overflow == OverflowPolicy::Reject || never_fits {
             return self.has_room(cost);
         }
         let messages_low = Bounds::low(messages_max);
@@ -436,7 +436,7 @@ impl<T: Item> Backlog<T> {
             self.note_dropped().overflow += trimmed;
         }
         give_back(&mut self.entries, BUSY_CAPACITY_MAX);
-        self.has_room(cost)
+        true
     }
 
     /// Removes the gaps at the front, and all gaps if there are too many.

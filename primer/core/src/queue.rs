@@ -39,8 +39,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use self::{
-    dedupe::Dedupe,
-    dedupe::id_of_user,
+    dedupe::{Dedupe, id_of_user},
     end_lease::{Receipt, Stale},
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     occupancy::{Occupancy, Usage},
@@ -109,8 +108,8 @@ pub struct Terms {
     pub overflow: Overflow,
     /// Number of failed deliveries to one group after which a message moves to the dead letters; 0 for no limit.
     pub deliveries_max: u32,
-    /// Delay before a message is delivered again.
-    pub retry_delay_ms: u64,
+    /// Delay before a failed message is delivered again; `None` for [`Attempts::backoff_ms`].
+    pub retry_delay_ms: Option<u64>,
     /// Time for which a message identifier is remembered; 0 turns deduplication off.
     pub dedupe_window_ms: u64,
 }
@@ -333,10 +332,26 @@ impl<T: Content> Queue<T> {
     /// Only [`dispatch`](Self::dispatch) delivers messages.
     ///
     /// # Errors
-    /// [`Refused::QueueFull`] if the queue is at its high watermark and rejects new messages, or if the leased
-    /// messages leave no room.
+    /// [`Refused::QueueFull`] if the queue is at its high watermark and rejects new messages, or if the message
+    /// is larger than the watermark.
     pub fn push(
         &mut self,
+        now_ms: u64,
+        priority: u8,
+        due_ms: Option<u64>,
+        id: Option<&[u8]>,
+        item: T,
+    ) -> Result<Pushed, Refused> {
+        self.push_under(self.terms.overflow, now_ms, priority, due_ms, id, item)
+    }
+
+    /// Like [`push`](Self::push), with an overflow policy for this message alone.
+    ///
+    /// # Errors
+    /// As for [`push`](Self::push).
+    pub fn push_under(
+        &mut self,
+        overflow: Overflow,
         now_ms: u64,
         priority: u8,
         due_ms: Option<u64>,
@@ -351,11 +366,13 @@ impl<T: Content> Queue<T> {
             self.end(known.0, Fate::Void);
         }
         let cost = item.cost();
-        let fits = self.has_room(cost)
-            || self.is_trimmed_elsewhere(cost)
-            || self.make_room(now_ms, cost)
-            || self.has_reserve_for(item.party(), cost);
-        if !fits || self.is_full_at_leader(item.party(), cost) {
+        let fits = match overflow {
+            // In a queue that trims, the reserve for other users would cost old messages.
+            Overflow::Reject if self.may_evict() && !self.has_room(cost) => false,
+            Overflow::Reject => self.admits(now_ms, item.party(), 1, cost),
+            _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
+        };
+        if !fits {
             self.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
@@ -391,15 +408,19 @@ impl<T: Content> Queue<T> {
         Position(position)
     }
 
-    /// Returns true if the queue rejects new messages at its high watermark and has no room for `cost` bytes of a
-    /// party. Removes expired messages first, as a push does.
-    #[must_use]
-    pub fn would_refuse(&mut self, now_ms: u64, party: PartyId, cost: usize) -> bool {
-        let is_full_here = self.terms.overflow == Overflow::Reject
-            && !self.has_room(cost)
-            && !self.make_room(now_ms, cost)
-            && !self.has_reserve_for(party, cost);
-        is_full_here || self.is_full_at_leader(party, cost)
+    /// Returns true if `messages` messages of a party, with `cost` bytes together, fit without trimming. Removes
+    /// expired messages first. What another user has above four fifths of the queue does not count, so that a user
+    /// alone can fill the queue, and still cannot keep the others out.
+    pub fn admits(&mut self, now_ms: u64, party: PartyId, messages: usize, cost: usize) -> bool {
+        if !self.has_room(cost) {
+            self.expire(now_ms);
+        }
+        self.occupancy().admits(&self.terms, party, messages, cost) && !self.is_full_at_leader(party, messages, cost)
+    }
+
+    /// Counts a message that was refused without a push.
+    pub const fn count_refusal(&mut self) {
+        self.counts.refused += 1;
     }
 
     /// Returns the events since the last call.
@@ -491,7 +512,13 @@ impl<T: Content> Queue<T> {
     #[must_use]
     pub fn memory(&self) -> usize {
         let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.bytes);
-        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>() + of_ids
+        self.hot_bytes + self.index_memory() + of_ids
+    }
+
+    /// Returns the part of that memory which remains when all messages are on the disk.
+    #[must_use]
+    pub fn index_memory(&self) -> usize {
+        self.lines.iter().map(Line::memory).sum()
     }
 
     /// Returns the counters.

@@ -103,9 +103,37 @@ impl Budget {
     /// Returns the bytes that still fit until the node [lacks room to keep](Self::lacks_room_to_keep) messages.
     #[must_use]
     pub fn room_to_keep(&self) -> usize {
-        let free = self.free();
+        self.room_of(self.kept())
+    }
+
+    /// Returns the bytes on the disk that cannot be evicted.
+    pub(crate) fn stored(&self) -> u64 {
+        self.stored.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of queues, retained and delayed messages.
+    pub(crate) fn kept(&self) -> usize {
+        self.kept.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that an owner of `bytes` can add before it exceeds its share.
+    #[must_use]
+    pub fn room_of(&self, bytes: usize) -> usize {
         // Each further byte also takes `SHARE_FACTOR` bytes from the share.
-        free.saturating_mul(SHARE_FACTOR).saturating_sub(self.kept.load(Ordering::Relaxed)) / (SHARE_FACTOR + 1)
+        self.free().saturating_mul(SHARE_FACTOR).saturating_sub(bytes) / (SHARE_FACTOR + 1)
+    }
+
+    /// Returns true if a `backlog` has to be trimmed, so that its owner, who has `owned` bytes, stays below its share.
+    /// This is the rule of the shares once more, within one share: the longest backlogs give way first.
+    #[must_use]
+    pub fn is_crowding(&self, backlog: usize, owned: usize) -> bool {
+        backlog / (2 * SHARE_FACTOR) > self.room_of(owned).saturating_sub(Self::headroom(owned))
+    }
+
+    /// Returns the room that the backlogs of an owner leave for its new sessions, subscriptions and retained messages.
+    #[must_use]
+    pub const fn headroom(owned: usize) -> usize {
+        owned / 16
     }
 
     /// Returns the bytes that still fit until the node [lacks disk to keep](Self::lacks_disk_to_keep) messages.

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use primer_core::{
+    address::SYS,
     limits::{GROUPS_MAX, PRIORITY_MAX},
     queue::{GroupOptions, Mode, Order, Overflow, Terms, name},
     topic,
@@ -48,8 +49,11 @@ pub enum Copies {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Full {
-    /// Refuses new messages with an error for the publisher.
+    /// Like `Reject` for a message that is pushed to the queue. Like `DropOldest` for a message that a binding or a
+    /// rule copies from a topic, because its publisher knows nothing of the queue.
     #[default]
+    Auto,
+    /// Refuses new messages with an error for the publisher.
     Reject,
     /// Drops the oldest messages, lowest priority first, down to nine tenths of the watermark, and counts them.
     DropOldest,
@@ -164,7 +168,7 @@ pub struct Definition {
     pub messages_max: usize,
     /// High watermark in bytes, including messages that are only on the disk. Default: 256 MiB.
     pub bytes_max: u64,
-    /// Policy above either watermark. Default: [`Full::Reject`].
+    /// Policy above either watermark. Default: [`Full::Auto`].
     pub overflow: Full,
     /// Longest time to live of a message; `None` for no limit. A shorter time to live of the message itself applies.
     /// Default: no limit.
@@ -179,15 +183,16 @@ pub struct Definition {
     /// Default: 20.
     pub deliveries_max: u32,
     /// Number of unacknowledged messages at each MQTT consumer, at least 1. `None` for a number that follows the speed
-    /// of the consumer. Default: `None`.
+    /// of the consumer, or 1 with explicit acknowledgements. Default: `None`.
     pub prefetch: Option<u32>,
     /// True if MQTT consumers acknowledge with a publish, and their PUBACK only means "received". Default: false.
     pub explicit_ack: bool,
     /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
     pub groups: BTreeMap<String, GroupDefinition>,
-    /// Delay before a failed message is delivered again. Default: no delay.
-    #[serde(rename = "retry_delay_ms", with = "whole_millis")]
-    pub retry_delay: Duration,
+    /// Delay before a failed message is delivered again. `None` for a back-off: no delay at first, then one that
+    /// doubles from a second to ten minutes. Default: `None`.
+    #[serde(rename = "retry_delay_ms", with = "optional_millis")]
+    pub retry_delay: Option<Duration>,
     /// Time for which the queue remembers message identifiers to detect duplicates; zero for no detection. Default:
     /// zero.
     #[serde(rename = "dedupe_window_ms", with = "whole_millis")]
@@ -227,14 +232,14 @@ impl Default for Definition {
         Self {
             messages_max: 1_000_000,
             bytes_max: 256 << 20,
-            overflow: Full::Reject,
+            overflow: Full::Auto,
             ttl: None,
             lease: None,
             deliveries_max: 20,
             prefetch: None,
             explicit_ack: false,
             groups: BTreeMap::new(),
-            retry_delay: Duration::ZERO,
+            retry_delay: None,
             dedupe_window: Duration::ZERO,
             group_expiry: Some(Duration::from_secs(30 * 24 * 3600)),
             priority: primer_core::limits::PRIORITY_DEFAULT,
@@ -328,8 +333,11 @@ impl Definition {
             if let Err(error) = topic::check_filter(filter) {
                 return wrong("bind", &format!("{filter:?} is no topic filter: {error}"));
             }
-            if filter.starts_with('$') {
-                return wrong("bind", &format!("{filter:?}: topics that begin with $ are the node's own"));
+            if filter.starts_with('$') && !filter.starts_with(SYS) {
+                return wrong(
+                    "bind",
+                    &format!("{filter:?}: topics that begin with $ are the node's own, and only $SYS/ can be bound"),
+                );
             }
         }
         Ok(())
@@ -348,17 +356,23 @@ impl Definition {
         }
     }
 
+    /// Returns the policy for one message. `is_tapped` is true for a copy of a publish to a topic.
+    pub(crate) const fn overflow_of(&self, is_tapped: bool, is_dead: bool) -> Overflow {
+        match self.overflow {
+            Full::Auto if is_tapped => Overflow::DropOldest,
+            Full::Auto | Full::Reject => Overflow::Reject,
+            Full::DeadLetter if !is_dead => Overflow::DeadLetter,
+            Full::DropOldest | Full::DeadLetter => Overflow::DropOldest,
+        }
+    }
+
     pub(crate) fn terms(&self, is_dead: bool) -> Terms {
         Terms {
             messages_max: self.messages_max,
             bytes_max: self.bytes_max,
-            overflow: match self.overflow {
-                Full::Reject => Overflow::Reject,
-                Full::DeadLetter if !is_dead => Overflow::DeadLetter,
-                Full::DropOldest | Full::DeadLetter => Overflow::DropOldest,
-            },
+            overflow: self.overflow_of(!self.bind.is_empty(), is_dead),
             deliveries_max: if is_dead { 0 } else { self.deliveries_max },
-            retry_delay_ms: millis(self.retry_delay),
+            retry_delay_ms: self.retry_delay.map(millis),
             dedupe_window_ms: millis(self.dedupe_window),
         }
     }
@@ -426,6 +440,7 @@ impl Patterns {
             return (
                 Definition {
                     deliveries_max: 0,
+                    retry_delay: Some(Duration::ZERO),
                     group_expiry: None,
                     bytes_max: u64::MAX / 2,
                     local: name != name::DELAYED,
@@ -482,7 +497,7 @@ mod tests {
         let read: Definition = serde_json::from_str(text).unwrap();
         let wanted = Definition {
             ttl: Some(Duration::from_secs(86_400)),
-            retry_delay: Duration::from_millis(1500),
+            retry_delay: Some(Duration::from_millis(1500)),
             dedupe_window: Duration::from_secs(60),
             ..Definition::default()
         };
@@ -501,7 +516,7 @@ mod tests {
             ("lease_ms", Definition { lease: Some(Duration::from_micros(999)), ..Definition::default() }),
             ("ttl_ms", Definition { ttl: Some(Duration::ZERO), ..Definition::default() }),
             ("bind", Definition { bind: vec!["a/#/b".to_owned()], ..Definition::default() }),
-            ("bind", Definition { bind: vec!["$SYS/#".to_owned()], ..Definition::default() }),
+            ("bind", Definition { bind: vec!["$queue/#".to_owned()], ..Definition::default() }),
         ] {
             assert_eq!(definition.check().unwrap_err().field, field);
         }

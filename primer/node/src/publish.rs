@@ -190,8 +190,11 @@ impl Node {
         let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
         let Destinations { queues, records, is_shown } = self.destinations(queue, message, built)?;
         let mut reached = !queues.is_empty() || !records.is_empty();
+        // Only an ingress names a queue here.
+        let is_tapped = is_shown || queue.is_some();
         for queue in queues {
-            match queue.begin_push(message) {
+            let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
+            match queue.begin_published(built, options) {
                 Ok(underway) => {
                     if let Some(waits) = &mut waits {
                         waits.queues.push((queue, underway));

@@ -167,7 +167,7 @@ impl Transaction {
     /// # Errors
     /// Fails if a message is invalid or if a queue refuses it. No message of this call stays in a queue.
     pub fn produce(&mut self, products: &[Product]) -> Result<(), PublishError> {
-        self.take(products, None)
+        self.take(products, None, false)
     }
 
     /// Acknowledges a message and pushes the messages that were produced from it. With `why_dead`, the message also
@@ -182,7 +182,7 @@ impl Transaction {
         products: &[Product],
         why_dead: Option<&str>,
     ) -> Result<(), (Delivery, PublishError)> {
-        match self.take(products, why_dead.map(|why| (&delivery, why))) {
+        match self.take(products, why_dead.map(|why| (&delivery, why)), delivery.is_tapped_by_rule()) {
             Ok(()) => {
                 self.ack(delivery);
                 Ok(())
@@ -191,10 +191,16 @@ impl Transaction {
         }
     }
 
-    fn take(&mut self, products: &[Product], dead: Option<(&Delivery, &str)>) -> Result<(), PublishError> {
+    fn take(
+        &mut self,
+        products: &[Product],
+        dead: Option<(&Delivery, &str)>,
+        is_tapped: bool,
+    ) -> Result<(), PublishError> {
         let mut step = Step::default();
         let mut published = Vec::new();
-        let mut taken = products.iter().try_for_each(|product| step.push(&self.node, product, &mut published));
+        let mut taken =
+            products.iter().try_for_each(|product| step.push(&self.node, product, is_tapped, &mut published));
         if let Some((delivery, why)) = dead {
             taken = taken.and_then(|()| step.dead_letter(&self.node, delivery, why));
         }
@@ -407,6 +413,7 @@ impl Step {
         &mut self,
         node: &Node,
         product: &Product,
+        is_tapped: bool,
         published: &mut Vec<(Stored, Sent)>,
     ) -> Result<(), PublishError> {
         let inner = &node.inner;
@@ -417,7 +424,7 @@ impl Step {
         let Destinations { queues, records, is_shown } = node.destinations(queue.as_deref(), message, &built)?;
         for queue in queues {
             let definition = queue.definition();
-            let options = message.push_options(&built, &definition);
+            let options = message.push_options(&built, &definition).tapped(is_tapped || is_shown);
             self.push_one(node, queue.shared_queue(), &built, &options)?;
         }
         self.along.records.extend(records);

@@ -5,13 +5,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
 use primer::{
     Consumer, Definition, Message, Node, Queue, Transaction,
     error::{PublishError, Refused},
     frontend::Product,
     journal,
 };
+
+use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
 
 const LONG: Duration = Duration::from_secs(10);
 
@@ -292,17 +293,17 @@ async fn what_a_transaction_gives_up_is_a_dead_letter_with_its_reason() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// `would_refuse` and a push agree on expired messages.
+/// `check_room` and a push agree on expired messages.
 #[tokio::test]
 async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
     let node = Node::builder().start().await.unwrap();
-    let one = Definition { messages_max: 1, ..Definition::default() };
+    let one = Definition { messages_max: 1, overflow: primer::Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
-    assert!(!small.would_refuse(None, 10));
+    assert!(small.check_room(None, [10].into_iter()).is_ok());
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();
-    assert!(small.would_refuse(None, 10));
+    assert!(small.check_room(None, [10].into_iter()).is_err());
     tokio::time::sleep(Duration::from_millis(40)).await;
-    assert!(!small.would_refuse(None, 10));
+    assert!(small.check_room(None, [10].into_iter()).is_ok());
     small.push("2").await.unwrap();
 }
 

@@ -302,8 +302,8 @@ fn a_broker_brings_its_users_into_a_cluster_only_on_request() {
     let line = json(&cluster.nodes[0], &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
     let other = Broker::with_args(&["--cluster-bind", "127.0.0.1:0"]);
     with_password(&other, "add", "test", "test").said(0, &[]);
-    against(&other, &format!("cluster join {line}")).failed(1, &["--with-accounts"]);
-    against(&other, &format!("cluster join {line} --with-accounts")).said(0, &[]);
+    ran::run(&["cluster", "join", &line, "-p", &other.port().to_string()], b"").failed(1, &["--with-accounts"]);
+    json(&other, &["cluster", "join", &line, "--with-accounts"]);
 }
 
 #[test]

@@ -89,7 +89,9 @@ pub(crate) fn primer(node: &Broker, arguments: &[&str]) -> Output {
 #[track_caller]
 pub(crate) fn json(node: &Broker, arguments: &[&str]) -> Value {
     let output = primer(node, &[arguments, &["--json"]].concat());
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    // The status is an answer also while a node is lost.
+    let tells_trouble = arguments == ["cluster", "status"] && output.status.code() == Some(3);
+    assert!(output.status.success() || tells_trouble, "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 

@@ -273,8 +273,9 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
 #[test]
 fn a_user_with_two_shares_leaves_room_for_the_others() {
     let site = site();
-    let node = Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "16M"]);
-    json(&node, &["queue", "create", "jobs", "--bind", "dev/+/job"]);
+    let node =
+        Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "16M", "--overflow", "reject"]);
+    json(&node, &["queue", "create", "jobs", "--bind", "dev/+/job", "--overflow", "reject"]);
     let [mut x, mut y] = ["x", "y"].map(|user| sign_in(&node, user));
     let large = |topic: &str| wire::publish(Version::V5, topic, &[7; 50_000]);
     assert_eq!(publish_all(&mut x, (0..20).map(|_| large("dev/x/job"))), 20);
@@ -346,7 +347,7 @@ fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
 fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
     let site = site();
     let node = Broker::with_args(&["--config", &site.arg("primer.toml")]);
-    json(&node, &["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "10"]);
+    json(&node, &["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "10", "--overflow", "reject"]);
     let mut watcher = Client::v5(node.addr(), "");
     watcher.subscribe("dev/x/#", 1);
     for _ in 0..5 {

@@ -52,7 +52,7 @@ fn await_copies(nodes: &[Broker]) {
 /// Creates the receivers of the load. Returns the broker at the far end of the bridge.
 fn prepare(nodes: &[Broker], extras: Extras) -> Option<Broker> {
     let first = &nodes[0];
-    json(first, &["queue", "create", "jobs", "--bind", "n/+"]);
+    json(first, &["queue", "create", "jobs", "--bind", "n/+", "--overflow", "reject"]);
     apply(nodes, r#"rule("r", "n/+", |msg| { enqueue("mapped", msg); ok });"#);
     for (id, filter, qos) in SUBSCRIBERS {
         let mut subscriber = resume(first, id);

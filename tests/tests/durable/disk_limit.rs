@@ -1,12 +1,16 @@
 //! Tests of the disk budget: `--overflow` decides what happens to messages that exceed it.
 
-use std::collections::VecDeque;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    path::Path,
+    time::{Duration, Instant},
+};
 
-use primer_harness::sys::await_sys;
-use primer_harness::wire::{self, Ack, Packet, publish};
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{
+    Broker, Client, Version,
+    sys::await_sys,
+    wire::{self, Ack, Packet, publish},
+};
 
 use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, lasting, sleeper};
 
@@ -286,5 +290,5 @@ fn the_write_budget_is_one_alarm() {
     }
     await_sys(&broker, "store/bytes/written_today", |bytes| bytes > later);
     let stderr = broker.stderr();
-    assert_eq!(stderr.matches("daily write budget of 1048576 bytes").count(), 1, "{stderr}");
+    assert_eq!(stderr.matches("daily write budget of 1M").count(), 1, "{stderr}");
 }

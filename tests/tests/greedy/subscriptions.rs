@@ -1,7 +1,9 @@
 //! Clients with many subscriptions.
 
-use primer_harness::wire::{Ack, Version, publish};
-use primer_harness::{Broker, Client};
+use primer_harness::{
+    Broker, Client,
+    wire::{Ack, Version, publish},
+};
 
 use crate::greedy::neighbour::Neighbour;
 
@@ -59,8 +61,8 @@ fn many_queues_in_one_subscribe_are_too_many() {
     let neighbour = Neighbour::of(&broker);
     let mut client = Client::v5(broker.addr(), "greedy");
     let filters: Vec<String> = (0..6_000).map(|n| format!("$queue/{n}")).collect();
-    let codes = client.subscribe_with(&filters.iter().map(|filter| (&**filter, 0)).collect::<Vec<_>>(), &[]);
-    let taken = codes.iter().filter(|code| **code == 0).count();
+    let codes = client.subscribe_with(&filters.iter().map(|filter| (&**filter, 1)).collect::<Vec<_>>(), &[]);
+    let taken = codes.iter().filter(|code| **code == 1).count();
     assert_eq!((taken, codes.iter().filter(|code| **code == 0x97).count()), (4_096, 1_904));
     const NO_SUBSCRIBERS: u8 = 0x10;
     let mut publisher = Client::v5(broker.addr(), "publisher");

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use primer_harness::wire::{self, Ack, prop};
-use primer_harness::{Broker, Client, Packet, Publish, SILENCE, Version, eventually, ran::against};
+use primer_harness::{
+    Broker, Client, Packet, Publish, SILENCE, Version, eventually,
+    ran::against,
+    wire::{self, Ack, prop},
+};
 
 const JOBS: &str = "$queue/jobs";
 const EXPLICIT: &str = "$ack/+/$queue/jobs";
@@ -124,20 +127,6 @@ fn a_crashing_job_spares_the_jobs_of_the_worker_s_other_queues() {
         eventually("the bad job is dead", || queue(&broker, "info jobs")["dead_letters"] == 1);
         assert_eq!(queue(&broker, "info more")["dead_letters"], 0, "{filters:?}");
     }
-}
-
-/// `mosquitto_sub -C 1` without `-q 1` took the whole queue along.
-#[test]
-fn a_client_that_leaves_after_one_message_at_qos_0_has_taken_one() {
-    let broker = Broker::start();
-    push(&broker, JOBS, &["a", "b", "c"]);
-    let mut client = Client::v5(broker.addr(), "worker");
-    client.send(&wire::subscribe(Version::V5, 1, &[(JOBS, 0)]));
-    assert_eq!(client.recv().text(), "a");
-    client.disconnect();
-    let mut next = worker(&broker, Version::V5, "next", JOBS);
-    let second = next.recv();
-    assert_eq!((second.text(), user(&second, "primer-redelivered")), ("b".to_owned(), None));
 }
 
 #[test]

@@ -1,11 +1,15 @@
 //! Consumers and commands that arrive at a bad moment, and unusual loads.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
-use primer_harness::wire::{Ack, ack_with, prop};
-use primer_harness::{Broker, Client, Publish, SILENCE, TIMEOUT, Version, eventually};
+use primer_harness::{
+    Broker, Client, Publish, SILENCE, TIMEOUT, Version, eventually,
+    wire::{Ack, ack_with, prop},
+};
 use serde_json::{Value, json};
 
 const JOBS: &str = "$queue/jobs";
@@ -135,7 +139,7 @@ fn a_full_queue_refuses_and_says_so_as_the_version_can() {
     for data in [&[][..], &["--data", "data", "--drain-timeout", "0"]] {
         for qos in 1..=2 {
             let broker = Broker::with_args(data);
-            create(&broker, &json!({"messages_max": 2, "bind": ["t/#"]}));
+            create(&broker, &json!({"messages_max": 2, "bind": ["t/#"], "overflow": "reject"}));
             for topic in [JOBS, "t/1"] {
                 push(&broker, &["a", "b"]);
                 let mut new = Client::v5(broker.addr(), "new");
@@ -200,6 +204,7 @@ fn a_session_that_ends_with_messages_out_gives_them_back() {
 fn one_at_a_time() {
     for qos in 0..=2 {
         let broker = Broker::start();
+        create(&broker, &json!({"at_most_once": qos == 0}));
         let mut client = Client::v5_with(broker.addr(), "one", |c| c.props(&[prop::receive_maximum(1)]));
         client.manual_ack();
         client.subscribe(JOBS, qos);

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use primer_harness::wire::{Ack, ack_with, prop};
-use primer_harness::{Broker, Client, Publish, SILENCE, Version, ran::against};
+use primer_harness::{
+    Broker, Client, Publish, SILENCE, Version,
+    ran::against,
+    wire::{Ack, ack_with, prop},
+};
 
 const JOBS: &str = "$queue/jobs";
 /// Reason code IMPLEMENTATION_SPECIFIC.
@@ -46,6 +49,9 @@ fn a_queue_keeps_messages_until_they_are_acknowledged() {
     for version in Version::BOTH {
         for qos in 0..=2 {
             let broker = Broker::start();
+            if qos == 0 {
+                against(&broker, "queue create jobs --at-most-once").text();
+            }
             push(&broker, JOBS, &["a", "b", "c"]);
             let mut client = Client::connect_with(broker.addr(), version, "worker", |c| c);
             client.subscribe(JOBS, qos);
@@ -161,6 +167,7 @@ fn a_session_that_is_away_holds_nothing_of_a_queue() {
 fn a_message_that_fails_too_often_goes_to_the_dead_letters() {
     for qos in 1..=2 {
         let broker = Broker::start();
+        against(&broker, "queue create jobs --retry-delay 0").text();
         let mut client = worker(&broker, Version::V5, "worker", JOBS, qos);
         push(&broker, JOBS, &["poison"]);
         let kind = if qos == 1 { Ack::Puback } else { Ack::Pubrec };

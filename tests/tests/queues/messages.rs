@@ -1,7 +1,6 @@
 //! Commands for messages: put, browse, get, reject and move.
 
-use primer_harness::ran::lines;
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, ran::lines};
 use serde_json::json;
 
 use crate::queues::fixture::{queue, queue_with, texts};
@@ -111,6 +110,7 @@ fn a_look_goes_on_over_pages_and_large_payloads_are_cut() {
 #[test]
 fn messages_are_taken_given_back_and_given_up() {
     let broker = Broker::start();
+    queue(&broker, "create q --retry-delay 0", &[]).text();
     queue(&broker, "put q -m one -m two -m three", &[]).text();
     assert_eq!(queue(&broker, "get q --nack", &[]).text(), "one\n");
     assert_eq!(queue(&broker, "get q -n 2 --nack", &[]).text(), "one\ntwo\n");

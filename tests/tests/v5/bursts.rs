@@ -1,10 +1,14 @@
 //! Publishes that arrive in one piece: the broker routes those of one topic and QoS together, unnoticed by clients.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
-use primer_harness::wire::{Packet, prop, publish};
-use primer_harness::{Broker, Client, Prop, Publish, TIMEOUT, Version};
+use primer_harness::{
+    Broker, Client, Prop, Publish, TIMEOUT, Version,
+    wire::{Packet, prop, publish},
+};
 
 use crate::v5::fixture::{NO_LOCAL, broker, durable, durable_manual, unique};
 
@@ -40,7 +44,8 @@ fn each_publish_is_answered_for_itself() {
     let mut publisher = Client::v5(broker.addr(), "pub");
     publisher.send(&burst("t", 30));
     assert_eq!(answers(&mut publisher, 30), [vec![0; 10], vec![0x97; 20]].concat());
-    assert_eq!(numbers(&live.recv_publishes(30)), (1..=30).collect::<Vec<_>>());
+    assert_eq!(numbers(&live.recv_publishes(10)), (1..=10).collect::<Vec<_>>());
+    live.expect_no_publish_before_ping();
     let mut away = durable(broker.addr(), "away");
     assert_eq!(numbers(&away.recv_publishes(10)), (1..=10).collect::<Vec<_>>());
     away.expect_no_publish_before_ping();

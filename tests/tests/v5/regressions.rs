@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use primer_harness::wire::{self, Packet, prop};
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{
+    Broker, Client, Version,
+    wire::{self, Packet, prop},
+};
 
 use crate::v5::fixture::{broker, durable, unique};
 
@@ -202,7 +204,7 @@ fn a_will_that_could_not_be_published_is_refused_at_connect() {
 /// Values of `$SYS` were refused by the retained store while the memory was spent, and were never published again.
 #[test]
 fn sys_is_right_again_after_the_memory_was_spent() {
-    let broker = Broker::with_args(&["--memory-limit", "2M", "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--memory-limit", "2M", "--sys-interval", "1", "--overflow", "reject"]);
     let mut sleeper = durable(broker.addr(), "pressed");
     sleeper.subscribe("pressed", 1);
     sleeper.disconnect();

@@ -46,6 +46,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-dump", These(&["primer", "primer-broker", "primer-core", "primer-mqtt"])),
     ("primer-bench", These(&["primer-core", "primer-mqtt"])),
     ("primer-dial", These(&[])),
+    ("primer-demo", These(&["primer-core"])),
     ("primer-client", These(&["primer-core", "primer-dial", "primer-mqtt"])),
     ("primer-registry", These(&["primer", "primer-access", "primer-broker", "primer-core", "primer-devices"])),
     ("primer-login", These(&["primer", "primer-access", "primer-broker", "primer-dial"])),

@@ -17,7 +17,7 @@ use std::{
 };
 
 pub use primer::cluster::Replies;
-use primer::{Node, cluster::Call, error::TableError, frontend::CommandError, info::QueueInfo};
+use primer::{Node, cluster::Call, error::TableError, frontend::CommandError};
 
 pub use self::{
     entrance::WebEntrance,
@@ -39,7 +39,6 @@ use crate::{
         model::{
             AuditKind, AuditPage, AuditSelection, Finding, Incident, ListenerRow, LiveTopics, Overview, Selection,
         },
-        overview,
     },
 };
 
@@ -147,12 +146,7 @@ impl Console {
 
     /// Returns the present alarms, worst first. The growth of queues comes from two snapshots.
     pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
-        let seconds = now.uptime.saturating_sub(before.uptime).as_secs_f64().max(0.001);
-        let row = |info: &QueueInfo| {
-            let at = before.queues.binary_search_by(|known| known.name.cmp(&info.name));
-            overview::queue_row(&self.hub, info, at.map_or(info, |at| &before.queues[at]), seconds)
-        };
-        alarms::all(&self.hub, &now.queues.iter().filter(|info| info.messages > 0).map(row).collect::<Vec<_>>()).await
+        alarms::between(&self.hub, &now.queues, &before.queues, now.uptime.saturating_sub(before.uptime)).await
     }
 
     /// Returns the latest overview, and samples publishes for the next 10 seconds. The first call takes a second.

@@ -1,21 +1,26 @@
 //! Present troubles of a broker, each as a sentence with its cause and a remedy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use primer::{
     cluster::{Cluster, Peer},
     frontend::{Call, name::DEAD},
+    info::QueueInfo,
     log::LogInfo,
 };
-use primer_core::readable::span;
+use primer_core::{queue::name::OF_RULES, readable::span};
 use serde_json::Map;
 
 use super::{
-    incidents::{CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
+    incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
     model::{
         Finding, Kind, QueueRow,
         Severity::{Fault, Warning},
     },
+    overview::queue_row,
     packets::list,
 };
 use crate::{accounts, hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
@@ -30,19 +35,31 @@ const ENDINGS_MIN: u64 = 10;
 const REFUSED_LOGINS_MIN: u64 = 3;
 /// Time to the high watermark below which a growing queue is an alarm, in milliseconds.
 const FULL_SOON_MS: u64 = 3_600_000;
+/// Share of the high watermark from which a queue is an alarm, however slowly it grows.
+const NEARLY_FULL: f64 = 0.8;
+
 /// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
 pub(super) const STALLED_MS: u64 = 60_000;
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
+/// Returns the alarms from two lists of the queues, sorted by name, that are `elapsed` apart.
+pub(crate) async fn between(hub: &Hub, now: &[QueueInfo], before: &[QueueInfo], elapsed: Duration) -> Vec<Finding> {
+    let row = |info: &QueueInfo| {
+        let at = before.binary_search_by(|known| known.name.cmp(&info.name));
+        queue_row(hub, info, at.map_or(info, |at| &before[at]), elapsed.as_secs_f64().max(0.001))
+    };
+    all(hub, &now.iter().filter(|info| info.messages > 0 || info.has_trimmed).map(row).collect::<Vec<_>>()).await
+}
+
 pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let mut all = Vec::from_iter(
-        sys::store::alarm(hub)
-            .map(|text| Finding::new(Fault, "store", format!("the store: {text}"), "see the guide \"Storage\"")),
+        sys::store::alarm(hub).map(|text| Finding::new(Fault, "store", text, "see the guide \"Storage\"")),
     );
     let used = hub.plane.budget.used();
     let limit = hub.plane.budget.limit();
-    if used > limit / 10 * 9 {
+    // Backlogs are trimmed from about two thirds on.
+    if used > limit / 2 {
         let text = format!("{} of {} MiB of memory are used", used >> 20, limit >> 20);
         all.push(Finding::new(
             Warning,
@@ -216,7 +233,12 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
     }
     let (cause, advice) = match consumers {
         _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),
+        0 if name.starts_with(OF_RULES) => ("its rule does not run".to_owned(), "see `primer rules ls`"),
         0 => ("it has no consumer".to_owned(), "start a consumer"),
+        _ if let Some(group) = &queue.unattended => (
+            format!("its group {group} has no consumer"),
+            "start one, or remove the group with `primer queue group rm`",
+        ),
         _ => (
             format!(
                 "its consumers hold {leased} messages, and finish {} a second",
@@ -226,6 +248,7 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
         ),
     };
     let (severity, kind, state) = match queue.full_in_ms {
+        _ if queue.is_trimming => (Fault, "queue_full", "has run full, and dropped its oldest messages".to_owned()),
         Some(0) => (Fault, "queue_full", "is full".to_owned()),
         Some(left_ms @ ..FULL_SOON_MS) if messages > leased => (
             Warning,
@@ -235,6 +258,8 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
                 if left_ms > 120_000 { format!("{} min", (left_ms + 30_000) / 60_000) } else { span(left_ms) }
             ),
         ),
+        _ if queue.fill >= NEARLY_FULL => (Warning, "queue_fills", format!("is {:.0} % full", queue.fill * 100.0)),
+        _ if queue.unattended.is_some() => (Warning, "queue_unattended", format!("has a backlog of {messages}")),
         _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {
             (Warning, "queue_stalls", "stalls".to_owned())
         }
@@ -248,7 +273,11 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
 fn of_losses(recent: &[Entry]) -> Vec<Finding> {
     let mut reasons: BTreeMap<_, (u64, BTreeSet<&str>, &str)> = BTreeMap::new();
     for one in recent.iter().map(|one| &one.incident).filter(|one| one.severity() >= Warning) {
-        let (count, clients, _) = reasons.entry((one.kind, &*one.reason)).or_insert((0, BTreeSet::new(), &one.detail));
+        let (count, clients, detail) =
+            reasons.entry((one.kind, &*one.reason)).or_insert((0, BTreeSet::new(), &one.detail));
+        if one.reason == CANNOT_SUBSCRIBE && *detail != one.detail {
+            *detail = "subscriptions that cannot be served";
+        }
         *count += one.count;
         clients.insert(&one.client);
     }
@@ -270,9 +299,11 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
 fn remedy(reason: &str) -> &'static str {
     match reason {
         "slow_consumer" => "the client or its network is too slow: subscribe to less, or use QoS 1",
-        "queue_overflow" => "the session is full: let the client fetch its messages, or raise --max-queued-messages",
+        "queue_overflow" => {
+            "let the client fetch its messages, end its session, or raise --max-queued-messages and --memory-limit"
+        }
         "queue_full" => "add consumers, or raise the limit of the queue",
-        MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the line of the ACL file",
+        MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the rule",
         CONNECT_REFUSED => "`primer why CLIENT` names the user and the address",
         _ => "see `primer why CLIENT`",
     }

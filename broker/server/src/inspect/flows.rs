@@ -9,13 +9,14 @@ use primer_core::address::Address;
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
-    incidents::{CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
-    model::{Flow, Incident, Kind, LiveTopics, Loss, Passed, TopicRow, cut},
+    incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
+    model::{Flow, Incident, Kind, Loss, Passed, cut},
+    topics::readable,
     watch::Sample,
 };
 use crate::{
     hub::Hub,
-    limits::{LOOKS_MAX, SAMPLE_BYTES_MAX, SHOWN_BYTES_MAX},
+    limits::{LOOKS_MAX, SHOWN_BYTES_MAX},
 };
 
 /// Maximum number of names in a column of a flow.
@@ -49,8 +50,9 @@ struct Lane<'l> {
 pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let now_ms = hub.plane.clock.now_ms();
     let (samples, window_ms) = hub.watch.samples(now_ms);
-    let is_loss =
-        |one: &Incident| one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE].contains(&&*one.reason);
+    let is_loss = |one: &Incident| {
+        one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*one.reason)
+    };
     let losses = hub.incidents.last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
         losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
@@ -96,20 +98,6 @@ pub(super) fn sort(flows: &mut [Flow]) {
     flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
 }
 
-/// Returns the sampled topics that contain `filter`, in any case.
-pub(super) fn topics(hub: &Hub, filter: &str) -> LiveTopics {
-    let now_ms = hub.plane.clock.now_ms();
-    let (samples, window_ms) = hub.watch.samples(now_ms);
-    let filter = filter.to_lowercase();
-    let mut rows: BTreeMap<&str, TopicRow> = BTreeMap::new();
-    for sample in samples.iter().rev().filter(|one| one.topic.to_lowercase().contains(&filter)) {
-        let new = || TopicRow { rate: 0.0, last: passed(sample, now_ms, SAMPLE_BYTES_MAX) };
-        rows.entry(&sample.topic).or_insert_with(new).rate += sample.weight as f64 * 1_000.0 / window_ms as f64;
-    }
-    let is_estimate = samples.iter().any(|one| one.weight > 1);
-    LiveTopics { topics: rows.into_values().collect(), is_estimate, ..LiveTopics::default() }
-}
-
 /// Returns the subscribers of this node that get any of the topics, with similar names joined.
 pub(super) fn subscribers(hub: &Hub, topics: &[String]) -> Vec<String> {
     joined(&topics.iter().flat_map(|topic| way_of(hub, topic, QoS::AtMostOnce, false).subscribers).collect())
@@ -126,10 +114,8 @@ fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
     all.into_values().collect()
 }
 
-fn passed(sample: &Sample, now_ms: u64, bytes_max: usize) -> Passed {
+fn passed(sample: &Sample, now_ms: u64) -> Passed {
     let Sample { at_ms, retain, bytes, .. } = *sample;
-    let text = String::from_utf8_lossy(&sample.head)
-        .replace(|letter: char| letter.is_control() && !letter.is_whitespace(), ".");
     let answer = sample.answer.as_ref().and_then(|answer| answer.get());
     Passed {
         at_ms,
@@ -141,7 +127,7 @@ fn passed(sample: &Sample, now_ms: u64, bytes_max: usize) -> Passed {
         qos: sample.qos as u8,
         retain,
         bytes,
-        text: Some(text[..text.floor_char_boundary(bytes_max)].to_owned()),
+        text: Some(readable(&sample.head, SHOWN_BYTES_MAX)),
     }
 }
 
@@ -210,7 +196,7 @@ fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window
         byte_rate: rate(|one| one.bytes),
         is_estimate: samples.iter().any(|one| one.weight > 1),
         losses: by_reason(&losses),
-        samples: samples[..shown].iter().map(|one| passed(one, now_ms, SHOWN_BYTES_MAX)).collect(),
+        samples: samples[..shown].iter().map(|one| passed(one, now_ms)).collect(),
     }
 }
 

@@ -21,6 +21,8 @@ use crate::{
 pub(crate) const MAY_NOT_WRITE: &str = "not_authorized";
 /// Reason of a denied SUBSCRIBE.
 pub(crate) const MAY_NOT_SUBSCRIBE: &str = "subscribe_denied";
+/// Reason of a SUBSCRIBE that is allowed, and cannot be served.
+pub(crate) const CANNOT_SUBSCRIBE: &str = "subscribe_refused";
 /// Reason of a refused CONNECT.
 pub(crate) const CONNECT_REFUSED: &str = "connect_refused";
 /// Reason of an ending by a later connection with the same client identifier.

@@ -58,9 +58,16 @@ impl Inspector {
         limit: usize,
         node: Option<&str>,
     ) -> Result<LiveTopics, CommandError> {
-        let Replies { by_node, missing } = self.ask(ListTopics { filter, limit }, node).await?;
-        let unix_ms = self.hub()?.plane.clock.unix_ms();
-        Ok(LiveTopics { unix_ms, missing, ..merge::topics(by_node.into_iter().map(|(_, part)| part), limit) })
+        let filter = filter.to_lowercase();
+        let Replies { by_node, missing } = self.ask(ListTopics { filter: filter.clone(), limit }, node).await?;
+        let hub = self.hub()?;
+        let unix_ms = hub.plane.clock.unix_ms();
+        let mut parts: Vec<_> = by_node.into_iter().map(|(_, part)| part).collect();
+        // Retained messages belong to the cluster, and each node has all of them.
+        if node.is_none() {
+            parts.extend(primer::system::spawn_blocking(move || super::topics::retained(&hub, &filter)).await);
+        }
+        Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
     }
 
     /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.

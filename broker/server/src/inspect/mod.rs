@@ -1,8 +1,10 @@
 //! Looking into a running broker (docs/decisions/0043). [`model`] has the answers of `$CONTROL/broker/v1`.
 //!
-//! Connections write to `incidents`, `traffic` and `watch`. The other modules run only when an operator asks.
+//! Connections write to `incidents`, `topics`, `traffic` and `watch`. `alarm_topics` runs at an interval, and the
+//! other modules only when an operator asks.
 //! `inspector` answers for the cluster: it puts `questions` to each node, and `merge` joins the replies.
 
+pub(crate) mod alarm_topics;
 pub(crate) mod alarms;
 pub(crate) mod audit;
 pub mod commands;
@@ -14,6 +16,7 @@ pub mod model;
 pub(crate) mod overview;
 pub(crate) mod packets;
 mod questions;
+pub(crate) mod topics;
 pub(crate) mod traffic;
 pub(crate) mod watch;
 pub(crate) mod why;

@@ -76,7 +76,7 @@ pub struct NodeShare {
     pub store: Option<StoreRow>,
 }
 
-/// Topics to which clients have published in the last 5 seconds.
+/// Topics with a retained message, or with a message in the last 5 seconds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LiveTopics {
@@ -84,7 +84,7 @@ pub struct LiveTopics {
     pub unix_ms: u64,
     /// Topics, the one with the latest message first.
     pub topics: Vec<TopicRow>,
-    /// True if topics may be missing, because a node takes only samples, or the list is cut.
+    /// True if topics may be missing, because there are too many.
     pub is_estimate: bool,
     /// Nodes that have not answered in time.
     pub missing: Vec<String>,
@@ -96,7 +96,7 @@ pub struct LiveTopics {
 pub struct TopicRow {
     /// Messages.
     pub rate: f64,
-    /// Latest sampled message, with up to 1 KiB of its payload.
+    /// Latest message, with up to 1 KiB of its payload.
     pub last: Passed,
 }
 
@@ -248,6 +248,10 @@ pub struct QueueRow {
     pub empty_in_ms: Option<u64>,
     /// True if a group has consumers, and a backlog that is a minute old and does not shrink.
     pub is_behind: bool,
+    /// True if the queue has dropped its oldest messages within the last minute, or is still near that limit.
+    pub is_trimming: bool,
+    /// Group for which messages wait, and that has no consumer.
+    pub unattended: Option<String>,
     /// True if the figures are those of the queue's leader. Other nodes do not see all of its traffic.
     #[serde(rename = "is_from_home")]
     pub is_from_leader: bool,
@@ -494,7 +498,9 @@ impl Finding {
             name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
             _ => self.queue.as_deref().or(self.bridge.as_deref()),
         };
-        (&self.name, about)
+        // A queue that lags, loses its worker and then fills has one trouble.
+        let is_backlog = self.queue.is_some() && self.name.starts_with("queue_");
+        (if is_backlog { "queue" } else { &self.name }, about)
     }
 }
 

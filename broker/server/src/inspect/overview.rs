@@ -11,7 +11,10 @@ use primer::{
     info::{GroupInfo, QueueInfo},
     journal::Figures,
 };
-use primer_core::address::{Dialect, FilterAddress};
+use primer_core::{
+    address::{Dialect, FilterAddress},
+    queue::name::DEFAULT_GROUP,
+};
 use tokio::{
     sync::Mutex,
     task::yield_now,
@@ -37,6 +40,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 200;
 /// Number of messages from which a queue has a backlog, and not just a few long jobs.
 const BACKLOG_MIN: usize = 10;
+
+/// Time that a worker may take for a restart before its absence is an alarm, in milliseconds.
+const UNATTENDED_MS: u64 = 15_000;
 
 /// Last walk, while there are viewers.
 #[derive(Debug, Default, Clone)]
@@ -233,15 +239,21 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
         })
     };
-    let is_over = 2 * now.messages > before.messages
-        && now.counts.refused + now.counts.trimmed > before.counts.refused + before.counts.trimmed;
+    let fill = limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0);
+    // A queue that trims swings between its two watermarks, and that is one trouble.
+    let is_trimming = now.has_trimmed || now.counts.trimmed > 0 && fill > 0.85;
+    let is_over = 2 * now.messages > before.messages && now.counts.refused > before.counts.refused;
     let oldest_ms = now.oldest.map(|at| hub.plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
     // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
     let owes_most = |group: &GroupInfo| {
         group.figures.consumers > 0 && 2 * group.figures.pending.saturating_sub(group.figures.waiting) > now.messages
     };
     let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
+    // A message whose time is unknown has waited long enough to leave the memory.
+    let has_waited = now.messages > 0 && oldest_ms.is_none_or(|ms| ms >= UNATTENDED_MS);
     QueueRow {
+        is_trimming,
+        unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
         is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
         is_from_leader: now
             .leader
@@ -258,11 +270,23 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
         is_paused: now.is_paused,
         clients: Vec::new(),
         at_limit: Vec::new(),
-        fill: limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0),
+        fill,
         empty_in_ms: (1..before.messages)
             .contains(&now.messages)
             .then(|| (now.messages as f64 * 1_000.0 * seconds / (before.messages - now.messages) as f64) as u64),
     }
+}
+
+/// Returns a group that has messages ready, and no consumer.
+fn unattended_group(queue: &QueueInfo) -> Option<&str> {
+    if queue.groups.is_empty() {
+        return Some(DEFAULT_GROUP);
+    }
+    queue
+        .groups
+        .iter()
+        .find(|group| group.figures.consumers == 0 && group.figures.ready() > 0)
+        .map(|group| &*group.name)
 }
 
 fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {

@@ -91,7 +91,9 @@ impl Call for ListTopics {
 
 impl Question for ListTopics {
     async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
-        spawn_blocking(move || merge::topics([flows::topics(&hub, &self.filter)], self.limit)).await.ok()
+        spawn_blocking(move || merge::topics([hub.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit))
+            .await
+            .ok()
     }
 }
 

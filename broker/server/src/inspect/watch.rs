@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use primer_core::address::Address;
 use primer_mqtt::{
     codec::{
         Role, Rules,
@@ -23,9 +24,7 @@ use super::{
     packets,
     traffic::Answer,
 };
-use crate::limits::{
-    SAMPLE_BYTES_MAX, SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS,
-};
+use crate::limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS};
 
 const SAMPLING: u8 = 1;
 const TRACING: u8 = 2;
@@ -253,7 +252,7 @@ impl Sampler {
         let weight = self.one_in.max(1);
         self.forget_old(now_ms);
         if let Step::Publish { incoming, .. } = step
-            && !incoming.topic.starts_with(primer_core::address::CONTROL)
+            && !Address::of(&incoming.topic).needs_connection()
         {
             let [client, topic] = [client, &incoming.topic].map(|text| cut(text).to_owned());
             self.samples.push_back(Arc::new(Sample {
@@ -263,7 +262,7 @@ impl Sampler {
                 qos: incoming.qos,
                 retain: incoming.retain,
                 bytes: incoming.payload.len() as u64,
-                head: incoming.payload.get(..SAMPLE_BYTES_MAX).unwrap_or(incoming.payload).into(),
+                head: incoming.payload.get(..SHOWN_BYTES_MAX).unwrap_or(incoming.payload).into(),
                 answer,
                 weight,
             }));

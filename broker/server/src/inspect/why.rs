@@ -13,7 +13,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::{
     alarms::{self, RECENT_MS},
-    incidents::{CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE},
+    incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE},
     model::{
         Finding, Incident, Kind,
         Severity::{self, Fault, Fine, Warning},
@@ -132,6 +132,7 @@ impl Inquiry<'_> {
             self.steps.push(alarm);
             return None;
         }
+        self.refused_subscription(session.as_deref())?;
         let Some(session) = session else { return self.no_session() };
         let identity = self.connection(&session)?;
         match topic {
@@ -172,6 +173,14 @@ impl Inquiry<'_> {
             span(last.age_ms(&self.hub.plane.clock)),
             last.incident.detail
         ))
+    }
+
+    /// Names a refused SUBSCRIBE, unless the client has a subscription. Many clients leave after such a refusal.
+    fn refused_subscription(&mut self, session: Option<&SharedSession>) -> Option<()> {
+        let has_none = session.is_none_or(|session| session.lock().subscriptions.len() == 0);
+        let refusal = self.own().map(|one| &one.incident).find(|one| has_none && one.reason == CANNOT_SUBSCRIBE);
+        let Some(Incident { topic, detail, .. }) = refusal else { return Some(()) };
+        self.add(Fault, "subscription", format!("its SUBSCRIBE to {topic} was refused: {detail}"), "")
     }
 
     fn no_session(&mut self) -> Option<()> {
@@ -379,7 +388,7 @@ impl Inquiry<'_> {
         let is_refused = |one: &&Entry| {
             one.incident.kind == Kind::Refusal
                 && one.incident.topic == cut(topic)
-                && ![MAY_NOT_SUBSCRIBE, Reason::ByRule.name()].contains(&&*one.incident.reason)
+                && ![MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE, Reason::ByRule.name()].contains(&&*one.incident.reason)
         };
         if let Some(entry) = self.incidents.iter().find(is_refused) {
             let Incident { client, detail, .. } = explained(self.hub, entry);

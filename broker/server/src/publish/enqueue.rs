@@ -59,6 +59,8 @@ pub(crate) fn enqueue(
             return;
         }
     };
+    let is_tapped = !is_queue(topic);
+    let how = || Offering { delay_ms, is_tapped, ..Offering::default() };
     for mut queue in queues {
         if !may_begin(hub, burst.first(), &queue) {
             hub.plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
@@ -68,13 +70,13 @@ pub(crate) fn enqueue(
         }
         let mut accepted = 0;
         for index in 0..burst.len() {
-            let mut delivered = offer(hub, batch, burst, index, &queue, delay_ms);
+            let mut delivered = give(hub, batch, burst, index, &queue, how());
             if let Err(Refused::Deleted) = delivered {
                 // Deleted after the look-up: a bound queue is no destination any more, a queue that the topic names is
                 // created again.
                 let Some(next) = is_queue(topic).then(|| queue.successor()).flatten() else { break };
                 queue = next;
-                delivered = offer(hub, batch, burst, index, &queue, delay_ms);
+                delivered = give(hub, batch, burst, index, &queue, how());
             }
             if let Err(why) = &delivered {
                 hub.plane.drops.add(reason_of(*why), 1);
@@ -193,7 +195,8 @@ pub(crate) fn enqueue_shown(hub: &Hub, batch: &mut Batch<'_>, address: &str, pub
     let queue = hub.plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
         let may = may_begin(hub, publication, &queue);
-        let offered = if may { offer(hub, batch, burst, 0, &queue, None) } else { Err(Refused::QueueFull) };
+        let offered =
+            if may { give(hub, batch, burst, 0, &queue, Offering::default()) } else { Err(Refused::QueueFull) };
         let offered = offered.map(|here| [here, await_copies(batch, publication.qos, &queue, 1)]);
         if offered.is_err() {
             queue.forget_unless_used();
@@ -246,17 +249,6 @@ fn take(batch: &mut Batch<'_>, index: usize, offered: Offered) -> Delivered {
             at_once.map_or(Delivered::Stored, |accepted| Delivered::Queued(Ok(accepted)))
         }
     }
-}
-
-fn offer(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    index: usize,
-    queue: &Queue,
-    delay_ms: Option<u64>,
-) -> Result<Delivered, Refused> {
-    give(hub, batch, burst, index, queue, Offering { delay_ms, ..Offering::default() })
 }
 
 /// Moves a message for which a session has no room to the dead letters of the sessions. The group of the dead letter is

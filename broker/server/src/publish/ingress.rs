@@ -50,8 +50,8 @@ pub(crate) fn commit(
             Admission::Refused(why) => refuse(hub, collector, why),
             Admission::Changed { message, products, draft, undo } => {
                 let refused = collector.refused;
-                if is_any_full(hub, message.as_ref(), &products) {
-                    refuse(hub, collector, Refused::QueueFull); // no destination has a message yet
+                if let Err(why) = check_room(hub, message.as_ref(), &products) {
+                    refuse(hub, collector, why); // no destination has a message yet
                 } else {
                     if message.is_none() {
                         let reason = Reason::DroppedByRule;
@@ -93,17 +93,17 @@ pub(crate) fn commit(
     collector.base = 0;
 }
 
-/// Returns true if a destination queue, selected by name or by topic, has no room for one of the messages.
-fn is_any_full(hub: &Hub, message: Option<&Message>, products: &[Product]) -> bool {
+/// Checks that the destination queues, selected by name or by topic, have room for the messages.
+fn check_room(hub: &Hub, message: Option<&Message>, products: &[Product]) -> Result<(), Refused> {
     let node = &hub.plane.node;
     let goes_on = message.map(|message| (&None, message));
     let all = goes_on.into_iter().chain(products.iter().map(|Product { queue, message }| (queue, message)));
-    all.into_iter().any(|(queue, message)| {
+    all.into_iter().try_for_each(|(queue, message)| {
         let queues = match queue {
             Some(name) => node.find_queue(name).into_iter().collect(),
             None => message.topic_name().and_then(|topic| node.backend().queues_of(topic).ok()).unwrap_or_default(),
         };
-        queues.iter().any(|queue| queue.would_refuse(message.origin().user, message.len()))
+        queues.iter().try_for_each(|queue| queue.check_room(message.origin().user, std::iter::once(message.len())))
     })
 }
 

@@ -13,6 +13,7 @@ pub(crate) mod recovery;
 pub(crate) mod refusal;
 mod requests;
 pub(crate) mod retaining;
+mod room;
 mod served;
 mod share_dispatch;
 pub(crate) mod share_groups;

@@ -20,6 +20,7 @@ use primer_mqtt::{
     session::{Incoming, PublishToken},
 };
 
+use super::{retaining::RetainedOutcome, room};
 use crate::{
     access::{self, Identity},
     hub::Hub,
@@ -332,11 +333,18 @@ fn give_to_all(
 ) {
     let mut routed = burst;
     let unretained;
-    if burst.first().retain && retaining::give_to_retained(hub, batch, burst, collector, batch.retained_change) {
-        // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
-        unretained = Publication { retain: false, ..*burst.first() };
-        routed = Burst::one(&unretained);
+    if burst.first().retain {
+        match retaining::give_to_retained(hub, batch, burst, collector, batch.retained_change) {
+            RetainedOutcome::Done => {}
+            RetainedOutcome::NoRoom => return,
+            RetainedOutcome::OlderStays => {
+                // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
+                unretained = Publication { retain: false, ..*burst.first() };
+                routed = Burst::one(&unretained);
+            }
+        }
     }
+    hub.topics.note(batch.now_ms, burst);
     // The last destination is the cluster, which most brokers do not have.
     let count = DESTINATIONS.len() - usize::from(hub.plane.node.cluster().is_none());
     for destination in DESTINATIONS.iter().take(count).filter(|destination| is_wanted(destination)) {
@@ -348,8 +356,23 @@ fn give_to_all(
     }
 }
 
+/// Gives a burst to all destinations of its topic. A publish that is refused for lack of room reaches none.
 fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    give_to_all(hub, batch, burst, collector, |_| true);
+    // At QoS 0 nobody hears of a refusal, and only the full destination misses the message.
+    let room = if collector.is_awaited() { room::check(hub, batch, burst) } else { Ok(()) };
+    match room {
+        Ok(()) => give_to_all(hub, batch, burst, collector, |_| true),
+        Err(why) if burst.len() == 1 => collector.count(0, Delivered::Queued(Err(why))),
+        Err(_) => {
+            let base = collector.base;
+            for index in 0..burst.len() {
+                collector.base = base + index;
+                batch.next_burst();
+                give_to_topic(hub, batch, Burst::one(burst.get(index)), collector);
+            }
+            collector.base = base;
+        }
+    }
 }
 
 fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {

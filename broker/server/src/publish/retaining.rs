@@ -31,32 +31,51 @@ use crate::{
     },
 };
 
-/// Gives a retained publication to the retained store, and to those of the other nodes. Returns true if a cluster does
-/// not retain it, and stays at an older value or deletion.
+/// What the answer of the retained store means for the other destinations.
+pub(crate) enum RetainedOutcome {
+    /// They get the message.
+    Done,
+    /// They get nothing, because the publisher is refused for lack of room.
+    NoRoom,
+    /// The cluster does not retain the message, and stays at an older value or deletion.
+    OlderStays,
+}
+
+/// Gives a retained publication to the retained store, and to those of the other nodes.
 pub(crate) fn give_to_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
     change: RetainedChange,
-) -> bool {
+) -> RetainedOutcome {
     let publication = burst.first();
     if publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
-        return false; // the registry has the presence of devices
+        return RetainedOutcome::Done; // the registry has the presence of devices
     }
     let is_sys = access::is_sys(publication.topic);
-    let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic)) else {
-        let kept = keep(hub, batch, publication, Keeping { is_vital: is_sys, stamp: None });
-        collector.store(kept);
-        return false;
+    let cluster = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic));
+    let Retention { kept, has_row, confirmation } = match cluster {
+        Some(cluster) => retained::retain(hub, cluster, batch, publication, change),
+        None => {
+            let kept = keep(hub, batch, publication, Keeping { is_vital: is_sys, stamp: None });
+            Retention { kept, has_row: false, confirmation: None }
+        }
     };
-    let Retention { kept, has_row, confirmation } = retained::retain(hub, cluster, batch, publication, change);
+    let lacks_room =
+        matches!(kept, Delivered::Queued(Err(Refused::MemoryFull | Refused::StoreFull | Refused::DiskLimit)));
     let is_refused = !has_row && matches!(kept, Delivered::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
         collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
     }
-    is_refused && cluster.retained(publication.topic).is_some()
+    if is_refused && lacks_room && collector.is_awaited() {
+        RetainedOutcome::NoRoom
+    } else if is_refused && cluster.is_some_and(|cluster| cluster.retained(publication.topic).is_some()) {
+        RetainedOutcome::OlderStays
+    } else {
+        RetainedOutcome::Done
+    }
 }
 
 /// Terms for a new retained message.

@@ -24,6 +24,7 @@ use super::{
     log_feed::{Fed, LogFeed, Selection},
     outgoing::{Origin, Outgoing, Recipient},
     party::Membership,
+    subscription_rights::is_routed,
 };
 use crate::{
     access::{Decider, Identity},
@@ -44,6 +45,8 @@ pub(crate) struct Feed {
     pub(crate) log: Option<Box<LogFeed>>,
     /// True once the log has said that the client may not read a record.
     has_withheld: bool,
+    /// True once the group has demanded explicit answers of a subscription at QoS 0.
+    stays_explicit: bool,
     /// Properties of the last delivery, kept for their memory.
     buffer: Vec<u8>,
 }
@@ -99,6 +102,7 @@ impl Feed {
             consumer: None,
             log: None,
             has_withheld: false,
+            stays_explicit: false,
             buffer: Vec::new(),
         }
     }
@@ -110,6 +114,10 @@ impl Feed {
     /// demands.
     pub(crate) fn open(&mut self, worker: Worker<'_>, start: Option<Start>) -> Result<(), Unserved> {
         let node = worker.node;
+        let worker = self.fit(worker);
+        if self.would_lose_messages(worker) {
+            return self.refuse_qos0(worker);
+        }
         match FilterAddress::of(&self.whole, worker.dialect) {
             Some(FilterAddress::Queue { name, group, .. }) if self.consumer.is_none() => {
                 self.consumer = Some(join(worker, name, group)?);
@@ -145,7 +153,7 @@ impl Feed {
     /// Returns the reason why the subscription has stopped consuming.
     pub(crate) fn next(&mut self, worker: Worker<'_>, number: u64, cx: &Context<'_>) -> Result<Next, Unserved> {
         if self.log.is_some() {
-            return self.next_record(worker, number, cx);
+            return self.next_record(self.fit(worker), number, cx);
         }
         let Some(delivery) = self.next_delivery(worker, cx)? else { return Ok(Next::Nothing) };
         let needs_explicit_ack = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
@@ -180,6 +188,46 @@ impl Feed {
             retain_handling: RetainHandling::Always,
         };
         schema::log_subscription(options, self.id, self.log.as_ref().map(|log| log.bookmark))
+    }
+
+    /// Adds the way of acknowledging to the options of a worker.
+    fn fit<'w>(&self, mut worker: Worker<'w>) -> Worker<'w> {
+        worker.options.is_explicit = self.form.is_explicit;
+        worker
+    }
+
+    /// Returns true if the group counts on an acknowledgement that the subscription never gives.
+    fn would_lose_messages(&self, Worker { node, dialect, .. }: Worker<'_>) -> bool {
+        if self.qos != QoS::AtMostOnce || self.form.is_explicit {
+            return false;
+        }
+        match FilterAddress::of(&self.whole, dialect) {
+            Some(FilterAddress::Queue { name, group, .. }) => node.queue(name).is_ok_and(|queue| {
+                let relies = queue.relies_on_puback(group);
+                queue.forget_unless_used();
+                relies
+            }),
+            Some(FilterAddress::Log { name, group: Some(group), form, .. }) => {
+                let log = node.log(name).and_then(|log| log.filtered(form.suffix.unwrap_or("#")));
+                log.is_ok_and(|log| log.group(group).relies_on_puback())
+            }
+            _ => false,
+        }
+    }
+
+    /// Refuses a subscription at QoS 0, unless it is EMQX's shared subscription, which then joins no queue.
+    fn refuse_qos0(&mut self, Worker { node, dialect, .. }: Worker<'_>) -> Result<(), Unserved> {
+        let address = FilterAddress::of(&self.whole, dialect);
+        if is_routed(node, address) {
+            self.close();
+            return Ok(());
+        }
+        let look = match address {
+            Some(FilterAddress::Queue { name, .. }) => format!("subscribe to $browse/{name}"),
+            _ => "leave out $share/".to_owned(),
+        };
+        let why = format!("QoS 0 would lose messages of this group: use QoS 1 (-q 1) to take them, or {look} to look");
+        Err(Unserved(ReasonCode::IMPLEMENTATION_SPECIFIC, why))
     }
 
     fn next_delivery(&mut self, worker: Worker<'_>, cx: &Context<'_>) -> Result<Option<Delivery>, Unserved> {
@@ -254,7 +302,9 @@ impl Feed {
             );
             return Err(Unserved(ReasonCode::TOPIC_FILTER_INVALID, why));
         }
-        Ok(is_demanded || self.form.is_explicit)
+        // At QoS 0 nothing could take the place of the answers, if the group stopped demanding them.
+        self.stays_explicit = self.qos == QoS::AtMostOnce && (self.stays_explicit || is_demanded);
+        Ok(is_demanded || self.stays_explicit || self.form.is_explicit)
     }
 
     /// Returns the message to send. `answered_as` is the number of a delivery that is acknowledged explicitly.

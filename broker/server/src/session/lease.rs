@@ -116,23 +116,22 @@ impl OpenLeases {
     /// Pauses the connection after a delivery, if the delivery needs that. Returns the end of the pause.
     ///
     /// A group gives a suspect to a consumer that holds nothing else, but knows nothing of the client's other
-    /// subscriptions. And at QoS 0 the first message is finished at once, so that a client that has come for one
-    /// message would take the whole queue along.
+    /// subscriptions.
     pub(crate) fn pause_after(&mut self, now_ms: u64, lease: &Lease, is_qos0: bool, has_others: bool) -> Option<u64> {
         let (lease_of_group, is_answered) = match &lease.kind {
             LeaseKind::Implicit(lease) => (lease, !is_qos0),
             LeaseKind::Explicit(lease) => (lease.as_ref()?, true),
             LeaseKind::Position(..) => return None,
         };
-        let is_first = self.last_answered.is_none();
-        // A client that leaves now takes the next message along at QoS 0. After a suspect, the next one may be a
-        // suspect too, and would be blamed.
-        let is_next_at_risk = !is_answered || lease_of_group.is_isolated();
-        let pause = if is_answered && has_others && lease_of_group.is_isolated() {
+        if !is_answered || !lease_of_group.is_isolated() {
+            return None;
+        }
+        let pause = if has_others {
             // A long job needs a long pause to finish alone.
             let pause_ms = SUSPECT_PAUSE_MS.nth(lease_of_group.attempts().unanswered - 1);
             Pause { until_ms: now_ms + pause_ms, ended_by: Some(lease.number) }
-        } else if is_first && is_next_at_risk {
+        } else if self.last_answered.is_none() {
+            // The next message may be a suspect too, and would be blamed if the client left now.
             Pause { until_ms: now_ms + FIRST_MESSAGE_PAUSE_MS, ended_by: None }
         } else {
             return None;

@@ -77,6 +77,11 @@ impl Party {
         self.excess(node) > 0
     }
 
+    /// Returns true if the party is so near its share that its longest backlogs have to shrink.
+    pub(crate) fn lacks_headroom(&self, node: &Budget) -> bool {
+        self.is_greedy(node) || node.room_of(self.memory.used()) < Budget::headroom(self.memory.used())
+    }
+
     /// Returns the bytes by which the party exceeds its share.
     pub(crate) fn excess(&self, node: &Budget) -> usize {
         node.excess(self.memory.used())
@@ -161,11 +166,11 @@ impl Parties {
         self.by_name.lock().retain(|_, party| is_used(party));
     }
 
-    /// Returns the party with the most memory if its share is exceeded.
+    /// Returns the party with the most memory if its headroom is in use.
     pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Party>> {
         let parties = self.by_name.lock();
         let most = parties.values().max_by_key(|party| party.memory.used());
-        most.filter(|party| party.is_greedy(node)).map(Arc::clone)
+        most.filter(|party| party.lacks_headroom(node)).map(Arc::clone)
     }
 }
 
@@ -212,9 +217,16 @@ impl Membership {
         takes_the_rest || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
     }
 
-    /// Returns true if a client belongs to the same party.
-    pub(crate) fn is_of(&self, parties: &Parties, identity: &Identity) -> bool {
-        self.party.as_ref().is_some_and(|party| Arc::ptr_eq(party, &parties.of(identity)))
+    /// Returns true if the party has used half of the headroom that long backlogs leave.
+    pub(crate) fn is_nearly_greedy(&self, node: &Budget) -> bool {
+        self.party
+            .as_ref()
+            .is_some_and(|party| node.room_of(party.memory.used()) < Budget::headroom(party.memory.used()) / 2)
+    }
+
+    /// Returns true if a backlog of `bytes` has to be trimmed, so that the party stays below its share.
+    pub(crate) fn is_crowded_by(&self, node: &Budget, bytes: usize) -> bool {
+        self.party.as_ref().is_some_and(|party| node.is_crowding(bytes, party.memory.used()))
     }
 
     /// Returns false if `queue` was just created by the use of its name, and the party may not create another queue.
@@ -229,9 +241,7 @@ impl Membership {
 
     /// Returns the number of bytes that the party may still use.
     pub(crate) fn room(&self, node: &Budget) -> usize {
-        let free = node.free();
-        // Each further byte reduces the party's share by four bytes.
-        self.party.as_ref().map_or(free, |party| free.saturating_mul(4).saturating_sub(party.memory.used()) / 5)
+        self.party.as_ref().map_or_else(|| node.free(), |party| node.room_of(party.memory.used()))
     }
 
     /// Returns a place for another `$browse` subscription; `None` if the party has too many.

@@ -25,7 +25,7 @@ pub(crate) async fn relieve_urgently(hub: &Hub) -> Instant {
     Instant::now() + pause
 }
 
-/// Frees memory of the largest party if its share is exceeded. Closes connections that do not read, and drops
+/// Frees memory of the largest party near its share. Closes connections that do not read, and drops
 /// queued messages, starting with the largest session. Handles one party per call, because the memory becomes
 /// free with a delay.
 pub(crate) async fn relieve(hub: &Hub) {
@@ -48,11 +48,13 @@ pub(crate) async fn relieve(hub: &Hub) {
     // Each freed byte raises the party's share by four bytes.
     let mut excess = party.excess(&hub.plane.budget).div_ceil(5);
     for (_, session) in sessions {
-        if excess == 0 {
+        if excess == 0 && !party.lacks_headroom(&hub.plane.budget) {
             break;
         }
         let mut state = session.lock();
-        if !state.has_ended() {
+        // Below the share, only absent clients give way. Their topics may be quiet, so that no message trims them.
+        let gives_way = excess > 0 || !state.is_connected() && state.is_served_here();
+        if gives_way && !state.has_ended() {
             excess = excess.saturating_sub(state.let_go(hub));
         }
     }

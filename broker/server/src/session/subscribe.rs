@@ -6,6 +6,8 @@ use std::sync::Arc;
 use primer::cluster::Confirmation;
 use primer_core::{
     address::{Dialect, FilterAddress, PROVISION_RESPONSE, Start},
+    queue::name::DEAD,
+    topic,
     trie::TrieError,
 };
 use primer_mqtt::{
@@ -22,7 +24,7 @@ use crate::{
     cluster::sessions::rows::Rows,
     hub::Hub,
     inspect::{
-        incidents::{Event, MAY_NOT_SUBSCRIBE},
+        incidents::{CANNOT_SUBSCRIBE, Event, MAY_NOT_SUBSCRIBE},
         model::Kind,
     },
     limits::{
@@ -108,6 +110,19 @@ impl Wanted<'_> {
             let filter = self.whole.escape_debug();
             hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
             self.refused = Some(code);
+            let event = Event {
+                kind: Kind::Refusal,
+                client: client_id,
+                identity: None,
+                topic: self.whole,
+                reason: CANNOT_SUBSCRIBE,
+                detail: &why,
+                count: 1,
+            };
+            // A denial has an incident of its own, which finds the rule.
+            if code != hub.denial() {
+                hub.note(&event);
+            }
             self.why = Some(why);
         }
     }
@@ -368,8 +383,30 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
             ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
         });
         hub.counters.subscribes_denied.add(1);
+    } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(hub, address)) {
+        wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     }
     wanted
+}
+
+/// Returns advice for an address such as `$queue/jobs/plant/#`. Its author wants a part of the queue `jobs`, and would
+/// wait for ever at the queue `jobs/plant`.
+fn filtered_queue(hub: &Hub, address: FilterAddress<'_>) -> Option<String> {
+    let (FilterAddress::Queue { name, form, .. } | FilterAddress::Browse { name, form, .. }) = address else {
+        return None;
+    };
+    let node = &hub.plane.node;
+    let name = name.strip_prefix(DEAD).unwrap_or(name);
+    if node.find_queue(name).is_some() {
+        return None;
+    }
+    let (meant, rest) =
+        name.rmatch_indices('/').find_map(|(at, _)| Some((node.find_queue(&name[..at])?, &name[at + 1..])))?;
+    let is_its_topic = meant.definition().bind.iter().any(|filter| topic::matches(filter, rest));
+    let meant = meant.name();
+    (form.suffix.is_some() || is_its_topic).then(|| {
+        format!("a queue takes no topic filter: use {meant}/# for all of it, or first create the queue {name}")
+    })
 }
 
 /// Adds filters to the routing table, under one lock, and to the session.

@@ -78,12 +78,12 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     }
     // No growing figure in the texts: the log gets a line for each alarm that differs from the last alarm.
     let figures = journal.store().figures();
-    let budget = daily_budget(hub);
+    let budget = primer_core::quantity::size_text(daily_budget(hub));
     if is_over_budget(hub, &figures) {
-        alarms.push(format!("more was written today than the daily write budget of {budget} bytes"));
+        alarms.push(format!("more was written today than the daily write budget of {budget}"));
     } else if figures.wear == Wear::Excessive {
         alarms.push(format!(
-            "the store writes faster than the daily write budget of {budget} bytes allows: the dashboard's page Store \
+            "the store writes faster than the daily write budget of {budget} allows: the dashboard's page Store \
              shows the causes; on a disk that lasts longer than a flash card, raise storage.daily_write_budget"
         ));
     }

@@ -2,7 +2,7 @@
 
 mod define;
 pub(crate) mod files;
-mod show;
+pub(crate) mod show;
 
 use std::process::ExitCode;
 
@@ -20,9 +20,6 @@ use serde_json::{Map, Value};
 
 use self::define::Define;
 use crate::control::{self, Target, missing_nodes};
-
-/// Exit code of a command that has worked, and has found a bridge in trouble.
-const IN_TROUBLE: u8 = 3;
 
 /// Commands about bridges.
 #[derive(Debug, Subcommand)]
@@ -54,7 +51,8 @@ pub(crate) enum BridgeCommand {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
-    /// Exit with 3 if a bridge lacks a connection or has a problem. Paused, idle and disabled bridges pass.
+    /// Exit with 3 if a bridge lacks a connection, or has a problem or dead letters. Paused, idle and disabled
+    /// bridges pass.
     #[arg(long)]
     check: bool,
     /// Show one node in place of the whole cluster.
@@ -76,7 +74,7 @@ pub(crate) struct Named {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Show {
-    /// Exit with 3 if the bridge lacks a connection or has a problem.
+    /// Exit with 3 if the bridge lacks a connection, or has a problem or dead letters.
     #[arg(long)]
     check: bool,
     /// Show one node in place of the whole cluster.
@@ -144,7 +142,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
             control::print(&target, &trial, |trial| show::steps(&trial.steps))
         }
     }?;
-    Ok(if is_in_trouble { ExitCode::from(IN_TROUBLE) } else { ExitCode::SUCCESS })
+    Ok(control::exit_code(is_in_trouble))
 }
 
 impl Named {
@@ -183,5 +181,7 @@ fn removed(bridge: &BridgeDetails) -> String {
 fn has_trouble(status: &BridgeStatus) -> bool {
     let rests = matches!(status.state, Phase::Idle | Phase::Paused | Phase::Disabled);
     let works = status.state == Phase::Connected || status.state == Phase::Standby && status.is_connected;
-    !rests && (!works || !status.problems.is_empty())
+    let has_dead_letters = status.lanes.iter().any(|lane| lane.dead_letters > 0);
+    let is_full = status.full_ms == Some(0);
+    !rests && (!works || has_dead_letters || is_full || !status.problems.is_empty())
 }

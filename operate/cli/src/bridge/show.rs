@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Returns a table of the bridges, and a line for each error and problem.
-pub(super) fn list(all: &[BridgeStatus]) -> String {
+pub(crate) fn list(all: &[BridgeStatus]) -> String {
     if all.is_empty() {
         return "there are no bridges: `primer bridge create NAME URL --out FILTER` makes one\n".to_owned();
     }

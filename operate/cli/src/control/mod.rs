@@ -207,6 +207,11 @@ pub(crate) fn read<T: DeserializeOwned>(data: Value) -> anyhow::Result<T> {
     serde_json::from_value(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
 }
 
+/// Returns the exit code of a command that has worked: 3 if it has found the broker in trouble.
+pub(crate) fn exit_code(is_in_trouble: bool) -> ExitCode {
+    if is_in_trouble { ExitCode::from(3) } else { ExitCode::SUCCESS }
+}
+
 /// Turns the error of a closed standard output into success.
 pub(crate) fn unless_unread(result: anyhow::Result<ExitCode>) -> anyhow::Result<ExitCode> {
     match result {

@@ -13,6 +13,7 @@ use primer_broker::bans::BanKind;
 use primer_registry::commands::{AddBan, ApproveDevice, EndBan, GetDevice, ListBans, Rebirth, RemoveDevice};
 
 use crate::{
+    consent::Destructive,
     control::{self, Target},
     units,
 };
@@ -33,7 +34,7 @@ pub(crate) enum DeviceCommand {
     /// Let a device that waits for approval have its credentials at its next request.
     Approve(Named),
     /// Remove a device with its secret, session, presence, twins, and its entities in Home Assistant.
-    Rm(Named),
+    Rm(Destructive<Named>),
     /// Disconnect and refuse a client identifier, a user or a network for a time.
     Ban(Ban),
     /// End a ban.
@@ -98,7 +99,9 @@ pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
         DeviceCommand::Approve(Named { id, target }) => {
             control::show(&target, &ApproveDevice { id }, |device| format!("the device {:?} is approved\n", device.id))
         }
-        DeviceCommand::Rm(Named { id, target }) => {
+        DeviceCommand::Rm(asking) => {
+            let Named { id, target } =
+                asking.confirm(|one| format!("Delete the device {:?} with its session and its twin?", one.id))?;
             control::show(&target, &RemoveDevice { id }, |device| match device.cleared {
                 0 => format!("the device {:?} is gone\n", device.id),
                 count => format!("the device {:?} is gone; retained messages deleted: {count}\n", device.id),

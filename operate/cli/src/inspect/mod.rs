@@ -4,6 +4,8 @@ pub(crate) mod audit;
 #[cfg(feature = "tools")]
 mod pages;
 #[cfg(feature = "tools")]
+pub(crate) mod status;
+#[cfg(feature = "tools")]
 pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod why;

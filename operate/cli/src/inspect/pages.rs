@@ -43,7 +43,7 @@ pub(super) fn summary(all: &Overview) -> String {
     };
     format!(
         "{}, up {}, {connected} connected, {away} away{scope}\n\
-         in {}/s, out {}/s, {waiting} waiting, {dropped} dropped\n",
+         in {}/s, out {}/s, {waiting} waiting, {dropped} dropped or refused\n",
         plain(&all.node),
         span(all.uptime_ms),
         rate(all.in_rate),
@@ -110,7 +110,7 @@ fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
     table("MSG/s BYTES/s <FROM <TOPIC <TO", rows)
 }
 
-fn queues(all: &Overview) -> String {
+pub(super) fn queues(all: &Overview) -> String {
     let rows = all.queues.iter().map(|row| {
         [
             format!("{}{}", row.name, if row.is_paused { " (paused)" } else { "" }),

@@ -13,6 +13,7 @@ use primer_core::quantity::size;
 
 pub(crate) use self::show::nodes;
 use crate::{
+    consent::Destructive,
     consumers::Consumers,
     control::{self, Target},
     units::{self, Span},
@@ -39,13 +40,13 @@ pub(crate) enum LogCommand {
     /// Print the last record of each topic.
     Last(records::Last),
     /// Remove the oldest records.
-    Trim(Trim),
+    Trim(Destructive<Trim>),
     /// List the groups of a log with their lag.
     Groups(One),
     /// Move the position of a group, or create the group.
     Reset(Reset),
     /// Delete a log, or one of its groups.
-    Rm(Rm),
+    Rm(Destructive<Rm>),
     /// Continue a log whose replicas are all gone for good.
     ForceClose(ForceClose),
 }
@@ -189,19 +190,16 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
         LogCommand::Read(read) => read.run(false),
         LogCommand::Follow(read) => read.run(true),
         LogCommand::Last(last) => last.run(),
-        LogCommand::Trim(Trim { name, before, target }) => {
+        LogCommand::Trim(asking) => {
+            let Trim { name, before, target } =
+                asking.confirm(|one| format!("Delete the records of the log {:?} before {}?", one.name, one.before))?;
             control::show(&target, &TrimLog { name, before: LogPosition::Text(before) }, show::log)
         }
         LogCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target }) => {
             let to = LogPosition::Text(to);
             control::show(&target, &ResetGroup { name, group, topic, to, by_key, at_most_once }, show::groups)
         }
-        LogCommand::Rm(Rm { name, group: None, target, .. }) => control::show(&target, &DeleteLog { name }, |log| {
-            format!("the log {:?} is gone, with {} records\n", log.name, log.messages)
-        }),
-        LogCommand::Rm(Rm { name, group: Some(group), topic, target }) => {
-            control::show(&target, &RemoveGroup { name, group, topic }, show::groups)
-        }
+        LogCommand::Rm(asking) => remove(asking),
         LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {
             control::show(&target, &commands::ForceClose { name, accept_loss }, show::log)
         }
@@ -228,5 +226,18 @@ impl Define {
         changes.set("deliveries_max", self.max_deliveries);
         changes.set("lease_ms", self.lease);
         Ok(changes)
+    }
+}
+
+fn remove(asking: Destructive<Rm>) -> anyhow::Result<()> {
+    let Rm { name, group, topic, target } = asking.confirm(|one| match &one.group {
+        Some(group) => format!("Delete the group {group:?} with its position?"),
+        None => format!("Delete the log {:?} with its records?", one.name),
+    })?;
+    match group {
+        Some(group) => control::show(&target, &RemoveGroup { name, group, topic }, show::groups),
+        None => control::show(&target, &DeleteLog { name }, |log| {
+            format!("the log {:?} is gone, with {} records\n", log.name, log.messages)
+        }),
     }
 }

@@ -17,6 +17,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Overflow {
+    /// Refuse a push, but drop the oldest messages for one that comes by a binding or a rule on topics.
+    Auto,
     /// Refuse new messages with an error for the publisher.
     Reject,
     /// Drop the oldest messages, lowest priority first, and count them.
@@ -46,7 +48,7 @@ pub(super) struct Define {
     /// Maximum size of all messages in the queue (default 256M).
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<u64>,
-    /// Policy for new messages when the queue is full (default reject).
+    /// Policy for new messages when the queue is full (default auto).
     #[arg(long, value_enum)]
     overflow: Option<Overflow>,
     /// Time after which a message expires, or `never` (default).
@@ -62,9 +64,9 @@ pub(super) struct Define {
     max_deliveries: Option<u32>,
     #[command(flatten)]
     consumers: Consumers,
-    /// Delay before a message is delivered again (default 0).
-    #[arg(long, value_name = "TIME", value_parser = units::time)]
-    retry_delay: Option<Duration>,
+    /// Delay before a failed message is delivered again, or `auto` (default) for one that doubles up to 10m.
+    #[arg(long, value_name = "TIME", value_parser = units::time_or_auto)]
+    retry_delay: Option<Span>,
     /// Time for which duplicates are detected by their message identifiers; 0 for no detection (default 0).
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     dedupe_window: Option<Duration>,
@@ -126,7 +128,7 @@ impl Define {
         changes.set("ttl_ms", self.ttl);
         changes.set("lease_ms", self.lease);
         changes.set("deliveries_max", self.max_deliveries);
-        changes.set("retry_delay_ms", self.retry_delay.map(units::millis));
+        changes.set("retry_delay_ms", self.retry_delay);
         changes.set("dedupe_window_ms", self.dedupe_window.map(units::millis));
         changes.set("group_expiry_ms", self.group_expiry);
         changes.set("priority", self.default_priority);

@@ -15,7 +15,10 @@ use primer::queue_commands::{
     UpdateQueue,
 };
 
-use crate::control::{self, NodeScope, Target};
+use crate::{
+    consent::Destructive,
+    control::{self, NodeScope, Target},
+};
 
 /// Prefix of the names of dead-letter queues.
 const DEAD: &str = "$dead/";
@@ -41,7 +44,7 @@ pub(crate) enum Queue {
     /// or G. The defaults below apply to `create` only.
     Update(Create),
     /// Delete a queue and its messages. Its dead letters are kept.
-    Rm(One),
+    Rm(Destructive<One>),
     /// Put messages into a queue: texts, a file, or lines. Reads standard input by default.
     Put(put::Put),
     /// Take messages out of a queue and print them. The exit code is 1 if no message arrives.
@@ -49,7 +52,7 @@ pub(crate) enum Queue {
     /// Show the messages of a queue without taking them out.
     Browse(browse::Look),
     /// Delete all messages of a queue, except those that a consumer holds.
-    Purge(One),
+    Purge(Destructive<One>),
     /// Move messages to another queue, except those that a consumer holds. By default, dead letters return to their
     /// original queue.
     Move(Move),
@@ -71,7 +74,7 @@ pub(crate) enum Queue {
 pub(crate) enum GroupCommand {
     /// Delete a group and end its subscriptions. Messages that no other group needs are deleted, unless this is the
     /// last group.
-    Rm(GroupRm),
+    Rm(Destructive<GroupRm>),
 }
 
 /// Queue that a command applies to.
@@ -170,12 +173,20 @@ fn carry_out(queue: Queue) -> anyhow::Result<ExitCode> {
             let request = UpdateQueue { name: named.name(), definition: define.changes()? };
             control::show(&target, &request, |_| format!("the queue {:?} is changed\n", request.name))?;
         }
-        Queue::Rm(One { named, target }) => control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
-            format!("the queue {:?} is gone, with {}\n", gone.name, show::messages(gone.messages))
-        })?,
-        Queue::Purge(One { named, target }) => control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
-            format!("{} taken out of the queue {:?}\n", show::messages(gone.messages), gone.name)
-        })?,
+        Queue::Rm(asking) => {
+            let One { named, target } =
+                asking.confirm(|one| format!("Delete the queue {:?} with its messages?", one.named.name()))?;
+            control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
+                format!("the queue {:?} is gone, with {}\n", gone.name, show::messages(gone.messages))
+            })?;
+        }
+        Queue::Purge(asking) => {
+            let One { named, target } =
+                asking.confirm(|one| format!("Delete all messages of the queue {:?}?", one.named.name()))?;
+            control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
+                format!("{} taken out of the queue {:?}\n", show::messages(gone.messages), gone.name)
+            })?;
+        }
         Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
             format!("the queue {:?} delivers nothing until `primer queue resume`\n", queue.name)
         })?,
@@ -185,7 +196,9 @@ fn carry_out(queue: Queue) -> anyhow::Result<ExitCode> {
         Queue::Move(Move { named, to, max, target }) => {
             control::show(&target, &MoveMessages { from: named.name(), to, max }, show::moved)?;
         }
-        Queue::Group(GroupCommand::Rm(GroupRm { named, group, target })) => {
+        Queue::Group(GroupCommand::Rm(asking)) => {
+            let GroupRm { named, group, target } = asking
+                .confirm(|one| format!("Delete the group {:?} with the messages that wait for it?", one.group))?;
             control::show(&target, &RemoveGroup { name: named.name(), group }, |gone| {
                 format!("the group {:?} of the queue {:?} is gone\n", gone.group, gone.name)
             })?;

@@ -130,7 +130,7 @@ fn settings(definition: &Definition) -> Vec<(&'static str, String)> {
         ("max deliveries", deliveries),
         ("prefetch", definition.prefetch.map_or("auto".to_owned(), |count| units::count(count.into()))),
         ("explicit ack", yes_or_no(definition.explicit_ack)),
-        ("retry delay", time(definition.retry_delay)),
+        ("retry delay", definition.retry_delay.map_or_else(|| "auto".to_owned(), time)),
         ("dedupe window", time(definition.dedupe_window)),
         ("group expiry", definition.group_expiry.map_or("never".to_owned(), time)),
         ("default priority", definition.priority.to_string()),

@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 use crate::{
+    consent::Destructive,
     control::{self, Target},
     table::plain,
     units,
@@ -37,7 +38,7 @@ pub(crate) enum Rules {
     /// Return to an earlier version of a script.
     Rollback(script::Rollback),
     /// Delete a script and its rules. Messages that wait for the rules stay in their queues.
-    Rm(script::Rm),
+    Rm(Destructive<script::Rm>),
     /// Reload the broker's directory of scripts now. The exit code is 1 if a script has errors.
     Reload(Plain),
     /// Show calls, failures, outputs and run times of rules.
@@ -45,7 +46,7 @@ pub(crate) enum Rules {
     /// Show the next calls of rules, step by step.
     Trace(trace::Watch),
     /// Show or delete the stored state of a rule.
-    State(state::Look),
+    State(Destructive<state::Look>),
 }
 
 #[derive(Debug, Args)]
@@ -68,11 +69,11 @@ fn carry_out(rules: Rules) -> anyhow::Result<ExitCode> {
         Rules::Show(show) => script::show(&show)?,
         Rules::Apply(apply) => script::apply(&apply)?,
         Rules::Rollback(rollback) => script::rollback(&rollback)?,
-        Rules::Rm(rm) => script::rm(&rm)?,
+        Rules::Rm(rm) => script::rm(rm)?,
         Rules::Reload(Plain { target }) => return script::reload(&target),
         Rules::Stats(stats) => show::stats(&stats)?,
         Rules::Trace(watch) => return trace::run(&watch),
-        Rules::State(look) => state::run(&look)?,
+        Rules::State(look) => state::run(look)?,
     }
     Ok(ExitCode::SUCCESS)
 }

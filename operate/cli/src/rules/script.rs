@@ -16,6 +16,7 @@ use primer_mapping::{
 
 use super::names;
 use crate::{
+    consent::Destructive,
     control::{self, Target, print},
     table::plain,
 };
@@ -124,7 +125,8 @@ pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn rm(rm: &Rm) -> anyhow::Result<()> {
+pub(super) fn rm(asking: Destructive<Rm>) -> anyhow::Result<()> {
+    let rm = asking.confirm(|one| format!("Delete the script {:?} with its rules?", one.name))?;
     control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
         format!("the script {:?} is gone, with its rules\n", rm.name)
     })

@@ -4,6 +4,7 @@ use clap::Args;
 use primer_mapping::commands::{GetState, ResetState, StateEntries};
 
 use crate::{
+    consent::Destructive,
     control::{Target, missing_nodes, show},
     table::{Align, Table, plain, terminal_width},
     units,
@@ -25,7 +26,9 @@ pub(crate) struct Look {
     target: Target,
 }
 
-pub(super) fn run(look: &Look) -> anyhow::Result<()> {
+pub(super) fn run(asking: Destructive<Look>) -> anyhow::Result<()> {
+    let question = |look: &Look| format!("Delete the state of the rule {:?}?", look.rule);
+    let look = if asking.options.reset { asking.confirm(question)? } else { asking.options };
     let rule = look.rule.clone();
     let node = look.node.clone();
     if look.reset {

@@ -77,9 +77,9 @@ struct TopicSearch {
     filter: Option<String>,
 }
 
-/// Lists the topics to which clients of any node have published in the last 5 seconds, each with its last message.
+/// Lists the retained topics, and those with a message at any node in the last 5 seconds, each with its last message.
 ///
-/// The nodes take samples for 10 seconds after each request, so the first answer is empty.
+/// The nodes record for 10 seconds after each request, so the first answer has only retained topics.
 #[cfg_attr(feature = "openapi", utoipa::path(
     get,
     path = "/api/v5/live/topics",

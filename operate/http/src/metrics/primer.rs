@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 22] = [
+const ALARMS: [&str; 23] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -78,6 +78,7 @@ const ALARMS: [&str; 22] = [
     "queue_full",
     "queue_fills",
     "queue_stalls",
+    "queue_unattended",
     "dead_letters",
     "two_devices",
 ];

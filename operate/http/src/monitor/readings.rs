@@ -106,8 +106,8 @@ impl Reading {
     pub(super) fn of_log(log: &LogInfo) -> Option<Self> {
         let lag = log.groups.iter().map(|group| group.lag).max().unwrap_or(0);
         let reading = Self::new(Subject::Log, &log.name, [log.next_offset, 0, 0], [log.messages, lag, 0]);
-        // Offsets go on over a restart, and can leap between two epochs of the log.
-        log.is_current.then(|| Self { epoch: log.epoch.saturating_add(1), ..reading })
+        // Offsets go on over a restart, and leap only with the upper half of the epoch, at `force-close`.
+        log.is_current.then(|| Self { epoch: (log.epoch >> 32) + 1, ..reading })
     }
 
     pub(super) fn of_bridge(console: &Console, bridge: &BridgeStatus) -> Self {

@@ -141,7 +141,8 @@ function queueNote({ severity, name, queue, text }) {
   const row = frame().queues.find((one) => one.name === queue);
   const words = {
     queue_full: 'full',
-    queue_fills: `full in ${span(row?.full_in_ms)}`,
+    queue_fills: row?.full_in_ms ? `full in ${span(row.full_in_ms)}` : 'nearly full',
+    queue_unattended: 'no consumer',
     queue_stalls: 'stalled',
     queue_lags: `${span(row?.oldest_ms)} behind`,
   };

@@ -1,14 +1,16 @@
-// One topic of the live tree: its last message, and a chart of any number in it.
+// One topic of the live tree: its last message, and a chart of the numbers in it.
 
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { request, useGet } from '../api.js';
-import { Chart } from '../chart.js';
+import { Chart, VALUES_MAX } from '../chart.js';
 import { bytes, count, fromBase64 } from '../format.js';
 import { code, go, html, link, problem, switches, table } from '../ui.js';
 
 /** @typedef {{time: number, fields: Map<string, unknown>}} Message */
 /** @typedef {{last: import('../live.js').Schemas['Passed'], rates: number[], messages: Message[]}} Seen */
 
+/** Separator of the fields of a chart in the address of the page. */
+const SEPARATOR = '|';
 const PAGES_MAX = 20;
 const LIVE_POINTS_MAX = 3_600;
 
@@ -64,8 +66,8 @@ function useLog(name, topic, age) {
   return past;
 }
 
-/** @param {{seen: Seen, field: string, age?: string}} props */
-function Plot({ seen, field, age = '15m' }) {
+/** @param {{seen: Seen, paths: string[], age?: string}} props */
+export function Plot({ seen, paths, age = '15m' }) {
   const { topic } = seen.last;
   const logs = useGet('/logs', { limit: 1000 }, true, Infinity).data?.data;
   const keepsTopic = (one) => one.definition.bind?.some((filter) => matches(filter, topic));
@@ -74,38 +76,47 @@ function Plot({ seen, field, age = '15m' }) {
   const live = useRef(seen.messages);
   live.current = [...new Set([...live.current, ...seen.messages])].slice(-LIVE_POINTS_MAX);
   const newer = past.isCut ? [] : live.current.filter(({ time }) => time > (past.messages.at(-1)?.time ?? 0));
-  const points = [...past.messages, ...newer].filter(({ fields }) => Number.isFinite(fields.get(field)));
+  const number = ({ fields }, path) => (Number.isFinite(fields.get(path)) ? fields.get(path) : null);
+  const points = [...past.messages, ...newer].filter((one) => paths.some((path) => number(one, path) != null));
   points.sort((a, b) => a.time - b.time);
-  const lines = { [field]: points.map(({ fields }) => fields.get(field)) };
+  const lines = Object.fromEntries(paths.map((path) => [path, points.map((one) => number(one, path))]));
   const source = log && html`
     ${switches('age', { '': '15 min', '1h': '1 h', '1d': '24 h' })}
     <small>${past.isCut && 'Only the first '}${count(past.messages.length)} from the log ${link('logs', log)}</small>`;
   return html`
-    <${Chart} key=${field} times=${points.map(({ time }) => time)} lines=${lines} isMeasurement />
+    <${Chart} key=${paths.join()} times=${points.map(({ time }) => time)} lines=${lines} isMeasurement />
     ${problem(past.error)}
     <div class="row">
       ${source || html`<small>With a ${link('logs', '', 'log')} of this topic, the chart goes back in time.</small>`}
     </div>`;
 }
 
-/** @param {{seen: Seen, query: Record<string, string>}} props */
-export function Topic({ seen, query }) {
+/** @param {{seen: Seen, query: Record<string, string>, pin: (topic: string, paths: string[]) => void}} props */
+export function Topic({ seen, query, pin }) {
   const element = useRef(document.body);
   useLayoutEffect(() => void element.current.scrollIntoView({ block: 'nearest' }), []);
   const { last } = seen;
   const fields = [...fieldsOf(last.text)];
-  const field = query.field ?? fields.find(([, value]) => Number.isFinite(value))?.[0];
+  const numbers = fields.filter(([, value]) => Number.isFinite(value)).map(([path]) => path);
+  const paths = query.field?.split(SEPARATOR).slice(-VALUES_MAX) ?? numbers.slice(0, 1);
+  const toggle = (path) => {
+    const chosen = paths.includes(path) ? paths.filter((other) => other !== path) : [...paths, path];
+    go({ field: chosen.join(SEPARATOR) });
+  };
   const shown = ([path, value]) => (Number.isFinite(value)
-    ? html`<button aria-pressed=${path === field} onClick=${() => go({ field: path })}>${value}</button>`
+    ? html`<button aria-pressed=${paths.includes(path)} onClick=${() => toggle(path)}>${value}</button>`
     : code(JSON.stringify(value)));
   const payload = html`<pre>${last.text ?? 'Operators see payloads.'}</pre>`;
   return html`
     <section class="topic card" ref=${element}>
       <h2>${last.topic}</h2>
       <small>
-        by ${link('clients', last.client)} · QoS ${last.qos} · ${bytes(last.bytes)}${last.retain && ' · retained'}
+        ${last.client && html`by ${link('clients', last.client)} · `}
+        QoS ${last.qos} · ${bytes(last.bytes)}${last.retain && ' · retained'}
       </small>
-      ${field && last.text != null && html`<${Plot} seen=${seen} field=${field} age=${query.age} />`}
+      ${paths.length > 0 && last.text != null && html`
+        <${Plot} seen=${seen} paths=${paths} age=${query.age} />
+        <div class="row"><button onClick=${() => pin(last.topic, paths)}>Pin the chart</button></div>`}
       ${table(fields, [['Field', ([path]) => code(path)], ['Value', shown, 'right']], { empty: payload })}
       ${fields.length > 0 && html`<details><summary>Payload</summary>${payload}</details>`}
     </section>`;

@@ -8,7 +8,7 @@ import { icon } from '../icons.js';
 import { frame } from '../live.js';
 import { asCommand, code, filter, here, hint, html, problem, table } from '../ui.js';
 import { Retained, views } from './retained.js';
-import { Topic, fieldsOf } from './topic.js';
+import { Plot, Topic, fieldsOf } from './topic.js';
 
 const TOPICS_MAX = 2_000;
 const ROWS_MAX = 300;
@@ -27,10 +27,12 @@ const CROWD = 30;
  * @param {import('../live.js').Schemas['LiveTopics']} answer
  */
 function remember(seen, { topics: rows, unix_ms }) {
-  for (const { last } of rows) {
+  for (const { last, rate } of rows) {
     const known = seen.get(last.topic) ?? { last: null, rates: [], messages: [] };
     const message = () => ({ time: unix_ms - last.age_ms, fields: fieldsOf(last.text) });
-    const messages = known.last?.at_ms === last.at_ms ? known.messages : [...known.messages, message()];
+    // A topic without a rate comes from the retained store, which knows no exact time.
+    const isKnown = rate ? known.last?.at_ms === last.at_ms : known.last && known.last.text === last.text;
+    const messages = isKnown ? known.messages : [...known.messages, message()];
     seen.delete(last.topic);
     seen.set(last.topic, { last, rates: known.rates, messages: messages.slice(-HISTORY_MAX) });
   }
@@ -94,8 +96,19 @@ function pace(topics) {
   return `${span(frame().unix_ms - Math.max(...topics.map(({ messages }) => messages.at(-1)?.time ?? 0)))} ago`;
 }
 
+/** Returns the fields of the pinned charts by topic, which the browser keeps, and a function that sets or ends a pin. */
+function usePins() {
+  const [pins, setPins] = useState(() => new Map(JSON.parse(localStorage.getItem('pins') ?? '[]')));
+  const pin = (topic, paths) => {
+    const changed = [...new Map(pins).set(topic, paths)].filter(([, fields]) => fields);
+    localStorage.setItem('pins', JSON.stringify(changed));
+    setPins(new Map(changed));
+  };
+  return { pins, pin };
+}
+
 function Tree({ query }) {
-  const { data, error } = useGet('/live/topics', { filter: query.filter, limit: 300 }, true, 1_000);
+  const { data, error } = useGet('/live/topics', { filter: query.filter, limit: 1000 }, true, 1_000);
   const seen = useRef(/** @type {Map<string, Seen>} */ (new Map())).current;
   useMemo(() => data && remember(seen, data), [data]);
   const [opened, setOpened] = useState({});
@@ -108,11 +121,18 @@ function Tree({ query }) {
     <a href=${here({ topic: path, field: '' })} aria-current=${path === query.topic}>${label}</a>`;
   const name = (row) => html`
     <div class="level" style=${{ '--depth': Math.min(row.depth, 8) }}>${('isOpen' in row ? branch : leaf)(row)}</div>`;
+  const { pins, pin } = usePins();
+  const pinned = ([topic, paths]) => html`
+    <section class="topic card" key=${topic}>
+      <div class="row"><h2>${topic}</h2><button onClick=${() => pin(topic, null)}>Unpin</button></div>
+      <${Plot} seen=${seen.get(topic) ?? { last: { topic }, messages: [] }} paths=${paths} age=${query.age} />
+    </section>`;
   const empty = hint('Each topic appears with its next message. Try:', 'primer pub -t demo/temperature -m 21.5');
   return html`
     <h1>${plural(topics.length, 'topic')} in use</h1>
     <div class="row tools">${filter('Topic contains')}${views()}</div>
     ${problem(error)}
+    <div class="tree pins">${[...pins].filter(([topic]) => topic.toLowerCase().includes(part)).map(pinned)}</div>
     <div class="tree">
       <section>
         ${table(rows.slice(0, ROWS_MAX), [
@@ -123,11 +143,11 @@ function Tree({ query }) {
         ], { empty, key: (row) => `${row.depth} ${row.path}` })}
         <small>
           ${rows.length > ROWS_MAX && `These are the first ${ROWS_MAX} rows. Close a branch, or use the filter. `}
-          ${data?.is_estimate && 'At this rate the broker takes samples, so rare topics may be missing.'}
+          ${data?.is_estimate && 'There are more topics than the page can show. Use the filter.'}
         </small>
       </section>
       ${seen.has(query.topic)
-        ? html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} />`
+        ? html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} pin=${pin} />`
         : rows[0] && html`
           <div class="topic empty wide">
             ${icon('activity')}<p>Click a topic to see its payload, and a chart of any number in it.</p>

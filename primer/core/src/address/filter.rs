@@ -130,6 +130,7 @@ impl<'a> FilterAddress<'a> {
             }
             Address::Log(_) => log(form, group),
             Address::Queue(_) => queue(form, group),
+            _ if filter.starts_with(super::DELAYED) => Err("delayed messages arrive without $delayed/SECONDS/"),
             _ if filter.starts_with(ACK) => Err("$ack/+/ stands before $queue/NAME, $dead/NAME or $log/NAME"),
             _ if filter.starts_with(BROWSE) && group.is_some() => Err("$browse/ has no groups: leave out $share/"),
             _ if filter.starts_with(BROWSE) => browse(form),

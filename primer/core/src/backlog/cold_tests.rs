@@ -176,6 +176,7 @@ proptest! {
         let mut last = None;
         let mut left = 0;
         for act in acts {
+            let pushed_before = pushed.len();
             match act {
                 Act::Push { cost, ttl } => {
                     let letter = letter(pushed.len() as u64, cost, now + ttl);
@@ -217,7 +218,10 @@ proptest! {
             }
             left += queue.take_left().len();
             prop_assert_eq!(queue.len() + acked + left, pushed.len());
-            prop_assert!(queue.len() <= messages_max);
+            // Only a push can exceed the bounds, and only beside nothing but leased messages.
+            let is_within = queue.len() <= messages_max;
+            let is_alone = queue.len() <= queue.leased().count() + 1;
+            prop_assert!(is_within || is_alone || pushed.len() == pushed_before);
             prop_assert!(leased.iter().all(|position| queue.get(*position).is_some() && *position >= queue.floor()));
             prop_assert_eq!(queue.bytes() == 0, queue.is_empty());
         }

@@ -188,6 +188,7 @@ proptest! {
         let mut leased: Vec<Position> = Vec::new();
         let mut last_leased = None;
         for act in acts {
+            let pushed_before = pushed;
             match act {
                 Act::Push { cost, ttl } => {
                     if queue.push(now, Job { id: pushed, cost, expires_at_ms: now + ttl }).is_ok() {
@@ -220,7 +221,10 @@ proptest! {
             let more = queue.take_dropped();
             dropped.expired += more.expired;
             dropped.overflow += more.overflow;
-            prop_assert!(queue.len() <= messages_max && queue.bytes() <= bytes_max);
+            // Only a push can exceed the bounds, and only beside nothing but leased messages.
+            let is_within = queue.len() <= messages_max && queue.bytes() <= bytes_max;
+            let is_alone = !reject && queue.len() <= queue.leased().count() + 1;
+            prop_assert!(is_within || is_alone || pushed == pushed_before);
             prop_assert!(leased.iter().all(|position| queue.get(*position).is_some()));
             let gone = acked + usize::try_from(dropped.expired + dropped.overflow).unwrap();
             prop_assert_eq!(queue.len() + gone, pushed as usize);

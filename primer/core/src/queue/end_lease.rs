@@ -86,7 +86,7 @@ impl<T: Content> Queue<T> {
         };
         for (loan, verdict) in group.expire(now_ms, others) {
             let verdict = match verdict {
-                Verdict::Nack { delay_ms } => Verdict::Nack { delay_ms: delay_ms.max(Some(self.terms.retry_delay_ms)) },
+                Verdict::Nack { delay_ms } => Verdict::Nack { delay_ms: delay_ms.max(self.terms.retry_delay_ms) },
                 other => other,
             };
             self.end_loan(slot, now_ms, loan, verdict);
@@ -128,7 +128,9 @@ impl<T: Content> Queue<T> {
         self.note_expiry(position);
         let delay_ms = match verdict {
             Verdict::Nack { delay_ms: Some(delay_ms) } => delay_ms,
-            Verdict::Nack { delay_ms: None } | Verdict::Crash => self.terms.retry_delay_ms,
+            Verdict::Nack { delay_ms: None } => self.terms.retry_delay_ms.unwrap_or_else(|| attempts.backoff_ms()),
+            // Waiting does not help a message that crashes its consumer.
+            Verdict::Crash => self.terms.retry_delay_ms.unwrap_or(0),
             _ => 0,
         };
         if delay_ms == 0 || !self.wants(slot, position) {

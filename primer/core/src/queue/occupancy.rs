@@ -1,5 +1,6 @@
 //! Occupancy of a queue: the amounts that count against its watermarks.
 
+use super::Terms;
 use crate::shares::{PartyId, Shares};
 
 /// Messages and bytes of a queue.
@@ -35,10 +36,10 @@ impl Usage {
 }
 
 impl Occupancy {
-    /// Returns true if a queue that rejects has room below these watermarks for a message of `cost` bytes.
-    pub(super) fn admits(&self, messages_max: usize, bytes_max: u64, party: PartyId, cost: usize) -> bool {
-        self.messages.against(party) < messages_max as u64
-            && self.bytes.against(party).saturating_add(cost as u64) <= bytes_max
+    /// Returns true if there is room below the watermarks for `messages` messages of `cost` bytes together.
+    pub(super) fn admits(&self, terms: &Terms, party: PartyId, messages: usize, cost: usize) -> bool {
+        self.messages.against(party).saturating_add(messages as u64) <= terms.messages_max as u64
+            && self.bytes.against(party).saturating_add(cost as u64) <= terms.bytes_max
     }
 
     pub(super) const fn add(&mut self, cost: usize) {

@@ -1,8 +1,6 @@
 //! A queue as one of several replicas: another node may dispatch, and may end messages.
 
-use super::{
-    ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Occupancy, Overflow, Position, Queue, Role, Terms,
-};
+use super::{ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Occupancy, Overflow, Position, Queue, Role};
 use crate::shares::PartyId;
 
 impl Role {
@@ -19,8 +17,14 @@ impl<T: Content> Queue<T> {
             return;
         }
         self.occupancy_at_leader = None;
-        if self.len > self.terms.messages_max || self.bytes() > self.terms.bytes_max {
-            self.make_room(now_ms, 0);
+        self.trim_excess(self.terms.overflow, now_ms);
+    }
+
+    /// Applies an overflow policy to the copies that have taken the queue above a watermark, unless it is a follower.
+    pub fn trim_excess(&mut self, overflow: Overflow, now_ms: u64) {
+        let is_above = self.len > self.terms.messages_max || self.bytes() > self.terms.bytes_max;
+        if is_above && self.role != Role::Follower {
+            self.make_room(overflow, now_ms, 0);
         }
     }
 
@@ -31,7 +35,7 @@ impl<T: Content> Queue<T> {
     }
 
     pub(super) fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
-        self.role == Role::Follower && self.terms.overflow != Overflow::Reject && cost as u64 <= self.terms.bytes_max
+        self.role == Role::Follower && cost as u64 <= self.terms.bytes_max
     }
 
     /// Sets the occupancy of the replica that dispatches; `None` if this replica has all messages. A queue that rejects
@@ -40,13 +44,8 @@ impl<T: Content> Queue<T> {
         self.occupancy_at_leader = occupancy.map(Box::new);
     }
 
-    pub(super) fn is_full_at_leader(&self, party: PartyId, cost: usize) -> bool {
-        let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
-        overflow == Overflow::Reject
-            && self
-                .occupancy_at_leader
-                .as_ref()
-                .is_some_and(|at_leader| !at_leader.admits(messages_max, bytes_max, party, cost))
+    pub(super) fn is_full_at_leader(&self, party: PartyId, messages: usize, cost: usize) -> bool {
+        self.occupancy_at_leader.as_ref().is_some_and(|there| !there.admits(&self.terms, party, messages, cost))
     }
 
     /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers

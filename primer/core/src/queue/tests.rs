@@ -87,7 +87,7 @@ const TERMS: Terms = Terms {
     bytes_max: u64::MAX,
     overflow: Overflow::Reject,
     deliveries_max: 0,
-    retry_delay_ms: 0,
+    retry_delay_ms: Some(0),
     dedupe_window_ms: 0,
 };
 

@@ -1,19 +1,23 @@
 //! Removal of messages without a consumer's verdict: expired, trimmed, evicted and purged messages.
 //! Leased messages stay.
 
-use super::{Content, Death, Entry, Event, Fate, Occupancy, Overflow, Position, Queue, Terms, Usage, line::Line};
+use super::{Content, Death, Entry, Event, Fate, Occupancy, Overflow, Position, Queue, Usage, line::Line};
 use crate::{backlog::Left, limits::EXPIRY_SEEN_PER_MS, shares::PartyId};
+
+impl Overflow {
+    /// Returns the fate of the messages that make way; `None` if none do.
+    const fn fate(self) -> Option<Fate> {
+        match self {
+            Self::Reject => None,
+            Self::DropOldest => Some(Fate::Trimmed),
+            Self::DeadLetter => Some(Fate::Dead(Death::Overflow)),
+        }
+    }
+}
 
 impl<T: Content> Queue<T> {
     pub(super) fn has_room(&self, cost: usize) -> bool {
         self.len < self.terms.messages_max && self.bytes + cost as u64 <= self.terms.bytes_max
-    }
-
-    /// Returns true if a queue that rejects is full only because another user holds more than four fifths of it. The
-    /// excess then does not count, so that a user alone can fill the queue, and still cannot keep the others out.
-    pub(super) fn has_reserve_for(&self, party: PartyId, cost: usize) -> bool {
-        let Terms { messages_max, bytes_max, overflow, .. } = self.terms;
-        overflow == Overflow::Reject && self.occupancy().admits(messages_max, bytes_max, party, cost)
     }
 
     /// Returns what counts against the watermarks.
@@ -34,27 +38,34 @@ impl<T: Content> Queue<T> {
 
     /// Trims expired messages first, then, if the policy allows, the oldest ones of the lowest priority, down to the
     /// low watermark, which is nine tenths of the high one. A user with more than four fifths of the messages or bytes
-    /// loses before all others. Returns true if a message of `cost` bytes fits afterwards.
-    pub(super) fn make_room(&mut self, now_ms: u64, cost: usize) -> bool {
-        let fate = match self.terms.overflow {
-            Overflow::Reject => {
-                self.expire(now_ms);
-                return self.has_room(cost);
-            }
-            Overflow::DropOldest => Fate::Trimmed,
-            Overflow::DeadLetter => Fate::Dead(Death::Overflow),
+    /// loses before all others. Returns true if a message of `cost` bytes may be added.
+    ///
+    /// Leased messages cannot be trimmed, and do not keep the new one out: a consumer that hangs would stop the
+    /// publishers. The credit of the consumers bounds the excess.
+    pub(super) fn make_room(&mut self, overflow: Overflow, now_ms: u64, cost: usize) -> bool {
+        let Some(fate) = overflow.fate() else {
+            self.expire(now_ms);
+            return self.has_room(cost);
         };
         if now_ms > self.soonest_expiry_ms {
             self.expire_all(now_ms);
         }
-        if self.has_room(cost) || !self.could_have_room(cost) {
+        let never_fits = self.terms.messages_max == 0 || cost as u64 > self.terms.bytes_max;
+        if self.has_room(cost) || never_fits {
             return self.has_room(cost);
         }
         if let Some(greedy) = self.greedy_party(cost) {
             self.trim_while(fate, Some(greedy), |queue| queue.greedy_party(cost) == Some(greedy));
         }
         self.trim_while(fate, None, |queue| queue.has_many_messages() || queue.has_many_bytes(cost));
-        self.has_room(cost)
+        true
+    }
+
+    /// Trims a tenth of the messages as at the high watermark, because the node is short of memory or disk.
+    pub fn thin_out(&mut self) {
+        let greedy = self.byte_shares.greedy(self.bytes).or_else(|| self.len_shares.greedy(self.len as u64));
+        let len_wanted = self.len - self.len.div_ceil(10);
+        self.trim_while(Fate::Trimmed, greedy.map(|(party, _)| party), |queue| queue.len > len_wanted);
     }
 
     /// Returns true if the messages are not below their low watermark.
@@ -84,19 +95,6 @@ impl<T: Content> Queue<T> {
                 self.end(position, fate);
             }
         }
-    }
-
-    /// Returns true if a message of `cost` bytes would fit after all messages without a lease were trimmed. Otherwise
-    /// nothing is trimmed.
-    fn could_have_room(&self, cost: usize) -> bool {
-        let groups = self.groups.iter().flatten();
-        let mut leased: Vec<u64> = groups.flat_map(|group| group.leases.keys().copied()).collect();
-        leased.sort_unstable();
-        leased.dedup();
-        leased.retain(|position| self.is_leased(*position));
-        let costs = leased.iter().filter_map(|position| Some(u64::from(self.find(*position)?.1.cost)));
-        let (messages, bytes) = costs.fold((0, 0), |(messages, bytes), cost| (messages + 1, bytes + cost));
-        messages < self.terms.messages_max && bytes + cost as u64 <= self.terms.bytes_max
     }
 
     /// Returns the first message of a line, at or after a position, that is not leased, of one party or of any.

@@ -1,6 +1,6 @@
 //! Verdicts that end a delivery, and the record of the deliveries of a message to one group.
 
-use crate::limits::EXCUSES_MAX;
+use crate::{backoff::Backoff, limits::EXCUSES_MAX};
 
 /// End of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +38,14 @@ impl Attempts {
     #[must_use]
     pub const fn number(self) -> u32 {
         self.failed.saturating_add(1)
+    }
+
+    /// Returns the usual delay after a failure, in milliseconds: none after the first, and then one that doubles from a
+    /// second to ten minutes. Twenty attempts take 97 minutes.
+    #[must_use]
+    pub fn backoff_ms(self) -> u64 {
+        const DELAY_MS: Backoff<u64> = Backoff { first: 1_000, max: 600_000 };
+        self.failed.checked_sub(2).map_or(0, |doublings| DELAY_MS.nth(doublings))
     }
 
     /// Returns true if a consumer may have seen the message.

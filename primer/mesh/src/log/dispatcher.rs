@@ -8,10 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use primer_core::queue::{Attempts, Credit, LeaseId, Loan, Others, Verdict, Window};
 
 use super::{
-    limits::{
-        CONSUMER_SILENT_MS, DISPATCH_BYTES, HORIZON, RETRY_DELAY_MS_MAX, RETRY_STEP_MS, WINDOW_BYTES_MAX,
-        WINDOW_RECORDS_MAX,
-    },
+    limits::{CONSUMER_SILENT_MS, DISPATCH_BYTES, HORIZON, WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX},
     wire::{Progress, Tried},
 };
 
@@ -370,10 +367,7 @@ impl<T: Clone> Dispatcher<T> {
         } else if slot.attempts.is_used_up(self.deliveries_max) {
             self.dead.insert(offset, Death::Deliveries);
         } else if let Verdict::Nack { delay_ms } = verdict {
-            // A record that fails again and again comes more and more slowly.
-            let steps = u64::from(slot.attempts.failed - 1).pow(2);
-            let usual_ms = steps.saturating_mul(RETRY_STEP_MS).min(RETRY_DELAY_MS_MAX);
-            slot.due_ms = now_ms.saturating_add(delay_ms.unwrap_or(usual_ms));
+            slot.due_ms = now_ms.saturating_add(delay_ms.unwrap_or_else(|| slot.attempts.backoff_ms()));
         }
     }
 

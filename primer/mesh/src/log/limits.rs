@@ -75,12 +75,6 @@ pub(super) const DISPATCH_BYTES: usize = 256 << 10;
 /// Number of records that may be delivered before the progress has to be committed again.
 pub(super) const HORIZON: u64 = 4 * WINDOW_RECORDS_MAX as u64;
 
-/// Delay before the third delivery of a record that fails. The delay grows with the square of the failures.
-pub(super) const RETRY_STEP_MS: u64 = 20;
-
-/// Longest such delay.
-pub(super) const RETRY_DELAY_MS_MAX: u64 = 10_000;
-
 /// Maximum number of other incarnations that a node remembers.
 pub const KNOWN_INCARNATIONS_MAX: usize = 256;
 

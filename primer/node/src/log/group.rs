@@ -160,6 +160,18 @@ impl LogGroup {
         self.logs.put(&log, Entry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
     }
 
+    /// Returns true if the group, which need not exist yet, delivers at least once and goes by the PUBACK. For
+    /// frontends. A node without a replica of the log answers by the definition.
+    #[must_use]
+    pub fn relies_on_puback(&self) -> bool {
+        let Some(log) = self.logs.catalog.borrow().named(&self.log) else { return true };
+        let definition = log.definition();
+        let known = log.state.lock().status().groups.into_iter().find(|group| group.name == self.key());
+        let progress = known.and_then(|group| Progress::decode(group.progress).ok());
+        let is_at_most_once = progress.map_or(definition.at_most_once, |progress| progress.is_at_most_once);
+        !is_at_most_once && !definition.of_group(&self.name).needs_explicit_ack()
+    }
+
     fn check(&self, party: PartyId) -> Result<(), LogError> {
         name::check_group(&self.name).map_err(|why| DefinitionError { field: "group", why: why.to_string() })?;
         if self.start == Start::Last {
@@ -293,8 +305,9 @@ impl Member {
         deliveries: &mpsc::Sender<LogDelivery>,
         verdicts: &Verdicts,
     ) -> LogError {
-        let ConsumeOptions { prefetch, is_adaptive, lease, .. } = self.options;
+        let ConsumeOptions { is_adaptive, lease, .. } = self.options;
         while log.has_name(&self.group.log) {
+            let prefetch = self.options.credit(None, log.definition().of_group(&self.group.name)).messages;
             let pull = Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() };
             let mut consumer = self.number.load(Ordering::Relaxed);
             let answer = if self.is_provisional(log) {

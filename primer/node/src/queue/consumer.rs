@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_core::Stream;
-use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, Stale, Verdict};
+use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, Stale, Verdict, name::OF_RULES};
 
 use super::{
     DeadLetter,
@@ -20,7 +20,7 @@ use super::{
     record::RULE,
     shared_queue::{QueueState, SharedQueue},
 };
-use crate::{clock::millis, drops::Reason, journal::QueueId, node::Node};
+use crate::{clock::millis, definition::Full, drops::Reason, journal::QueueId, node::Node};
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
@@ -441,6 +441,12 @@ impl Delivery {
         &self.envelope
     }
 
+    /// Returns true for the input of a rule on topics that would drop its input rather than wait for ever.
+    pub(crate) fn is_tapped_by_rule(&self) -> bool {
+        let queue = &self.lease.place.shared_queue;
+        queue.name.starts_with(OF_RULES) && queue.state.lock().definition.overflow == Full::DropOldest
+    }
+
     /// Returns the dead-letter queue of the message's queue; `None` if the message is a dead letter already.
     pub(crate) fn dead_letters(&self) -> Result<Option<Arc<SharedQueue>>, super::QueueError> {
         let shared_queue = &self.lease.place.shared_queue;
@@ -466,7 +472,7 @@ impl Delivery {
             deliveries: self.attempt(),
             died_unix_ms,
         });
-        PushOptions { priority: item.priority, delay_ms: 0, ttl_ms: None, extra }
+        PushOptions { priority: item.priority, extra, ..PushOptions::default() }
     }
 
     /// Returns where the store records that the group has handled the message.

@@ -256,7 +256,7 @@ impl PendingDeadLetter {
         extra.id = None;
         extra.due_unix_ms = None;
         extra.dead = Some(self.letter.clone());
-        let options = PushOptions { priority: self.item.priority, delay_ms: 0, ttl_ms: None, extra };
+        let options = PushOptions { priority: self.item.priority, extra, ..PushOptions::default() };
         let message = with_reason(&self.item.message, self.why.as_deref());
         let dead = inner.registry.dead_letters_of(&self.letter.queue);
         let time = Some(self.item.time_unix_ms);

@@ -50,6 +50,9 @@ impl SharedQueue {
         let mut held: Vec<Held> = Vec::new();
         let mut events = std::mem::take(&mut state.events);
         state.machine.swap_events(&mut events);
+        if events.iter().any(|event| matches!(event, Event::Gone { fate: Fate::Trimmed | Fate::Evicted, .. })) {
+            state.trimmed_at_ms = Some(now_ms);
+        }
         if state.replicated.is_some() {
             state.share_events(now_ms, &events);
         }

@@ -105,6 +105,8 @@ pub struct Extra {
     pub user: Option<Arc<str>>,
     /// Publish options.
     pub sent: Sent,
+    /// True if a binding or a rule has taken the message from a topic: see [`Full::Auto`](crate::Full::Auto).
+    pub is_tapped: bool,
 }
 
 /// Message in a queue.
@@ -119,6 +121,7 @@ pub(crate) struct Item {
     pub(crate) key: Option<u64>,
     /// True if the ordering key is the topic.
     is_topic_key: bool,
+    is_tapped: bool,
     pub(crate) publisher: Option<Arc<str>>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) sent: Sent,
@@ -162,6 +165,12 @@ impl PushOptions {
         options
     }
 
+    /// Sets [`Extra::is_tapped`].
+    pub(crate) const fn tapped(mut self, is_tapped: bool) -> Self {
+        self.extra.is_tapped = is_tapped;
+        self
+    }
+
     /// Returns the options of a message whose properties are meant for another broker.
     pub(crate) fn in_transit(
         message: &Message,
@@ -178,7 +187,7 @@ impl PushOptions {
 
 impl Extra {
     fn is_empty(&self) -> bool {
-        let Self { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent } = self;
+        let Self { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent, is_tapped: _ } = self;
         publisher.is_none()
             && key.is_none()
             && id.is_none()
@@ -198,8 +207,9 @@ impl Item {
         let publisher = extra.publisher.take();
         let user = extra.user.take();
         let sent = std::mem::take(&mut extra.sent);
+        let is_tapped = extra.is_tapped;
         let rare = (!extra.is_empty()).then(|| Box::new(extra));
-        Self { message, at, time_unix_ms, priority, key, is_topic_key, publisher, user, sent, rare }
+        Self { message, at, time_unix_ms, priority, key, is_topic_key, is_tapped, publisher, user, sent, rare }
     }
 
     /// Creates an item for a message that is in no queue.
@@ -212,7 +222,14 @@ impl Item {
         let publisher = self.publisher.clone();
         let user = self.user.clone();
         let key = self.ordering_key().map(Box::from);
-        Extra { publisher, user, key, sent: self.sent, ..self.rare.as_deref().cloned().unwrap_or_default() }
+        Extra {
+            publisher,
+            user,
+            key,
+            sent: self.sent,
+            is_tapped: self.is_tapped,
+            ..self.rare.as_deref().cloned().unwrap_or_default()
+        }
     }
 
     pub(crate) fn ordering_key(&self) -> Option<&[u8]> {

@@ -113,6 +113,8 @@ pub struct QueueInfo {
     pub is_kept: bool,
     /// Counters of messages by outcome, since the process started.
     pub counts: Counts,
+    /// True if this node has dropped messages of the queue for lack of room within the last minute.
+    pub has_trimmed: bool,
     /// Publishing time of the oldest message; `None` if the queue is empty or this message is only on the disk.
     pub oldest: Option<SystemTime>,
     /// Groups of the queue.
@@ -202,6 +204,7 @@ impl Queue {
             is_paused: state.machine.is_paused(),
             is_kept: state.kept.is_some(),
             counts: *state.machine.counts(),
+            has_trimmed: state.trimmed_at_ms.is_some_and(|at_ms| self.node.inner.clock.now_ms() < at_ms + 60_000),
             oldest: state.oldest(),
             groups: groups.collect(),
             leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),

@@ -120,11 +120,12 @@ impl Queue {
         }
         let mut extra = item.extra();
         extra.id = None;
+        extra.is_tapped = false;
         extra.due_unix_ms = None;
         if !target.name.starts_with(name::DEAD) {
             extra.dead = None;
         }
-        let options = PushOptions { priority: item.priority, delay_ms: 0, ttl_ms: None, extra };
+        let options = PushOptions { priority: item.priority, extra, ..PushOptions::default() };
         let now_ms = inner.clock.now_ms();
         let time = Some(item.time_unix_ms);
         let message = &item.message;

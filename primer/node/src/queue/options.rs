@@ -26,6 +26,9 @@ pub struct ConsumeOptions {
     /// True if `prefetch` is only the upper bound. The consumer then begins with one message and holds about a second
     /// of its work, unless the definition fixes the number.
     pub is_adaptive: bool,
+    /// True if an adaptive consumer answers each message explicitly. Such a worker does real work, whose time no
+    /// earlier message predicts, so it holds one message unless the definition has a number. For frontends.
+    pub is_explicit: bool,
     /// Time for which the consumer may work on a message before another consumer gets it. The time begins when the
     /// consumer has settled all earlier messages. `None` for the lease in the definition, or else one minute.
     pub lease: Option<Duration>,
@@ -49,6 +52,7 @@ impl ConsumeOptions {
         Self {
             prefetch,
             is_adaptive: false,
+            is_explicit: false,
             lease: None,
             keeps_leases: false,
             is_exclusive: false,
@@ -59,7 +63,8 @@ impl ConsumeOptions {
     /// Returns the credit under a definition, of which `lease` and `group` are parts.
     pub(crate) fn credit(self, lease: Option<Duration>, group: GroupDefinition) -> Credit {
         let lease = self.lease.or(lease).or((!self.keeps_leases).then_some(Self::LEASE));
-        let fixed = group.prefetch.filter(|_| self.is_adaptive);
+        let is_explicit = self.is_explicit || group.needs_explicit_ack();
+        let fixed = group.prefetch.or(is_explicit.then_some(1)).filter(|_| self.is_adaptive);
         Credit {
             messages: fixed.map_or(self.prefetch, |fixed| fixed.min(self.prefetch)),
             is_adaptive: self.is_adaptive && fixed.is_none(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 use primer_core::{
     commit::{Accepted, Committed, Notifier, Outcome, Refused},
     message::Message as Stored,
-    queue::Position,
+    queue::{Mode, Position},
     shares::PartyId,
 };
 
@@ -19,6 +19,7 @@ use super::{
 use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
+    definition::Full,
     journal::{CommitId, QueueId, Store, Ticket, content},
     message::{Message, MessageError},
 };
@@ -113,6 +114,8 @@ pub struct Offering<'a> {
     pub accepts_under_replication: bool,
     /// Terms for a message whose properties are meant for another broker, and not for this queue.
     pub in_transit: Option<InTransit>,
+    /// True if the queue gets the message by a binding.
+    pub is_tapped: bool,
 }
 
 /// Terms for a message that passes through a queue on its way to another broker.
@@ -285,6 +288,12 @@ impl Queue {
         Ok(taken)
     }
 
+    /// Adds a message of a publish, which is built already.
+    pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<Underway, PushError> {
+        let mut begun = self.begin_built(vec![Ok((built.clone(), options))]);
+        begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
+    }
+
     pub(crate) fn begin_push(&self, message: &Message) -> Result<Underway, PushError> {
         let mut begun = self.begin_all(std::slice::from_ref(message));
         begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
@@ -420,14 +429,24 @@ impl Queue {
         message: Stored,
         how: Offering<'_>,
     ) -> Result<Offered, Refused> {
-        let Offering { publisher, user, sent, ticket, delay_ms, letter, note, accepts_under_replication, in_transit } =
-            how;
+        let Offering {
+            publisher,
+            user,
+            sent,
+            ticket,
+            delay_ms,
+            letter,
+            note,
+            accepts_under_replication,
+            in_transit,
+            is_tapped,
+        } = how;
         let deferral = in_transit.and_then(|terms| terms.deferral);
         let mut options = match in_transit {
             Some(terms) => {
                 PushOptions::in_transit(&message, publisher, &state.definition, terms.priority, terms.ttl_ms)
             }
-            None => PushOptions::of(&message, publisher, &state.definition),
+            None => PushOptions::of(&message, publisher, &state.definition).tapped(is_tapped),
         };
         options.delay_ms = delay_ms.unwrap_or(options.delay_ms);
         options.extra.user = user.cloned();
@@ -456,7 +475,7 @@ impl Queue {
         self.offer_as(state, now_ms, offer, deferral)
     }
 
-    /// Accepts a message from the program, with the queueing options of `message`. `built` is the result of
+    /// Accepts the output of an ingress, with the queueing options of `message`. `built` is the result of
     /// [`Message::stored`].
     ///
     /// # Errors
@@ -471,7 +490,7 @@ impl Queue {
         self.shared_queue.with(inner, |state, now_ms| {
             let offer = Offer {
                 message: built.compact(),
-                options: message.push_options(built, &state.definition),
+                options: message.push_options(built, &state.definition).tapped(true),
                 unix_ms: inner.clock.unix_ms(),
                 time_unix_ms: None,
                 ticket,
@@ -521,11 +540,40 @@ impl Queue {
         self.shared_queue.await_copies(&self.node.inner, messages)
     }
 
-    /// Returns true if the queue is too full for a user's message of `bytes` bytes (topic, properties, payload).
-    #[must_use]
-    pub fn would_refuse(&self, user: Option<&str>, bytes: usize) -> bool {
+    /// Checks that the queue takes copies of a user's publishes to a topic, so that a frontend can refuse a publish
+    /// before any destination has it. `lens` has the bytes of each: topic, properties and payload.
+    ///
+    /// # Errors
+    /// The queue rejects when it is full, and lacks the room. The refusal of a single message is counted.
+    pub fn check_room(&self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
+        if self.shared_queue.state.lock().definition.overflow != Full::Reject {
+            return Ok(());
+        }
+        let inner = &self.node.inner;
         let party = PartyId::of_user(user);
-        let cost = super::item::cost(bytes);
-        self.shared_queue.with(&self.node.inner, |state, now_ms| state.machine.would_refuse(now_ms, party, cost))
+        let messages = lens.len();
+        let cost = lens.map(super::item::cost).sum();
+        self.shared_queue.with(inner, |state, now_ms| {
+            state.check_memory(inner, party, cost)?;
+            if let Some(journal) = inner.journal().filter(|_| state.kept.is_some()) {
+                journal.admits_kept(&inner.budget)?;
+            }
+            if state.machine.admits(now_ms, party, messages, cost) {
+                return Ok(());
+            }
+            if messages == 1 {
+                state.machine.count_refusal();
+            }
+            Err(Refused::QueueFull)
+        })
+    }
+
+    /// Returns true if a group, which need not exist yet, delivers at least once and goes by the PUBACK.
+    #[must_use]
+    pub fn relies_on_puback(&self, group: &str) -> bool {
+        let state = self.shared_queue.state.lock();
+        let known = state.machine.groups().find(|(_, name, _)| *name == group);
+        let options = known.map_or_else(|| state.definition.group(), |(.., options)| options);
+        options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()
     }
 }

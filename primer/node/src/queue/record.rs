@@ -17,7 +17,7 @@
 //!   u8 priority, u8 flags, u64 publishing time (milliseconds since 1970)
 //!   1 u64 due (steady time)     32 u64 expiry by the queue's definition, if earlier than its own (steady time)
 //!   2 string publisher     4 string key     8 string identifier
-//!   64 u8 QoS, u8 1 if retained, u8 number of mapping rules passed     128 string user name
+//!   64 u8 QoS, u8 flags (1 retained, 2 tapped by a rule), u8 number of rules passed     128 string user name
 //!   16 dead letter: string queue, string group, u8 reason, u32 deliveries, u64 time (milliseconds since 1970)
 //!   at the end, in a cluster: message ID (u64 writer, u64 number)
 //! ```
@@ -57,6 +57,9 @@ const DEAD: u8 = 16;
 const EXPIRES: u8 = 32;
 const SENT: u8 = 64;
 const USER: u8 = 128;
+
+const RETAINED: u8 = 1;
+const TAPPED: u8 = 2;
 
 const ONCE: u8 = 1;
 const BY_KEY: u8 = 2;
@@ -147,7 +150,7 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
     out.clear();
     out.extend_from_slice(&[priority, 0]);
     out.extend_from_slice(&time_unix_ms.to_le_bytes());
-    let Some(Extra { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent }) = extra else {
+    let Some(Extra { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent, is_tapped }) = extra else {
         return;
     };
     let mut flags = 0;
@@ -177,7 +180,9 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
     }
     if *sent != Sent::default() {
         flags |= SENT;
-        out.extend_from_slice(&[sent.qos, u8::from(sent.retain), sent.hops]);
+        // The leader knows the bindings, and has to be told only of rules.
+        let tapped = if *is_tapped && sent.hops > 0 { TAPPED } else { 0 };
+        out.extend_from_slice(&[sent.qos, u8::from(sent.retain) | tapped, sent.hops]);
     }
     if let Some(user) = user {
         flags |= USER;
@@ -243,7 +248,9 @@ pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Opti
     }
     if flags & SENT != 0 {
         let qos = reader.u8()?;
-        let retain = reader.u8()? != 0;
+        let sent_flags = reader.u8()?;
+        let retain = sent_flags & RETAINED != 0;
+        extra.is_tapped = sent_flags & TAPPED != 0;
         let hops = reader.u8()?;
         extra.sent = Sent { qos: qos.min(2), retain, hops };
     }
@@ -296,13 +303,13 @@ mod tests {
     use primer_core::message::{Message, NEVER_MS, Parts};
 
     use super::*;
-    use crate::journal::Whereabouts;
-    use crate::queue::item::Item;
+    use crate::{journal::Whereabouts, queue::item::Item};
 
     #[test]
     fn notes_come_back_and_short_ones_are_none() {
         let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"", expires_at_ms: NEVER_MS });
         let extra = Extra {
+            is_tapped: true,
             publisher: Some("pump".into()),
             key: Some(b"k"[..].into()),
             id: Some(b"id-7"[..].into()),

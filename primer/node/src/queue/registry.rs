@@ -12,6 +12,7 @@ use std::{
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use primer_core::{
+    address::SYS,
     queue::name::{self, NameError},
     trie::Trie,
 };
@@ -355,7 +356,7 @@ impl Registry {
     /// Returns the queues that are bound to a filter matching this topic.
     pub(crate) fn bound_to(&self, topic: &str) -> Vec<Arc<SharedQueue>> {
         let mut bound: Vec<Arc<SharedQueue>> = Vec::new();
-        if !self.has_bindings.load(Ordering::Acquire) || topic.starts_with('$') {
+        if !self.has_bindings.load(Ordering::Acquire) || topic.starts_with('$') && !topic.starts_with(SYS) {
             return bound;
         }
         let bindings = self.bindings.read();

@@ -21,8 +21,8 @@ use primer_core::{
     commit::{Accepted, Refused},
     message::Message,
     queue::{
-        ConsumerId, Credit, Event, GroupId, GroupOptions, Position, Pushed, Queue, Receipt, Stale, name,
-        name::DEFAULT_GROUP,
+        ConsumerId, Credit, Event, GroupId, GroupOptions, Overflow, Position, Pushed, Queue, Receipt, Role, Stale,
+        name, name::DEFAULT_GROUP,
     },
     shares::PartyId,
 };
@@ -43,7 +43,7 @@ use crate::{
     clock::millis,
     definition::{Definition, Keeping},
     inner::Inner,
-    journal::{self, Change, Draft, Journal, Promptness, QueueId, Ticket, Whereabouts},
+    journal::{self, Change, Draft, Promptness, QueueId, Ticket, Whereabouts},
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
@@ -120,6 +120,10 @@ pub(crate) struct QueueState {
     /// Changes to be written to the store.
     pub(crate) draft: Draft,
     pub(crate) charge: KeptCharge,
+    /// Bytes that were trimmed for lack of memory or disk, and that new messages have not taken yet.
+    trimmed_bytes: u64,
+    /// Time at which the queue has last dropped a message for lack of room.
+    pub(crate) trimmed_at_ms: Option<u64>,
     /// Time for which the node's timer is set for this queue.
     pub(crate) armed_ms: u64,
     pub(crate) is_loading: bool,
@@ -191,6 +195,8 @@ impl SharedQueue {
             reject_reason: None,
             draft: Draft::default(),
             charge: KeptCharge::default(),
+            trimmed_bytes: 0,
+            trimmed_at_ms: None,
             armed_ms: u64::MAX,
             is_loading: false,
             is_ended: false,
@@ -265,7 +271,9 @@ impl SharedQueue {
         now_ms: u64,
         offer: Offer<'_>,
     ) -> Result<Taken, Refused> {
-        state.check_room(inner, &offer)?;
+        let overflow = state.overflow_for(&offer, self.is_dead());
+        let cost = super::item::cost(offer.message.len()) as u64;
+        state.make_room(inner, &offer, overflow)?;
         self.make_known(inner, state);
         self.replicate(inner, state, now_ms);
         let message_id = match offer.copy_of {
@@ -277,10 +285,7 @@ impl SharedQueue {
         extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
         let at = match (&state.kept, offer.ticket) {
             (Some(_), Some(ticket)) => {
-                let keeps = !state.machine.may_evict() && !offer.is_own;
-                let admits =
-                    |journal: &Journal| if keeps { journal.admits_kept(&inner.budget) } else { journal.admits() };
-                inner.journal().map_or(Ok(()), admits)?;
+                state.make_room_on_disk(inner, offer.is_own, overflow)?;
                 Whereabouts::With(Arc::clone(ticket))
             }
             _ => Whereabouts::Nowhere,
@@ -304,7 +309,7 @@ impl SharedQueue {
                 machine.push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
                 machine.confirm(),
             ),
-            None => machine.push(now_ms, priority, due_ms, id.as_deref(), item)?,
+            None => machine.push_under(overflow, now_ms, priority, due_ms, id.as_deref(), item)?,
         };
         let (position, accepted, is_duplicate) = match pushed {
             Pushed::New(position, accepted) => (position, accepted, false),
@@ -312,6 +317,9 @@ impl SharedQueue {
         };
         if let (Some(replicated), Some(message_id), false) = (&mut state.replicated, message_id, is_duplicate) {
             replicated.replica.insert(position.0, message_id);
+        }
+        if !is_duplicate {
+            state.trimmed_bytes = state.trimmed_bytes.saturating_sub(cost);
         }
         let is_at_once = state.definition.sync != Keeping::Group;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
@@ -412,8 +420,9 @@ impl SharedQueue {
 }
 
 impl QueueState {
-    /// Checks that the queue and the node take a message; see [`Offer::is_own`].
-    fn check_room(&self, inner: &Inner, offer: &Offer<'_>) -> Result<(), Refused> {
+    /// Checks that the queue and the node take a message; see [`Offer::is_own`]. A queue that may trim does so before
+    /// the memory runs out.
+    fn make_room(&mut self, inner: &Inner, offer: &Offer<'_>, overflow: Overflow) -> Result<(), Refused> {
         let is_own = offer.is_own;
         if self.is_ended {
             return Err(Refused::Deleted);
@@ -421,14 +430,79 @@ impl QueueState {
         if inner.is_stopping() && !is_own {
             return Err(Refused::Stopping);
         }
+        // A follower that is short of memory refuses a copy, which stops no device. Dead letters wait for a person.
+        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.role() == Role::Follower;
+        let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
+        if may_trim && offer.copy_of.is_some() {
+            self.machine.trim_excess(overflow, inner.clock.now_ms());
+        }
+        if may_trim && self.crowds_others(&inner.budget) {
+            self.make_way(&inner.budget, offer.message.len());
+            if inner.budget.free() > offer.message.len() {
+                return Ok(());
+            }
+        }
+        let party = PartyId::of_user(offer.options.extra.user.as_deref());
+        if is_own { Ok(()) } else { self.check_memory(inner, party, offer.message.len()) }
+    }
+
+    fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
+        // A copy does not say whether it came by a binding.
+        let may_be_bound = offer.copy_of.is_some() && !self.definition.bind.is_empty();
+        self.definition.overflow_of(offer.options.extra.is_tapped || may_be_bound, is_dead)
+    }
+
+    /// Checks that the store takes a message. A queue that the store cannot evict has only a share of the disk.
+    fn make_room_on_disk(&mut self, inner: &Inner, is_own: bool, overflow: Overflow) -> Result<(), Refused> {
+        let Some(journal) = inner.journal() else { return Ok(()) };
+        if is_own || self.machine.may_evict() {
+            return journal.admits();
+        }
+        let admitted = journal.admits_kept(&inner.budget);
+        if admitted.is_err() && overflow == Overflow::DropOldest && journal.admits().is_ok() {
+            // A short queue has not filled the disk, and fits into what the share leaves free.
+            let is_large = self.machine.bytes() > inner.budget.stored() / SMALL_PART as u64;
+            if is_large && self.trimmed_bytes == 0 {
+                self.thin_out();
+            }
+            return Ok(());
+        }
+        admitted
+    }
+
+    fn thin_out(&mut self) {
+        let before = self.machine.bytes();
+        self.machine.thin_out();
+        self.trimmed_bytes = before - self.machine.bytes();
+    }
+
+    /// Trims for a message of `len` bytes. The largest backlog shrinks. Any other only stops growing, because it would
+    /// otherwise lose all its messages to a neighbour that never trims.
+    fn make_way(&mut self, budget: &Budget, len: usize) {
+        let cost = super::item::cost(len) as u64;
+        if self.trimmed_bytes < cost || self.charge.bytes() > budget.kept() / 2 {
+            self.thin_out();
+        }
+    }
+
+    /// Returns true if the backlog takes memory that other queues and retained messages are about to need.
+    fn crowds_others(&self, budget: &Budget) -> bool {
+        // Messages on their way to the disk give their memory back by themselves.
+        let bytes = if self.kept.is_some() { self.machine.index_memory() } else { self.machine.memory() };
+        let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
+        !is_small && budget.is_crowding(bytes, budget.kept())
+    }
+
+    /// Checks that the node has the memory for `bytes` more of a party in this queue.
+    pub(super) fn check_memory(&self, inner: &Inner, party: PartyId, bytes: usize) -> Result<(), Refused> {
         // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
         // queue that one user has filled, but not with the last bytes.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
         let is_large = || has() > inner.budget.limit() / SMALL_PART;
-        let is_anothers = || self.machine.is_filled_by_another(PartyId::of_user(offer.options.extra.user.as_deref()));
+        let is_anothers = || self.machine.is_filled_by_another(party);
         let has_reserve = || inner.budget.free() > inner.budget.limit() / SMALL_PART && is_anothers();
         let is_too_much = || inner.budget.lacks_room_to_keep() && is_large() && !has_reserve();
-        if !is_own && (inner.budget.free() <= offer.message.len() || is_too_much()) {
+        if inner.budget.free() <= bytes || is_too_much() {
             return Err(Refused::MemoryFull);
         }
         Ok(())

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use primer_harness::wire;
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, Version, wire};
 
 use super::{longest_stall_during, resident_megabytes};
 
@@ -15,7 +14,7 @@ const MORE_THAN_FIT: usize = 1024;
 
 /// Starts a broker with 8 MiB, and creates a persistent session whose client is offline.
 fn broker_with_a_sleeper() -> Broker {
-    let broker = Broker::with_args(&["--memory-limit", "8M", "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--memory-limit", "8M", "--sys-interval", "1", "--overflow", "reject"]);
     let mut sleeper = sleeper(&broker);
     sleeper.subscribe("work", 1);
     sleeper.disconnect();

@@ -200,7 +200,8 @@ impl SessionState {
         let NewFeed { whole, form, qos, id, is_log, start } = new;
         self.consuming.get_or_insert_default();
         let subscribed = self.with_worker(hub, |consuming, worker| {
-            let is_new = consuming.find(whole).is_none();
+            let before = consuming.find(whole).map(|feed| (feed.qos, feed.id));
+            let is_new = before.is_none();
             let logs = consuming.subscriptions.iter().filter(|feed| feed.log.is_some()).count();
             let is_full = if is_log { logs >= LOGS_READ_MAX } else { consuming.len() >= QUEUES_CONSUMED_MAX };
             if is_new && is_full {
@@ -208,8 +209,12 @@ impl SessionState {
                 return Err(Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_owned()));
             }
             let opened = consuming.add(whole, form, qos, id).open(worker, start);
-            if is_new && opened.is_err() {
-                consuming.subscriptions.pop();
+            if opened.is_err() {
+                if let Some((qos, id)) = before {
+                    consuming.add(whole, form, qos, id);
+                } else {
+                    consuming.subscriptions.pop();
+                }
             }
             opened
         });

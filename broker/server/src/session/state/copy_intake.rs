@@ -17,7 +17,10 @@ use primer::{
     journal::Whereabouts,
     limits::COPIES_DISK_PERCENT,
 };
-use primer_core::{backlog::Position, commit::Refused};
+use primer_core::{
+    backlog::{OverflowPolicy, Position},
+    commit::Refused,
+};
 use primer_mqtt::codec::packet::QoS;
 
 use super::SessionState;
@@ -229,7 +232,8 @@ impl SessionState {
         if self.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
             return Err(Refused::QueueFull);
         }
-        if self.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
+        let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && self.must_make_way(hub);
+        if must_trim || self.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
     }
 
     /// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is

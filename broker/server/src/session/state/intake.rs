@@ -21,8 +21,7 @@ use crate::{
         enqueue,
     },
     schema::Ids,
-    session::delivery::{self, Queued},
-    session::delivery::{Delivered, DeliveryOptions},
+    session::delivery::{self, Delivered, DeliveryOptions, Queued},
 };
 
 impl SessionState {
@@ -127,18 +126,15 @@ impl SessionState {
         let is_greedy = !goes_at_all && self.membership.is_greedy(&hub.plane.budget);
         let keeps_dead = batch.options.overflow_to_dead_letters;
         let rejects = self.queue.bounds().overflow == OverflowPolicy::Reject;
-        // Publishers of the session's own party are refused if the party exceeds its share. Publishers of other parties
-        // are refused only at twice the share. Until then, the oldest messages of this session are dropped instead.
-        let is_its_own = || batch.by.as_ref().is_some_and(|by| self.membership.is_of(&hub.parties, by));
+        if self.must_make_way(hub) {
+            self.make_way(which.clone().map(|index| burst.get(index).len()).sum());
+            self.account(hub);
+        }
         let is_at_its_end = self.membership.is_at_its_end(&hub.plane.budget, burst.first().len());
-        if is_at_its_end || (is_greedy && !keeps_dead && (rejects || is_its_own())) {
+        if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
             self.count_drops(hub, Reason::MemoryFull, which.len() as u64);
             which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
             return;
-        }
-        if is_greedy {
-            self.make_way(which.clone().map(|index| burst.get(index).len()).sum());
-            self.account(hub);
         }
         // Messages that are sent immediately share the memory of their read. Waiting messages must not pin that memory.
         for index in which {
@@ -180,6 +176,36 @@ impl SessionState {
             }
             self.count_dropped(hub);
         }
+    }
+
+    /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
+    /// connected clients.
+    pub(crate) fn must_make_way(&self, hub: &Hub) -> bool {
+        let budget = &hub.plane.budget;
+        match self.queue.memory() - self.queue.leased_bytes() {
+            0 => false,
+            1..=PUMP_BYTES_MAX if self.is_connected() => self.membership.is_greedy(budget),
+            1..=PUMP_BYTES_MAX => self.membership.is_nearly_greedy(budget),
+            bytes => self.membership.is_crowded_by(budget, bytes),
+        }
+    }
+
+    /// Checks that a session that rejects when it is full has room for a burst.
+    pub(crate) fn check_room_for(&mut self, hub: &Hub, now_ms: u64, burst: Burst<'_, '_>) -> Result<(), Refused> {
+        // The copy of a session whose client is at another node hears late of acknowledgements.
+        let is_away = self.replica.as_ref().is_some_and(|replica| replica.ownership.gone_at_ms().is_some());
+        let Bounds { messages_max, overflow, .. } = **self.queue.bounds();
+        let decides = overflow == OverflowPolicy::Reject && (is_away || self.is_served_here());
+        if !decides || !self.takes(hub, burst.first().topic) {
+            return Ok(());
+        }
+        let cost = burst.iter().map(|one| delivery::cost(one.len(), &Ids::None) as usize).sum();
+        let fits = self.queue.fits(now_ms, cost) && self.queue.len() + burst.len() <= messages_max;
+        self.count_dropped(hub);
+        if !fits {
+            return Err(Refused::QueueFull);
+        }
+        if self.queue.has_ready() && self.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
     }
 
     /// Drops the oldest messages, as at the high watermark of the queue. A queue in memory frees at least `bytes` if it

@@ -58,7 +58,10 @@ impl SessionState {
     pub(super) fn credit(&self, hub: &Hub) -> usize {
         // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
         // window that acknowledges nothing would take the memory of all others.
-        let must_acknowledge = self.queue.leased_bytes() > PUMP_BYTES_MAX && self.has_no_memory(hub);
+        let in_flight = self.queue.leased_bytes();
+        let lacks_memory = || self.membership.is_crowded_by(&hub.plane.budget, in_flight) || self.has_no_memory(hub);
+        let must_acknowledge =
+            in_flight >= self.queue.bounds().bytes_max || in_flight > PUMP_BYTES_MAX && lacks_memory();
         if must_acknowledge { 0 } else { self.machine.credit() }
     }
 

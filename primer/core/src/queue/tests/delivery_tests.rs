@@ -81,7 +81,7 @@ fn a_consumer_that_leaves_gives_back_what_it_had_in_order() {
 
 #[test]
 fn a_nack_waits_for_its_own_delay_or_for_that_of_the_queue() {
-    let (mut queue, group, _) = served(Terms { retry_delay_ms: 50, ..TERMS }, 2);
+    let (mut queue, group, _) = served(Terms { retry_delay_ms: Some(50), ..TERMS }, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     given[0].settle(&mut queue, 0, NACK).unwrap();
@@ -95,7 +95,7 @@ fn a_nack_waits_for_its_own_delay_or_for_that_of_the_queue() {
 
 #[test]
 fn a_release_comes_again_at_once_and_does_not_count() {
-    let (mut queue, _, _) = served(Terms { retry_delay_ms: 50, deliveries_max: 1, ..TERMS }, 1);
+    let (mut queue, _, _) = served(Terms { retry_delay_ms: Some(50), deliveries_max: 1, ..TERMS }, 1);
     push(&mut queue, letter(0));
     for _ in 0..5 {
         let given = dispatch(&mut queue, 0)[0];
@@ -222,7 +222,7 @@ fn an_expired_message_is_not_delivered_and_ends_with_its_lease() {
 /// again. A queue that rejects new messages stayed full forever.
 #[test]
 fn what_expired_under_a_lease_expires_when_it_comes_back() {
-    let (mut queue, group, consumer) = served(Terms { messages_max: 1, retry_delay_ms: 1_000, ..TERMS }, 1);
+    let (mut queue, group, consumer) = served(Terms { messages_max: 1, retry_delay_ms: Some(1_000), ..TERMS }, 1);
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
     queue.on_time(8);
@@ -296,4 +296,17 @@ fn a_long_queue_is_not_looked_through_for_each_message_that_expires() {
     assert_eq!(queue.next_deadline_ms(), Some(120), "the lease and the rest end");
     tick(&mut queue, 120);
     assert_eq!((queue.len(), queue.counts().expired), (19_980, 20));
+}
+
+#[test]
+fn the_usual_retries_outlast_an_outage_of_an_hour() {
+    let (mut queue, _, _) = served(Terms { retry_delay_ms: None, deliveries_max: 20, ..TERMS }, 1);
+    push(&mut queue, letter(0));
+    let died_s = (0..7_200).find(|second| {
+        for given in tick(&mut queue, second * 1_000) {
+            given.settle(&mut queue, second * 1_000, Verdict::Nack { delay_ms: None }).unwrap();
+        }
+        queue.counts().dead > 0
+    });
+    assert_eq!(died_s.map(|second| second / 60), Some(97));
 }

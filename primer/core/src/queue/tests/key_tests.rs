@@ -149,7 +149,7 @@ fn those_that_pull_share_keys_one_message_at_a_time() {
 /// end of the delay.
 #[test]
 fn a_late_acknowledgement_lets_the_key_go_on() {
-    let (mut queue, group) = grouped(Terms { retry_delay_ms: 1_000, ..TERMS }, BY_KEY);
+    let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.attach(group, credit(2)).unwrap();
     push(&mut queue, keyed(0, 1));
     push(&mut queue, keyed(1, 1));
@@ -180,7 +180,7 @@ fn a_key_goes_on_when_its_next_messages_were_taken_out() {
 /// not delivered until another event occurred.
 #[test]
 fn a_key_goes_on_when_another_group_finds_its_message_void() {
-    let (mut queue, group) = grouped(Terms { retry_delay_ms: 1_000, ..TERMS }, BY_KEY);
+    let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.attach(group, credit(2)).unwrap();
     let void = keyed(0, 1);
     push(&mut queue, void.clone());

@@ -132,9 +132,11 @@ impl Model {
             Verdict::Ack | Verdict::Reject => return,
             Verdict::Release => (hold.given.attempts, 0),
             Verdict::Abandon => (Attempts { failed, unanswered: unanswered + 1 }, 0),
-            Verdict::Crash => (Attempts { failed: failed + 1, unanswered: unanswered + 1 }, terms.retry_delay_ms),
+            Verdict::Crash => {
+                (Attempts { failed: failed + 1, unanswered: unanswered + 1 }, terms.retry_delay_ms.unwrap())
+            }
             Verdict::Nack { delay_ms } => {
-                (Attempts { failed: failed + 1, unanswered: 0 }, delay_ms.unwrap_or(terms.retry_delay_ms))
+                (Attempts { failed: failed + 1, unanswered: 0 }, delay_ms.unwrap_or(terms.retry_delay_ms.unwrap()))
             }
         };
         for crew in self.crews.iter_mut().filter(|crew| crew.serial == hold.serial) {
@@ -159,7 +161,7 @@ impl Model {
         for (loan, verdict) in over.collect::<Vec<_>>() {
             match verdict {
                 Verdict::Nack { delay_ms } => {
-                    self.lapse(loan.lease, Verdict::Nack { delay_ms: delay_ms.max(Some(retry_delay_ms)) });
+                    self.lapse(loan.lease, Verdict::Nack { delay_ms: delay_ms.max(retry_delay_ms) });
                 }
                 other => self.lapse(loan.lease, other),
             }

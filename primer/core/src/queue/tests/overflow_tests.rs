@@ -68,7 +68,7 @@ fn bytes_count_like_messages() {
 /// Regression test: if the leased messages left no room, all others were trimmed and the new message was
 /// refused nevertheless.
 #[test]
-fn nothing_is_trimmed_when_what_is_leased_leaves_no_room() {
+fn leased_messages_stay_and_keep_no_new_one_out() {
     let (mut queue, group) =
         grouped(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS }, GroupOptions::default());
     let (other, _) = queue.add_group("other", GroupOptions::default(), false).unwrap();
@@ -78,9 +78,9 @@ fn nothing_is_trimmed_when_what_is_leased_leaves_no_room() {
         push(&mut queue, Letter { cost: 10, ..letter(id) });
     }
     assert_eq!(dispatch(&mut queue, 0).len(), 16);
-    assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 30, ..letter(10) }).is_err());
+    assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 101, ..letter(10) }).is_err());
     assert_eq!((queue.len(), queue.counts().trimmed), (10, 0));
-    assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 20, ..letter(11) }).is_ok());
+    assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 30, ..letter(11) }).is_ok());
     assert_eq!((queue.len(), queue.counts().trimmed), (9, 2));
     queue.set_terms(Terms { messages_max: 0, ..*queue.terms() });
     assert!(push_at(&mut queue, 0, 4, None, letter(12)).is_err());

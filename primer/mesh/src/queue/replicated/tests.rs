@@ -62,7 +62,7 @@ fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
         bytes_max: 10,
         overflow: Overflow::Reject,
         deliveries_max: 0,
-        retry_delay_ms: 0,
+        retry_delay_ms: Some(0),
         dedupe_window_ms: 60_000,
     };
     let mut queue = Queue::new(terms);

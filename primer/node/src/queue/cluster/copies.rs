@@ -197,7 +197,7 @@ impl SharedQueue {
         let Item { message, time_unix_ms, priority, .. } = item;
         let is_acknowledged = extra.sent.qos > 0;
         let ticket = journal.map(|_| Arc::default());
-        let options = PushOptions { priority, delay_ms, ttl_ms: None, extra };
+        let options = PushOptions { priority, delay_ms, extra, ..PushOptions::default() };
         let offer = Offer {
             message: message.clone(),
             options,

@@ -147,7 +147,9 @@ impl Pair {
                 if let Some(id) = id.filter(|_| terms.dedupe_window_ms > 0) {
                     self.model.ids.push((id, now_ms + terms.dedupe_window_ms, position));
                 }
-                assert!(self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max);
+                let is_within = self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max;
+                let unleased = self.queue.all_positions().into_iter().filter(|one| !self.queue.is_leased(*one));
+                assert!(is_within || terms.overflow != Overflow::Reject && unleased.eq([position.0]));
             }
             Err(_) => {
                 self.model.counts.refused += 1;
@@ -451,7 +453,7 @@ impl Pair {
 
 fn terms() -> impl Strategy<Value = Terms> {
     let overflow = prop_oneof![Just(Overflow::Reject), Just(Overflow::DropOldest), Just(Overflow::DeadLetter)];
-    let retry_delay_ms = prop_oneof![Just(0_u64), 1_u64..30];
+    let retry_delay_ms = prop_oneof![Just(0_u64), 1_u64..30].prop_map(Some);
     (1_usize..16, 4_u64..40, overflow, 0_u32..4, retry_delay_ms, 0_u64..40).prop_map(
         |(messages_max, bytes_max, overflow, deliveries_max, retry_delay_ms, dedupe_window_ms)| Terms {
             messages_max,

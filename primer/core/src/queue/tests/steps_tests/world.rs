@@ -108,7 +108,7 @@ impl World {
             bytes_max: 10 + dice.below(60),
             overflow: dice.pick(&overflow).unwrap(),
             deliveries_max: dice.below(5) as u32,
-            retry_delay_ms: dice.below(3) * dice.below(15),
+            retry_delay_ms: Some(dice.below(3) * dice.below(15)),
             dedupe_window_ms: dice.below(2) * 60,
         };
         let groups = 1 + dice.below(3) as usize;

@@ -1,8 +1,9 @@
-// A small factory on one gateway, and its troubles.
+// Troubles for the plant of `primer demo`, and the clients that have them.
 
 const { once } = require('node:events');
+const fs = require('node:fs');
 const net = require('node:net');
-const { Broker, sleep } = require('./stage.js');
+const { Broker, demo, sleep } = require('./stage.js');
 
 const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
     if msg.json.celsius > ${limit} { enqueue("alarms", msg); }
@@ -11,42 +12,39 @@ const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
 `;
 
 const FILES = {
-  'primer.toml': '[access]\nacl_file = "acl"\n[storage]\ndaily_write_budget = "2G"\n[devices]\ntwin = true\n',
   acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n' +
-    'user bridge/office\ntopic readwrite #\n',
+    'topic read $log/#\n',
   'heat.rhai': heat(80),
   'lower.rhai': heat(75),
 };
+const ACCESS = '[access]\nacl_file = "acl"\nrestrict_bridges = false\n';
+const BUDGET = '[storage]\ndaily_write_budget = "2G"\n';
 
-async function gateway(name, more = '') {
-  const probe = net.createServer().listen(0, '127.0.0.1');
-  await once(probe, 'listening');
-  const address = `127.0.0.2:${probe.address().port}`; // the probe keeps the port
-  const cluster = `--node ${name} --cluster-bind ${address} --advertise ${address}${more}`;
-  return new Broker(`-c primer.toml --data data --max-outbox 256K ${cluster}`, FILES).start();
+/** Starts the demo, and gives its nodes limits that a client can run into. */
+async function plant() {
+  const [first, second, cloud] = await demo();
+  for (const node of [first, second]) {
+    const usual = fs.readFileSync(`${node.dir}/primer.toml`, 'utf8');
+    const strict = `${usual.replace('[storage]\n', BUDGET)}${ACCESS}[sessions]\nmax_outbox = "256K"\n`;
+    for (const [name, text] of Object.entries({ ...FILES, 'primer.toml': strict })) {
+      fs.writeFileSync(`${node.dir}/${name}`, text);
+    }
+    await node.says('reload', /daily_write_budget/);
+  }
+  return [first, second, cloud];
 }
 
-async function work(broker) {
-  await broker.says('queue create alarms --max-messages 20000', /alarms/);
-  await broker.says('log create temperatures --bind plant/+/temp', /open/);
-  await broker.says('log reset temperatures export --to earliest', /export/);
-  await broker.says('rules apply heat.rhai', /is active/);
-  await broker.subscriber('historian', 'plant/#');
+/** Connects the clients that later get into trouble. */
+async function suspects(broker) {
   await broker.subscriber('panel', ['Plant/+/temp', 'door/+'], 1, { protocolVersion: 4 });
-  await broker.subscriber('billing', 'meter/+/power', 1, { clean: false, protocolVersion: 4 });
   const nvr = await broker.subscriber('nvr', 'cam/#');
   // A few large frames fill the outbox while a busy machine pauses the broker, so they wait for the stall.
   const frame = () => '/9j/4AAQSkZJRgAB'.repeat(nvr.isStalled ? 1000 : 10);
   const workers = [];
   for (const at of [1, 2]) {
-    workers.push(await broker.subscriber(`worker-${at}`, '$queue/alarms', 1, { properties: { receiveMaximum: 5 } }));
+    workers.push(await broker.subscriber(`pager-${at}`, '$share/pager/$queue/alarms', 1));
     await broker.publisher(`cam-${at}`, `cam/${at}/frame`, 20 * at, frame);
   }
-  for (const at of [1, 2, 3, 4]) {
-    await broker.publisher(`plc-${at}`, `plant/${at}/temp`, 4, (n) => `{"celsius":${70 + ((n * 7) % 15)}}`, { qos: 1 });
-  }
-  await broker.publisher('meter-1', 'meter/1/power', 2, (n) => `${4200 + (n % 9)}`, { qos: 1 });
-  await broker.publisher('door-3', 'door/hall', 1, (n) => (n % 2 ? 'open' : 'closed'), { retain: true });
   await (await broker.client('lamp')).publishAsync('lamp/state', '{"on":true}', { qos: 1, retain: true });
   return { nvr, workers };
 }
@@ -89,24 +87,17 @@ async function restless(broker, id) {
 const stuckCommand = async (broker) =>
   (await broker.client('old-app')).publishAsync('lamp/set', 'ON', { qos: 1, retain: true });
 
-async function secondSite(broker, name = 'gate-2', more = '') {
-  const { join } = JSON.parse(await broker.run('cluster create --json'));
-  const other = await gateway(name, ` --join ${join}${more}`);
+/** Adds a third node, which has no clients. */
+async function office(broker) {
+  const { join } = JSON.parse(await broker.run('cluster invite --json'));
+  const probe = net.createServer().listen(0, '127.0.0.1');
+  await once(probe, 'listening');
+  const address = `127.0.0.2:${probe.address().port}`; // the probe keeps the port
+  const cluster = `--node office --zone town --cluster-bind ${address} --advertise ${address} --join ${join}`;
+  const files = { ...FILES, 'primer.toml': ACCESS + BUDGET };
+  const node = await new Broker(`--data data --rules ${broker.dir}/../rules ${cluster}`, files).start();
   await broker.says('cluster ready --json', /"is_ready":true/);
-  return other;
-}
-
-/** Bridges the meters and the doors to the head office, and returns the broker there. */
-async function headOffice(tab) {
-  const office = await new Broker('--max-packet-size 4K').start();
-  const out = [
-    { topic: 'meter/#', to: 'sites/7/meter/#', except: ['meter/+/debug'] },
-    { topic: 'door/hall', to: 'sites/7/door/hall', lane: 'doors', priority: 7 },
-  ];
-  const keys = { address: `mqtt://127.0.0.1:${office.port}`, client_id: 'site-7', bytes_max: '1M', out };
-  const definition = { ...keys, in: [{ topic: 'sites/7/do/#', to: 'do/#' }] };
-  await tab.request('POST', 'bridges', { name: 'office', definition });
-  return office;
+  return node;
 }
 
 /** Asks for credentials as ThingsBoard's firmware does, and returns the answer. */
@@ -132,13 +123,13 @@ async function fleet(broker, tab) {
 
 /** Freezes a node for long enough to count as lost. */
 async function cutOff(broker, other) {
-  other.process.kill('SIGSTOP');
+  other.kill('SIGSTOP');
   await broker.says('cluster status', /lost/);
   await sleep(500);
-  return () => other.process.kill('SIGCONT');
+  return () => other.kill('SIGCONT');
 }
 
 module.exports = {
-  cutOff, fleet, gateway, headOffice, heat, provision, restless, secondSite, slowWorker, stall, stuckCommand, twins,
-  work,
+  cutOff, fleet, heat, office, plant, provision, restless, slowWorker, stall, stuckCommand, suspects,
+  twins,
 };

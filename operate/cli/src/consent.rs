@@ -1,0 +1,29 @@
+//! The question before a command destroys data.
+
+use std::io::{IsTerminal, stderr, stdin};
+
+use anyhow::ensure;
+use clap::Args;
+
+/// Options of a command that destroys data, with `--yes` added.
+#[derive(Debug, Args)]
+pub(crate) struct Destructive<T: Args> {
+    /// Do not ask before data is deleted. Without a terminal, the command never asks.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    pub(crate) options: T,
+}
+
+impl<T: Args> Destructive<T> {
+    /// Returns the options once a person at a terminal has answered the question with yes.
+    pub(crate) fn confirm(self, question: impl FnOnce(&T) -> String) -> anyhow::Result<T> {
+        if !self.yes && stdin().is_terminal() && stderr().is_terminal() {
+            eprint!("{} [y/N] ", question(&self.options));
+            let mut answer = String::new();
+            stdin().read_line(&mut answer)?;
+            ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "nothing was changed");
+        }
+        Ok(self.options)
+    }
+}

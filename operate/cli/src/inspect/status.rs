@@ -1,0 +1,40 @@
+//! `primer status`: the state of a site on one screen, and an exit code that follows the alarms.
+
+use std::process::ExitCode;
+
+use primer_bridge::commands::ListBridges;
+use primer_broker::inspect::commands::GetOverview;
+use serde_json::json;
+
+use super::pages;
+use crate::{
+    bridge,
+    control::{self, Control, Target},
+};
+
+/// Number of queues that are shown, the longest first.
+const QUEUES_MAX: usize = 8;
+
+pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
+    let mut control = Control::open(target)?;
+    let all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
+    let bridges = control.call(&ListBridges { node: None })?.bridges;
+    control.end()?;
+    let is_well = all.alarms.is_empty() && all.missing.is_empty();
+    let status = json!({
+        "is_well": is_well,
+        "alarms": all.alarms,
+        "nodes": all.nodes,
+        "missing": all.missing,
+        "queues": all.queues,
+        "bridges": bridges,
+    });
+    control::print(target, &status, |_| {
+        let verdict = if is_well { "All is well.\n".to_owned() } else { all.alarms.iter().map(pages::alarm).collect() };
+        let mut parts = vec![verdict, pages::summary(&all)];
+        parts.extend((!all.queues.is_empty()).then(|| pages::queues(&all)));
+        parts.extend((!bridges.is_empty()).then(|| bridge::show::list(&bridges)));
+        parts.join("\n")
+    })?;
+    Ok(control::exit_code(!is_well))
+}

@@ -1,0 +1,153 @@
+//! The MQTT clients of the plant. Each goes to the next of its ports when it loses a connection.
+
+use std::{
+    convert::Infallible,
+    net::Ipv4Addr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::ensure;
+use parking_lot::Mutex;
+use rumqttc::v5::{
+    AsyncClient, Event, EventLoop, MqttOptions,
+    mqttbytes::{
+        QoS,
+        v5::{Packet, PubAckReason, PublishProperties, SubscribeReasonCode},
+    },
+};
+use tokio::{
+    net::TcpStream,
+    sync::oneshot,
+    time::{MissedTickBehavior, interval, sleep},
+};
+
+use crate::{
+    ledger::{Ledger, Route},
+    plant::{Device, Reading},
+};
+
+/// User property with the number of a message in the ledger.
+const NUMBER: &str = "demo-number";
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+const PACKET_BYTES_MAX: u32 = 256 << 20;
+/// Number of unacknowledged messages at a subscriber.
+const RECEIVE_MAX: u16 = 100;
+/// Number of packets that wait for the socket: more than the answers to a full window.
+const REQUESTS_MAX: usize = 1_000;
+/// Number of attempts after which a device gives a message up. A capture can have one that no broker takes.
+const ATTEMPTS_MAX: usize = 20;
+
+fn options(name: &str, port: u16) -> MqttOptions {
+    let mut options = MqttOptions::new(name, "127.0.0.1", port);
+    options.set_keep_alive(Duration::from_secs(5)).set_max_packet_size(Some(PACKET_BYTES_MAX));
+    options
+}
+
+/// Sends the messages of a device, each after the answer to the last, until the ledger closes.
+pub(crate) async fn run_device(device: Device, mut ports: Vec<u16>, ledger: Arc<Mutex<Ledger>>) {
+    let connect = |port| AsyncClient::new(options(&device.name, port), REQUESTS_MAX);
+    let (mut client, mut events) = connect(ports[0]);
+    let home = ports[0];
+    let mut turns = interval(device.interval);
+    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for reading in device.messages.iter().cycle() {
+        turns.tick().await;
+        if ledger.lock().is_closing {
+            return;
+        }
+        // The device returns to its own node, so that the next outage there has something to lose.
+        if ports[0] != home && TcpStream::connect((Ipv4Addr::LOCALHOST, home)).await.is_ok() {
+            ports.rotate_left(1);
+            (client, events) = connect(ports[0]);
+        }
+        let number = ledger.lock().issue(reading.is_job);
+        for _ in 0..ATTEMPTS_MAX {
+            if let Ok(reason) = publish(&client, &mut events, reading, number).await {
+                if matches!(reason, PubAckReason::Success | PubAckReason::NoMatchingSubscribers) {
+                    ledger.lock().acknowledge(number, reading.is_job, Instant::now());
+                }
+                break;
+            }
+            sleep(RECONNECT_PAUSE).await;
+            ports.rotate_left(1);
+            (client, events) = connect(ports[0]);
+        }
+    }
+}
+
+async fn publish(
+    client: &AsyncClient,
+    events: &mut EventLoop,
+    reading: &Reading,
+    number: u64,
+) -> anyhow::Result<PubAckReason> {
+    let Reading { topic, payload, retain, .. } = reading;
+    let user_properties = vec![(NUMBER.to_owned(), number.to_string())];
+    let properties = PublishProperties { user_properties, ..PublishProperties::default() };
+    client.try_publish_with_properties(topic, QoS::AtLeastOnce, *retain, payload.clone(), properties)?;
+    loop {
+        if let Event::Incoming(Packet::PubAck(ack)) = events.poll().await? {
+            return Ok(ack.reason);
+        }
+    }
+}
+
+/// Client at the end of a route.
+pub(crate) struct Consumer {
+    pub(crate) name: &'static str,
+    pub(crate) route: Route,
+    pub(crate) filter: String,
+    pub(crate) ports: Vec<u16>,
+}
+
+impl Consumer {
+    /// Consumes for ever. `subscribed` hears of the first subscription.
+    pub(crate) async fn run(self, ledger: Arc<Mutex<Ledger>>, subscribed: oneshot::Sender<()>) {
+        let mut subscribed = Some(subscribed);
+        for port in self.ports.iter().cycle() {
+            // The ledger shows what a lost connection has cost.
+            let _ = self.consume(*port, &ledger, &mut subscribed).await;
+            sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn consume(
+        &self,
+        port: u16,
+        ledger: &Mutex<Ledger>,
+        subscribed: &mut Option<oneshot::Sender<()>>,
+    ) -> anyhow::Result<Infallible> {
+        let mut options = options(self.name, port);
+        options.set_manual_acks(true).set_receive_maximum(Some(RECEIVE_MAX));
+        if self.route == Route::Cloud {
+            options.set_clean_start(false).set_session_expiry_interval(Some(u32::MAX));
+        }
+        let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);
+        loop {
+            match events.poll().await? {
+                Event::Incoming(Packet::ConnAck(ack)) if !ack.session_present => {
+                    client.try_subscribe(&self.filter, QoS::AtLeastOnce)?;
+                }
+                Event::Incoming(Packet::SubAck(ack)) => {
+                    ensure!(matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]), "not subscribed");
+                    // Nobody waits any more if the start has failed.
+                    let _ = subscribed.take().map(|subscribed| subscribed.send(()));
+                }
+                Event::Incoming(Packet::Publish(message)) => {
+                    let mut properties = message.properties.iter().flat_map(|all| &all.user_properties);
+                    // The visitor's own messages have no number.
+                    if let Some(Ok(number)) = properties.find(|(name, _)| name == NUMBER).map(|(_, text)| text.parse())
+                    {
+                        ledger.lock().deliver(self.route, number);
+                    }
+                    client.try_ack(&message)?;
+                    if self.route == Route::Worker {
+                        client.try_publish(String::from_utf8_lossy(&message.topic), QoS::AtMostOnce, false, "ack")?;
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}

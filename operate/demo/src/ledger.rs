@@ -1,0 +1,137 @@
+//! The clients' own account of what the brokers have acknowledged, and of what has arrived.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// A message counts as lost once one has arrived that was acknowledged this much later. It may still come.
+const OVERTAKEN: Duration = Duration::from_secs(30);
+
+/// Way of a message through the brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Worker,
+    Historian,
+    Cloud,
+}
+
+const ROUTES: [(Route, &str); 3] =
+    [(Route::Worker, "rule > queue > worker"), (Route::Historian, "log > historian"), (Route::Cloud, "bridge > cloud")];
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    last_number: u64,
+    accounts: [Account; 3],
+    /// True once the visitor has changed the rule. Nobody knows then which messages the worker should get.
+    pub(crate) has_own_rule: bool,
+    /// True once the devices are to send nothing new.
+    pub(crate) is_closing: bool,
+    /// True once nothing more is going to arrive.
+    pub(crate) is_closed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    acknowledged: u64,
+    delivered: u64,
+    repeated: u64,
+    /// Messages that have not arrived, each with the time of its acknowledgement, if it has one.
+    open: BTreeMap<u64, Option<Instant>>,
+    /// Latest acknowledgement among the messages that have arrived.
+    reached: Option<Instant>,
+}
+
+impl Ledger {
+    /// Returns the number for a new message.
+    pub(crate) fn issue(&mut self, is_job: bool) -> u64 {
+        self.last_number += 1;
+        let number = self.last_number;
+        for account in self.accounts_of(is_job) {
+            account.open.insert(number, None);
+        }
+        number
+    }
+
+    pub(crate) fn acknowledge(&mut self, number: u64, is_job: bool, now: Instant) {
+        for account in self.accounts_of(is_job) {
+            account.acknowledged += 1;
+            match account.open.get_mut(&number) {
+                Some(acknowledged_at) => *acknowledged_at = Some(now),
+                None => account.reached = Some(now), // the message was faster than its acknowledgement
+            }
+        }
+    }
+
+    pub(crate) fn deliver(&mut self, route: Route, number: u64) {
+        let is_checked = self.is_checked(route);
+        let account = &mut self.accounts[route as usize];
+        let entry = account.open.remove(&number);
+        account.reached = account.reached.max(entry.flatten());
+        if entry.is_none() && is_checked {
+            account.repeated += 1;
+        } else {
+            account.delivered += 1;
+        }
+    }
+
+    /// Returns the number of acknowledged messages that have not arrived, once for each route.
+    pub(crate) fn missing(&self) -> usize {
+        let checked = ROUTES.iter().filter(|(route, _)| self.is_checked(*route));
+        checked.map(|(route, _)| self.accounts[*route as usize].missing().count()).sum()
+    }
+
+    /// Returns true if the brokers have acknowledged nothing, so that no figure proves anything.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.accounts.iter().all(|account| account.acknowledged == 0)
+    }
+
+    /// Returns the lines of a table.
+    pub(crate) fn table(&self) -> Vec<String> {
+        let row = |(route, name): &(Route, &str)| {
+            let account = &self.accounts[*route as usize];
+            let Account { acknowledged, delivered, repeated, .. } = account;
+            if !self.is_checked(*route) {
+                return format!("{name:21} {:>13} {delivered:10}  as your rule decides", "");
+            }
+            let lost = account.missing().filter(|at| self.is_closed || account.reached > Some(*at + OVERTAKEN)).count();
+            let waiting = account.missing().count() - lost;
+            format!("{name:21} {acknowledged:13} {delivered:10} {repeated:9} {waiting:8} {lost:5}")
+        };
+        let head = format!("{:21}  acknowledged  delivered  repeated  waiting  lost", "");
+        std::iter::once(head).chain(ROUTES.iter().map(row)).collect()
+    }
+
+    fn is_checked(&self, route: Route) -> bool {
+        route != Route::Worker || !self.has_own_rule
+    }
+
+    fn accounts_of(&mut self, is_job: bool) -> impl Iterator<Item = &mut Account> {
+        let [worker, historian, cloud] = &mut self.accounts;
+        [historian, cloud].into_iter().chain((is_job && !self.has_own_rule).then_some(worker))
+    }
+}
+
+impl Account {
+    fn missing(&self) -> impl Iterator<Item = Instant> {
+        self.open.values().flatten().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repetition_does_not_hide_a_loss() {
+        let mut ledger = Ledger::default();
+        let [lost, twice, _never_acknowledged] = [true; 3].map(|is_job| ledger.issue(is_job));
+        let now = Instant::now();
+        ledger.acknowledge(lost, true, now);
+        ledger.deliver(Route::Cloud, twice);
+        ledger.acknowledge(twice, true, now + 2 * OVERTAKEN);
+        ledger.deliver(Route::Cloud, twice);
+        let figures = |row: usize| ledger.table()[row][21..].split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!([figures(2), figures(3)], ["2 0 0 2 0", "2 1 1 0 1"]);
+    }
+}

@@ -1,0 +1,60 @@
+//! `primer demo`: a small plant of real brokers and MQTT clients, with a ledger of what they lose.
+//!
+//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `show` leads through
+//! a run. The demo uses the broker only as a user can: by files, commands and MQTT.
+
+mod clients;
+mod janitor;
+mod ledger;
+mod plant;
+mod screen;
+mod show;
+mod site;
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::Context;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::{plant::Plant, show::Show};
+
+/// Options of `primer demo`.
+#[derive(Debug, clap::Args)]
+pub struct Demo {
+    /// End after this time, such as 30s or 5m. The exit code is 1 if an acknowledged message has not arrived.
+    #[arg(long = "for", value_name = "TIME", value_parser = primer_core::quantity::time)]
+    duration: Option<Duration>,
+    /// Send the output of `mosquitto_sub -v` in place of the simulated devices: 20 messages a second, in a circle.
+    #[arg(long, value_name = "FILE")]
+    replay: Option<PathBuf>,
+    /// Kill and restart brokers only on a key.
+    #[arg(long)]
+    manual: bool,
+    #[arg(long, hide = true)]
+    janitor: bool,
+}
+
+impl Demo {
+    /// Runs the demo until its time is over, or until a key or a signal ends it. The running program must be `primer`.
+    ///
+    /// # Errors
+    /// Fails if the plant does not start, or if an acknowledged message has not arrived at the end.
+    pub fn run(&self) -> anyhow::Result<()> {
+        let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+        let outcome =
+            if self.janitor { runtime.block_on(janitor::run()) } else { runtime.block_on(self.until_signal()) };
+        runtime.shutdown_timeout(Duration::from_secs(1));
+        outcome
+    }
+
+    async fn until_signal(&self) -> anyhow::Result<()> {
+        let plant = self.replay.as_deref().map_or_else(|| Ok(Plant::simulated()), Plant::captured)?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        tokio::select! {
+            outcome = async { Show::start(plant, self.duration, self.manual).await?.run().await } => outcome,
+            _ = interrupt.recv() => Ok(()),
+            _ = terminate.recv() => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! What the devices send, and what the brokers are to do with it: a simulated factory, or the user's own capture.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use anyhow::{Context, ensure};
+
+/// Devices, and the rule for their messages.
+pub(crate) struct Plant {
+    pub(crate) devices: Vec<Device>,
+    /// Filters that cover the topics of all devices.
+    pub(crate) filters: &'static [&'static str],
+    pub(crate) rule_file: &'static str,
+    pub(crate) rule: &'static str,
+    /// Queue that the rule feeds.
+    pub(crate) queue: &'static str,
+}
+
+/// Device that sends its messages in a circle.
+pub(crate) struct Device {
+    pub(crate) name: String,
+    pub(crate) interval: Duration,
+    pub(crate) messages: Vec<Reading>,
+}
+
+#[derive(Default)]
+pub(crate) struct Reading {
+    pub(crate) topic: String,
+    pub(crate) payload: Vec<u8>,
+    pub(crate) retain: bool,
+    /// True if the shipped rule gives the message to the worker.
+    pub(crate) is_job: bool,
+}
+
+impl Plant {
+    pub(crate) fn simulated() -> Self {
+        let watts = |step| Reading::text("meter/1/power", &wave(step, 4_200.0, 300.0).to_string());
+        let door = |state| Reading { retain: true, ..Reading::text("door/hall", state) };
+        let mut devices: Vec<_> = (1..=4).map(oven).collect();
+        devices.push(Device::new("meter-1", 1_000, (0..PERIOD).map(watts).collect()));
+        devices.push(Device::new("door-3", 2_000, vec![door("open"), door("closed")]));
+        Self {
+            devices,
+            filters: &["plant/#", "meter/#", "door/#"],
+            rule_file: "heat.rhai",
+            rule: include_str!("heat.rhai"),
+            queue: "alarms",
+        }
+    }
+
+    /// Returns a sentence by which the visitor can see whether a capture was understood.
+    pub(crate) fn summary(&self) -> String {
+        let messages = self.devices.iter().flat_map(|device| &device.messages);
+        let topics: BTreeSet<_> = messages.clone().map(|one| &one.topic).collect();
+        format!("The devices repeat {} messages on {} topics.", messages.count(), topics.len())
+    }
+
+    /// Reads the output of `mosquitto_sub -v`.
+    pub(crate) fn captured(path: &Path) -> anyhow::Result<Self> {
+        let capture = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let advice = || format!("{} is no capture: `mosquitto_sub -v -t '#' > FILE` makes one", path.display());
+        let devices = vec![Device::new("replay", 50, parse(&capture).with_context(advice)?)];
+        Ok(Self {
+            devices,
+            filters: &["#"],
+            rule_file: "replay.rhai",
+            rule: include_str!("replay.rhai"),
+            queue: "jobs",
+        })
+    }
+}
+
+impl Device {
+    fn new(name: &str, interval_ms: u64, messages: Vec<Reading>) -> Self {
+        Self { name: name.to_owned(), interval: Duration::from_millis(interval_ms), messages }
+    }
+}
+
+impl Reading {
+    fn text(topic: &str, payload: &str) -> Self {
+        Self { topic: topic.to_owned(), payload: payload.into(), ..Self::default() }
+    }
+}
+
+/// Number of messages after which a simulated value repeats.
+const PERIOD: u32 = 60;
+
+fn wave(step: u32, mean: f64, swing: f64) -> f64 {
+    let angle = f64::from(step) * std::f64::consts::TAU / f64::from(PERIOD);
+    let value = mean + swing * (angle.sin() + (7.0 * angle).sin() / 8.0);
+    (value * 10.0).round() / 10.0
+}
+
+fn oven(number: u32) -> Device {
+    let reading = |step| {
+        let celsius = wave(step + number * PERIOD / 4, 76.0, 8.0);
+        let payload = format!(r#"{{"celsius":{celsius:.1},"fan":{:.1}}}"#, wave(step, 60.0, 10.0));
+        Reading { is_job: celsius > 80.0, ..Reading::text(&format!("plant/{number}/temp"), &payload) }
+    };
+    Device::new(&format!("plc-{number}"), 1_000, (0..PERIOD).map(reading).collect())
+}
+
+/// Splits a capture into messages. Topics that begin with `$` were those of the other broker, and are left out.
+fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
+    let mut all: Vec<Reading> = Vec::new();
+    for line in capture.trim_ascii_start().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+        if let Some(reading) = parse_line(line) {
+            all.push(reading);
+        } else {
+            let payload = &mut all.last_mut().context("the first line is not TOPIC PAYLOAD")?.payload;
+            payload.push(b'\n');
+            payload.extend(line);
+        }
+    }
+    all.retain(|one| !one.topic.starts_with('$'));
+    ensure!(!all.is_empty(), "it has no message");
+    Ok(all)
+}
+
+/// Returns `None` for a line that continues the payload of an earlier one.
+fn parse_line(line: &[u8]) -> Option<Reading> {
+    // Zigbee2MQTT has spaces in its topics, so the beginning of JSON is a better border than the first space.
+    let before_json = line.windows(2).position(|pair| matches!(pair, b" {" | b" ["));
+    let (topic, rest) = line.split_at(before_json.or_else(|| line.iter().position(|byte| *byte == b' '))?);
+    let topic = std::str::from_utf8(topic).ok().filter(|topic| !topic.starts_with([' ', '"', '{', '}', '[', ']']))?;
+    let is_topic = primer_core::topic::check_topic(topic).is_ok() && !topic.contains(char::is_control);
+    let payload = if rest == b" (null)" { &[] } else { &rest[1..] };
+    is_topic.then(|| Reading { topic: topic.to_owned(), payload: payload.into(), retain: false, is_job: true })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_capture_may_have_spaces_several_lines_and_empty_payloads() {
+        let all = parse(b"z/Living room {\n  \"a\": [1]\n}\n$SYS/up 7 seconds\nb on and \xff\nc (null)\n")
+            .expect("a capture");
+        let all: Vec<_> = all.iter().map(|one| (&*one.topic, &*one.payload)).collect();
+        assert_eq!(all, [("z/Living room", &b"{\n  \"a\": [1]\n}"[..]), ("b", b"on and \xff"), ("c", b"")]);
+        assert!(parse(b"21.5\n").is_err() && parse(b"").is_err());
+    }
+}

@@ -1,0 +1,118 @@
+//! `primer demo`, as a visitor runs it.
+
+use std::{
+    io::{BufRead, BufReader, Read},
+    path::Path,
+    process::{Child, ChildStdout, Command, Stdio},
+};
+
+use primer_harness::{Client, ScratchDir, program, ran};
+
+use crate::cluster::fixture::eventually;
+
+struct Demo {
+    process: Child,
+    output: BufReader<ChildStdout>,
+    said: String,
+    temporary: ScratchDir,
+}
+
+impl Demo {
+    fn start(arguments: &[&str]) -> Self {
+        let temporary = ScratchDir::new("demo");
+        let mut command = program::command();
+        command.arg("demo").args(arguments).env("TMPDIR", temporary.path()).env("PRIMER_HOST", "not.this.one");
+        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the demo starts");
+        let output = BufReader::new(process.stdout.take().expect("a pipe"));
+        let mut demo = Self { process, output, said: String::new(), temporary };
+        demo.await_words("Dashboard  http://");
+        demo
+    }
+
+    fn await_words(&mut self, words: &str) {
+        while !self.said.contains(words) {
+            assert!(self.output.read_line(&mut self.said).expect("text") > 0, "no {words:?}: {}", self.said);
+        }
+    }
+
+    /// Returns the words that follow each `label`.
+    fn after(&self, label: &str) -> Vec<&str> {
+        self.said.split(label).skip(1).filter_map(|rest| rest.trim_start().split([',', '\n']).next()).collect()
+    }
+
+    fn client(&self, broker: usize) -> Client {
+        Client::v5(format!("127.0.0.1:{}", self.after("port ")[broker]).parse().expect("an address"), "")
+    }
+
+    fn command(&self, words: &[&str]) -> serde_json::Value {
+        ran::run(&[words, &["--json", "-p", self.after("port ")[0]]].concat(), b"").json()
+    }
+
+    /// Waits for the end, checks that nothing is left, and returns the exit code.
+    fn end(&mut self) -> Option<i32> {
+        self.output.read_to_string(&mut self.said).expect("text");
+        let status = self.process.wait().expect("its end");
+        eventually("no file is left", || self.temporary.path().read_dir().expect("a directory").next().is_none());
+        assert!(self.after("pid ").iter().all(|pid| !Path::new(&format!("/proc/{pid}/cwd")).exists()));
+        status.code()
+    }
+
+    /// Returns the last figures of a route: acknowledged, delivered, repeated, waiting and lost.
+    fn figures(&self, route: &str) -> Vec<u64> {
+        let row = self.after(route).pop().expect("a ledger");
+        row.split_whitespace().map(|figure| figure.parse().expect("a number")).collect()
+    }
+}
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        // The demo has usually ended.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        println!("{}", self.said);
+    }
+}
+
+#[test]
+fn the_plant_loses_nothing_to_a_killed_node_and_a_killed_uplink() {
+    let mut demo = Demo::start(&["--for", "15s"]);
+    assert_eq!(demo.end(), Some(0));
+    assert!(demo.said.contains("kill -9 gate-2") && demo.said.contains("kill -9 cloud"));
+    for route in ["> worker", "> historian", "> cloud"] {
+        assert!(
+            matches!(demo.figures(route)[..], [acknowledged @ (1..), delivered, _, 0, 0] if delivered >= acknowledged)
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_ledger_notices_a_loss() {
+    let mut demo = Demo::start(&["--for", "20s", "--manual"]);
+    demo.command(&["queue", "pause", "alarms"]);
+    eventually("jobs wait", || demo.command(&["queue", "info", "alarms"])["messages"].as_u64() > Some(2));
+    let purged = demo.command(&["queue", "purge", "alarms"])["messages"].as_u64();
+    demo.command(&["queue", "resume", "alarms"]);
+    assert_eq!(demo.end(), Some(1));
+    assert_eq!((demo.figures("> worker").pop(), demo.figures("> cloud").pop()), (purged, Some(0)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_capture_is_replayed_a_rule_is_edited_and_a_signal_leaves_nothing() {
+    let folder = ScratchDir::new("demo");
+    folder.write("capture", "zigbee/Living room {\"on\":true}\n");
+    for signal in ["-INT", "-KILL"] {
+        let mut demo = Demo::start(&["--for", "3m", "--manual", "--replay", &folder.arg("capture")]);
+        let rule = demo.after("Edit")[0].to_owned();
+        std::fs::write(&rule, "rule(").expect("the file");
+        demo.await_words("replay.rhai:1");
+        std::fs::write(&rule, r#"rule("mine", "zigbee/+", |msg| { publish("room", msg.level(1)); ok });"#)
+            .expect("the file");
+        let mut at_cloud = demo.client(2);
+        at_cloud.subscribe("room", 0);
+        assert_eq!(at_cloud.recv().text(), "Living room");
+        Command::new("kill").args([signal, &demo.process.id().to_string()]).status().expect("kill runs");
+        demo.end();
+    }
+}
