@@ -13,7 +13,6 @@ const remedy = (text, name) => alarm(text).getByRole('button', { name }).click()
 play({
   async 'Is it healthy?'() {
     [broker, second] = await troubles.plant();
-    await broker.says('rules apply heat.rhai', /is active/);
     office = await troubles.office(broker);
     devices = await troubles.suspects(broker);
     tab = await Tab.open(office.link, PHONE);
@@ -85,7 +84,7 @@ play({
     await tab.press('gate-1', 'link');
     await tab.shows(/Only gate-1.*of a budget of 2 GiB/);
     await tab.press('Show all nodes', 'link');
-    await office.says('top --once store --node gate-1', /TODAY[^]*plc-\* \(4\)/);
+    await office.says('top --once store --node gate-1', /TODAY[^]*plc-\* \(2\)/);
   },
   async 'Why does it keep reconnecting?'() {
     await troubles.twins(second);
@@ -106,6 +105,7 @@ play({
     await office.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/state/);
   },
   async 'What does this rule do to real messages?'() {
+    await office.says('rules test lower.rhai --last 500', /\d{3} seen/);
     await tab.go('rules');
     await tab.press('overheat', 'link');
     await tab.page.getByLabel('Script', { exact: true }).fill(troubles.heat(''));

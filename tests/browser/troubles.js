@@ -5,16 +5,12 @@ const fs = require('node:fs');
 const net = require('node:net');
 const { Broker, demo, sleep } = require('./stage.js');
 
-const heat = (limit) => `rule("overheat", "plant/+/temp", |msg| {
-    if msg.json.celsius > ${limit} { enqueue("alarms", msg); }
-    ok
-});
-`;
+/** Returns the rule of the demo with another limit. */
+const heat = (limit) => fs.readFileSync('operate/demo/src/heat.rhai', 'utf8').replace('> 80', `> ${limit}`);
 
 const FILES = {
   acl: ['#', '$CONTROL/#', '$queue/#'].map((one) => `topic readwrite ${one}\n`).join('') + 'topic deny door/vault\n' +
     'topic read $log/#\n',
-  'heat.rhai': heat(80),
   'lower.rhai': heat(75),
 };
 const ACCESS = '[access]\nacl_file = "acl"\nrestrict_bridges = false\n';
@@ -41,8 +37,9 @@ async function suspects(broker) {
   // A few large frames fill the outbox while a busy machine pauses the broker, so they wait for the stall.
   const frame = () => '/9j/4AAQSkZJRgAB'.repeat(nvr.isStalled ? 1000 : 10);
   const workers = [];
+  const properties = { receiveMaximum: 2 };
   for (const at of [1, 2]) {
-    workers.push(await broker.subscriber(`pager-${at}`, '$share/pager/$queue/alarms', 1));
+    workers.push(await broker.subscriber(`pager-${at}`, '$share/pager/$queue/alarms', 1, { properties }));
     await broker.publisher(`cam-${at}`, `cam/${at}/frame`, 20 * at, frame);
   }
   await (await broker.client('lamp')).publishAsync('lamp/state', '{"on":true}', { qos: 1, retain: true });
