@@ -16,6 +16,7 @@ pub mod link_shares;
 pub mod log;
 pub mod membership;
 pub mod mesh;
+mod placement;
 pub mod plumtree;
 pub mod queue;
 pub mod replica;

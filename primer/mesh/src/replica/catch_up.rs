@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    View,
     message_ids::MessageIdSet,
     report::{Purpose, Report},
-    view::View,
 };
 use crate::{
     id::NodeId,

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::{
+    View,
     message_ids::{MessageId, MessageIdSet},
-    view::View,
 };
 use crate::limits::DONE_RUNS_MAX;
 

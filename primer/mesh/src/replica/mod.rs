@@ -29,7 +29,6 @@ mod stub;
 pub mod take_over;
 #[cfg(test)]
 mod tests;
-mod view;
 pub mod wills;
 pub mod wire;
 
@@ -46,8 +45,8 @@ pub use self::{
     report::{Purpose, Report},
     send_order::in_sending_order,
     stub::ReplicaStub,
-    view::{Candidate, View},
 };
+pub use crate::placement::{Candidate, View};
 use crate::{
     id::NodeId,
     limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},

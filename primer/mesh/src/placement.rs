@@ -99,7 +99,7 @@ impl View {
     }
 
     /// Returns a checksum of some nodes, their order and their terms.
-    pub(super) fn checksum(&self, nodes: &[NodeId]) -> u32 {
+    pub(crate) fn checksum(&self, nodes: &[NodeId]) -> u32 {
         let all = nodes.iter().filter_map(|node| self.get(*node)).flat_map(|one| [one.node.0, one.term]);
         (all.fold(1, |sum, number| mix(mix(sum) ^ number)) >> 32) as u32
     }
