@@ -22,6 +22,7 @@ USER 10001:10001
 WORKDIR /data
 VOLUME /data
 EXPOSE 1883 8883 18083
+HEALTHCHECK --interval=30s --start-period=60s CMD ["primer", "health"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["primer"]
 # Nothing outside the container can connect until `init` has written /data/primer.toml.

@@ -17,10 +17,6 @@ x-node: &node
     PRIMER_CLUSTER__SECRET: ${CLUSTER_SECRET:?set it in packaging/.env, see docs/guides/packages.md}
     PRIMER_CLUSTER__SEEDS: node1,node2,node3
     PRIMER_ACCESS__USERS: app:${MQTT_PASSWORD:?set it in packaging/.env, see docs/guides/packages.md}
-  healthcheck:
-    test: [CMD, primer, cluster, ready]
-    interval: 30s
-    start_period: 30s
 
 services:
   node1:

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use primer::{
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     frontend::CommandError,
 };
 use primer_broker::bridging::Repeat;
@@ -30,7 +30,7 @@ impl Call for AskBridges {
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(registry: &Arc<Registry>) {
     let weak = Arc::downgrade(registry);
-    Calls::serve(registry.node().backend().channels(), move |question: AskBridges| {
+    registry.node().backend().channels().serve_call(move |question: AskBridges| {
         let registry = weak.upgrade();
         async move {
             let registry = registry?;

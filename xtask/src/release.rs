@@ -46,6 +46,8 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
         let tag = format!("primer:{}", processor.debian);
         let mut image = Command::new(builder);
         image.args(["build", "--file", "packaging/Dockerfile", "--platform", processor.platform, "--tag", &tag]);
+        // The default format of Buildah and Podman has no HEALTHCHECK.
+        image.env("BUILDAH_FORMAT", "docker");
         build::run(image.arg(&folder).current_dir(workspace.root()))?;
     }
     Ok(())

@@ -38,6 +38,7 @@ use crate::{
             self, Listener, Origin,
             set::{self, Entrance, ListenerChange, ListenerError, hint},
         },
+        readiness,
         transport::TlsError,
     },
     housekeeper,
@@ -175,10 +176,12 @@ impl Broker {
             None => publish_last_wills(&hub, wills),
         }
         let front = Arc::new(Front::new(Arc::clone(&hub)));
+        hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&front))));
         set::open_first(&front, &hub.options.load().listeners)?;
         hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let watched = Arc::clone(&front);
         let tasks = vec![
+            primer::system::spawn(readiness::watch(Arc::clone(&front))),
             primer::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
             primer::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
             primer::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || watched.listeners.all())),
@@ -206,20 +209,49 @@ impl Broker {
         self.hub.plane.node.clone()
     }
 
-    /// Waits until another node says that an operator has removed this broker from the cluster. Returns a sentence for
-    /// the operator. The program should then stop the broker.
-    pub async fn removed(&self) -> String {
-        loop {
-            if let Some(cluster) = self.hub.plane.node.cluster() {
-                cluster.removed().await;
-                return format!(
-                    "this node was removed from its cluster. Start it with an empty data directory, or, to bring its \
-                     messages back, first run `primer cluster forget --undo {}` at another node",
-                    cluster.node()
-                );
-            }
-            sleep(Duration::from_secs(5)).await; // the broker may join later
+    /// Waits until this broker has left its cluster, by the command `leave`. The program should then stop the broker.
+    ///
+    /// # Errors
+    /// The broker was forgotten, has left before this start, or has failed to leave.
+    /// The error is a sentence for the operator.
+    pub async fn removed(&self) -> Result<(), String> {
+        tokio::select! {
+            biased;
+            () = self.hub.must_stop.notified() => {}
+            why = self.refused_by_cluster() => return Err(why),
         }
+        match self.hub.plane.node.cluster() {
+            Some(cluster) if !cluster.has_left() && cluster.peers().len() > 1 => Err(cluster::STILL_MEMBER.to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn refused_by_cluster(&self) -> String {
+        let cluster = loop {
+            match self.hub.plane.node.cluster() {
+                Some(cluster) => break cluster,
+                None => sleep(Duration::from_secs(5)).await, // the broker may join later
+            }
+        };
+        let has_left = async {
+            // The other nodes may have let this one in again. Their tables are applied just after the first contact.
+            cluster.ready().await;
+            sleep(Duration::from_millis(500)).await;
+            cluster.has_left()
+        };
+        tokio::select! {
+            biased;
+            true = has_left => {}
+            () = cluster.removed() => {}
+        }
+        if self.hub.is_stopping() {
+            return std::future::pending().await; // `leave` is under way
+        }
+        format!(
+            "this node was removed from its cluster. To bring it back with its messages, first run `primer cluster \
+             forget --undo {}` at another node. Or empty its data directory, start it, and run `primer cluster join`",
+            cluster.node()
+        )
     }
 
     /// Returns a handle for another frontend of the broker, such as HTTP.
@@ -346,8 +378,7 @@ impl Broker {
         self.hub.audit.save(&self.hub.plane.node).await;
         self.hub.plane.node.backend().flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
-            // Other nodes take over later what is not handed over in time.
-            let _ = leaving::drain(&self.hub, HAND_OVER).await;
+            leaving::before_stop(&self.hub, cluster, HAND_OVER).await;
             // A will that stays in its row is published once more.
             let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes

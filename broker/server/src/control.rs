@@ -77,9 +77,9 @@ pub(crate) fn take_in(
     let body = publication.payload.to_vec();
     let identity = identity.clone();
     let topic = publication.topic.to_owned();
-    let is_about_accounts = publication.topic == accounts::TOPIC;
-    if is_about_accounts {
-        answering.direct.set_awaits_accounts(true);
+    let may_end_connection = [accounts::TOPIC, crate::cluster::commands::TOPIC].contains(&publication.topic);
+    if may_end_connection {
+        answering.direct.set_awaits_answer(true);
     }
     primer::system::spawn(async move {
         let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
@@ -90,8 +90,8 @@ pub(crate) fn take_in(
         if answering.direct.has_room().await {
             answering.send(&answers);
         }
-        if is_about_accounts {
-            answering.direct.set_awaits_accounts(false);
+        if may_end_connection {
+            answering.direct.set_awaits_answer(false);
         }
         drop(permit);
     });

@@ -59,6 +59,9 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     /// Judges a login without a certificate, before the password file. Returns `None` for clients of other kinds.
     fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>>;
 
+    /// Returns true if any device is registered, or may register itself.
+    fn has_logins(&self) -> bool;
+
     /// Returns true if a text is the secret of a device. Such a login needs no throttle, because it is no guess.
     fn is_secret(&self, text: &[u8]) -> bool;
 

@@ -147,6 +147,10 @@ pub(crate) struct Hub {
     pub(crate) marker_writer: Arc<tokio::sync::Mutex<()>>,
     /// True while the node has never had the accounts of its cluster.
     pub(crate) lacks_accounts: AtomicBool,
+    /// True while the store of this node fails its devices, and another node is ready for them.
+    pub(crate) yields_clients: AtomicBool,
+    /// Signal of the command `leave` to the program.
+    pub(crate) must_stop: Notify,
     report: OnceLock<Report>,
     me: OnceLock<Weak<Self>>,
     access_changes: AtomicU64,
@@ -213,6 +217,8 @@ impl Hub {
             me: OnceLock::new(),
             marker_writer: Arc::default(),
             lacks_accounts: AtomicBool::new(false),
+            yields_clients: AtomicBool::new(false),
+            must_stop: Notify::new(),
             access_changes: AtomicU64::new(0),
             reloads: AtomicU16::new(0),
             stopping: AtomicBool::new(false),

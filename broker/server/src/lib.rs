@@ -55,16 +55,16 @@ pub mod schema;
 mod session;
 mod sys;
 
+pub use primer::{self, journal};
+
 pub use self::{
     broker::{Broker, StartError},
     front::{
         authentication::SCRAM_ITERATIONS,
         listener::set::{Entrance, ListenerChange, ListenerError},
-        transport,
+        readiness, transport,
     },
     options::{DataOptions, Options},
     reload::LimitsError,
     sys::{counters::Histogram, snapshot::Snapshot},
 };
-pub use primer;
-pub use primer::journal;

@@ -31,7 +31,7 @@ struct Pull {
 }
 
 /// Answer of a worker to one message of a pull, on its way to the node of the pull.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PullAnswer {
     pub(crate) token: String,
     /// Name of the worker.

@@ -243,6 +243,11 @@ impl Found {
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
         }
         let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
+        if stored_gone_at.is_none() && state.session_expiry_s != SESSION_NEVER_EXPIRES {
+            // Each further crash would otherwise begin the expiry anew.
+            durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
+            durable.submit(journal);
+        }
         let life_ms = u64::from(state.session_expiry_s) * 1000;
         state.ends_at_ms = match state.session_expiry_s {
             SESSION_NEVER_EXPIRES => u64::MAX,
@@ -301,13 +306,13 @@ impl Found {
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
         state.replicate(hub, note, done, |position| self.message_ids.get(&(queue, position)).copied());
         let Some(replica) = &mut state.replica else { return };
-        let message_ids_at =
-            |key| MessageIdSet::from(&Runs::decode(known.entries.get(key).unwrap_or_default()).unwrap_or_default());
-        replica.messages.restore_gaps(message_ids_at(schema::GAPS));
-        replica.messages.restore_spares(&message_ids_at(schema::SPARES));
+        let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
+        replica.messages.restore_gaps(MessageIdSet::from(&gaps));
+        replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.machine.set_last_packet_id(primer::system::random() as u16);
-        replica.ownership.handle_disconnect(hub.plane.clock.from_steady_ms(Some(gone_at)));
+        let absent_ms = hub.plane.clock.stamp().steady_ms.saturating_sub(gone_at);
+        replica.ownership.handle_disconnect(hub.plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
         replica.exchanges =
             ExchangeReplica::restore(replica.note.served_ms, hub.plane.clock.stored_steady_ms(), stored);

@@ -25,7 +25,7 @@
 //!   "R"              in a cluster: u64 epoch, u64 time of the claim of the last connection here, u64 first writer
 //!   "D" u64          in a cluster: messages of this writer that are done (`Runs` in `docs/protocol.md`)
 //!   "M"              in a cluster: missing messages that another node is known to hold (`Runs`)
-//!   "S"              in a cluster: first message of this node that is only a spare copy, like its later ones (`Runs`)
+//!   "S"              in a cluster: u64 position from which the messages are spare copies; all ones without any
 //!   "X"              in a cluster: exchanges of a connection at another node (`Exchanges` there)
 //!
 //! note of a message
@@ -85,7 +85,7 @@ pub const REPLICA: &[u8] = b"R";
 pub const EXCHANGES: &[u8] = b"X";
 /// Key of the missing messages that another node is known to hold.
 pub const GAPS: &[u8] = b"M";
-/// Key of the first spare copy.
+/// Key of the position of the first spare copy.
 pub const SPARES: &[u8] = b"S";
 /// First byte of the key of the done messages of a writer.
 pub const DONE: u8 = b'D';

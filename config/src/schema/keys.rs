@@ -464,7 +464,8 @@ const CLUSTER: &[Key] = &[
         "network",
         Choice(&["lan", "wan"]),
         Value("lan"),
-        "Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan.",
+        "Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan. \
+         A wan also sends far fewer heartbeats between zones.",
     )
     .flag("cluster-network", "KIND")
     .fixed(),

@@ -373,6 +373,7 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         addresses: texts("cluster.advertise"),
         seeds,
         is_witness: effective.boolean("cluster.witness") == Some(true),
+        is_wan: effective.text("cluster.network") == Some("wan"),
         has_five_voters: effective.number("cluster.voters") == Some(5),
         is_first: false, // the broker knows
         redundancy: Redundancy {
@@ -391,10 +392,7 @@ fn cluster(effective: &Effective) -> ClusterOptions {
     };
     let by_topic =
         |(name, short)| filters(effective, &format!("cluster.topics_{name}")).map(move |filter| (filter, short));
-    let usual_take_over = match effective.text("cluster.network") {
-        Some("wan") => WAN_TAKE_OVER,
-        _ => ClusterOptions::default().take_over_after,
-    };
+    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { ClusterOptions::default().take_over_after };
     ClusterOptions {
         take_over_after: effective.time("cluster.take_over_after").unwrap_or(usual_take_over),
         secret,

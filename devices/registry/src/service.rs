@@ -118,6 +118,10 @@ impl DeviceService for Service {
         self.registry.log_in(attempt)
     }
 
+    fn has_logins(&self) -> bool {
+        !self.registry.table.is_empty() || !self.claims.table.is_empty()
+    }
+
     fn is_secret(&self, text: &[u8]) -> bool {
         std::str::from_utf8(text).is_ok_and(looks_like_secret) && self.registry.owner(text).is_some()
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     frontend::{self, CommandError, stored},
 };
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,12 @@ impl Call for ClearState {
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);
-    Calls::serve(shared.node.backend().channels(), move |call: AskState| {
+    shared.node.backend().channels().serve_call(move |call: AskState| {
         let shared = weak.upgrade();
         async move { Some(read(&*shared?, &call)) }
     });
     let weak = Arc::downgrade(shared);
-    Calls::serve(shared.node.backend().channels(), move |call: ClearState| {
+    shared.node.backend().channels().serve_call(move |call: ClearState| {
         let shared = weak.upgrade();
         async move { Some(clear(&shared?, &call).await) }
     });

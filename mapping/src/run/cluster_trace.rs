@@ -5,10 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{
-    cluster::{Call, Calls},
-    frontend::CommandError,
-};
+use primer::{cluster::Call, frontend::CommandError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
@@ -33,7 +30,7 @@ impl Call for AskTrace {
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);
-    Calls::serve(shared.node.backend().channels(), move |AskTrace(wanted): AskTrace| {
+    shared.node.backend().channels().serve_call(move |AskTrace(wanted): AskTrace| {
         let shared = weak.upgrade();
         async move { shared?.tracers.watch(wanted, ROUND).await.ok() }
     });

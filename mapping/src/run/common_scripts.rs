@@ -42,7 +42,7 @@ impl CommonValues for CommonScripts {
             let switched = active.switch(&shared, vec![Candidate { name: name.clone(), request }]);
             match switched.failed.first() {
                 Some((_, why)) => tracing::error!("Cannot load the script {name} from another node:\n{why}"),
-                None => tracing::info!("Took over the script {name}, which another node has changed or removed"),
+                None => tracing::info!("Took over the script {name}, as the cluster has it now"),
             }
         });
         drop(compiling); // goes on by itself

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     frontend::CommandError,
 };
 use primer_core::address::queue_topic;
@@ -33,7 +33,7 @@ impl Call for AskRules {
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);
-    Calls::serve(shared.node.backend().channels(), move |_: AskRules| {
+    shared.node.backend().channels().serve_call(move |_: AskRules| {
         let shared = weak.upgrade();
         async move { Some(of_this_node(&*shared?)) }
     });

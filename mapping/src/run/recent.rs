@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Call, Calls};
+use primer::cluster::Call;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ impl Call for AskHistory {
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
     let weak = Arc::downgrade(shared);
-    Calls::serve(shared.node.backend().channels(), move |AskHistory { rule, last }: AskHistory| {
+    shared.node.backend().channels().serve_call(move |AskHistory { rule, last }: AskHistory| {
         let shared = weak.upgrade();
         async move { Some(newest_within(&of_this_node(&*shared?, &rule, last), REPLY_BYTES_MAX)) }
     });

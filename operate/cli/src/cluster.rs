@@ -4,9 +4,12 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Args, Subcommand};
-use primer_broker::cluster::{
-    Secret,
-    commands::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
+use primer_broker::{
+    cluster::{
+        Secret,
+        commands::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
+    },
+    readiness::CheckHealth,
 };
 use serde_json::json;
 
@@ -31,7 +34,7 @@ pub(crate) enum Cluster {
     Join(Join),
     /// Give all nodes a new secret, without a stop.
     Rotate(Only),
-    /// Let the running broker leave its cluster. The other nodes forget it.
+    /// Drain the broker, let the other nodes forget it, and stop it.
     Leave(Only),
     /// Remove a lost node for good. The node is refused if it is switched on again.
     Forget(Destructive<Forget>),
@@ -39,8 +42,7 @@ pub(crate) enum Cluster {
     Zones(Only),
     /// Check that a node may be stopped now: other nodes have its sessions and queues. Exits with 1 otherwise.
     Ready(Ready),
-    /// Hand the sessions and queues of the broker to the other nodes, and refuse persistent sessions until the next
-    /// start.
+    /// Hand the clients and the data of the broker to the other nodes, and refuse clients until the next start.
     Drain(Only),
     /// End a `drain` without a restart.
     Resume(Only),
@@ -148,7 +150,7 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<ExitCode> {
             )
         }),
         Cluster::Resume(Only { target }) => {
-            show(&target, &commands::Resume {}, |_| "the broker takes sessions again\n".to_owned())
+            show(&target, &commands::Resume {}, |_| "the broker takes clients\n".to_owned())
         }
         Cluster::Heals(NodeScope { node, target }) => show(&target, &commands::ListHeals { node }, heals),
         Cluster::Promote(Promote { accept_loss, target }) => {
@@ -163,10 +165,12 @@ fn carry_out(cluster: Cluster) -> anyhow::Result<ExitCode> {
             })
         }
         Cluster::Rotate(Only { target }) => show(&target, &commands::Rotate {}, rotated),
-        Cluster::Leave(Only { target }) => show(&target, &commands::Leave {}, |left| {
-            let advice = "; remove the secret from its configuration, or it joins again at the next start";
-            format!("the broker has left the cluster{}\n", if left.is_configured { advice } else { "" })
-        }),
+        Cluster::Leave(Only { target }) => {
+            if !target.json {
+                eprintln!("Draining for up to a minute. Ctrl-C does not stop that, but `primer cluster resume` does");
+            }
+            show(&target, &commands::Leave {}, left)
+        }
         Cluster::Forget(Destructive { options: Forget { node, undo: true, target, .. }, .. }) => {
             show(&target, &commands::Readmit { node }, |_| "the node may be started again\n".to_owned())
         }
@@ -186,6 +190,25 @@ fn created(Invited { join, is_kept }: &Invited) -> String {
         the same --join next time.\n";
     let kept = if *is_kept { "" } else { UNKEPT };
     format!("Set up each other box with this line. Whoever has it can join:\n\n  primer init --join {join}\n{kept}")
+}
+
+fn left(commands::Left { id, was_alone }: &commands::Left) -> String {
+    if *was_alone {
+        return "the cluster has ended, and the broker stops: it starts again alone, with all its data\n".to_owned();
+    }
+    format!(
+        "the other nodes have all sessions, queues and logs. They have forgotten this node, and it stops\n\
+         to bring the box back, run this at another node:\n  \
+         primer cluster forget --undo {id}\n"
+    )
+}
+
+/// Runs `primer health`.
+pub(crate) fn health(Only { target }: &Only) -> anyhow::Result<ExitCode> {
+    let health = control::call(target, &CheckHealth {})?;
+    control::print(target, &health, |health| if health.faults.is_empty() { "ready\n" } else { "" }.to_owned())?;
+    anyhow::ensure!(health.faults.is_empty(), "not ready: {}", plain(&health.faults.join("; ")));
+    Ok(ExitCode::SUCCESS)
 }
 
 fn rotated(Rotated { invited, absent }: &Rotated) -> String {
@@ -252,6 +275,7 @@ fn state(node: &Member) -> String {
         ("witness", node.is_witness),
         ("program", node.is_program),
         ("draining", node.is_draining),
+        ("rebalancing", node.is_rebalancing),
         ("full", node.is_full),
         ("unwritable", node.is_unwritable),
         ("unsteady", node.is_unsteady),

@@ -115,6 +115,8 @@ enum Command {
     /// Create, join and look at the cluster of a running broker.
     #[command(subcommand)]
     Cluster(Box<cluster::Cluster>),
+    /// Check that a running broker serves devices, as `/readyz` does. Exits with 1 otherwise.
+    Health(Box<cluster::Only>),
     /// Check and test mapping rules, and manage the rules of a running broker.
     #[command(subcommand)]
     #[cfg(feature = "rules")]
@@ -186,6 +188,7 @@ pub fn run() -> ExitCode {
         Command::Queue(what) => queue::run(*what),
         Command::Bridge(what) => control::unless_unread(bridge::run(*what)),
         Command::Device(what) => control::unless_unread(device::run(*what).map(|()| ExitCode::SUCCESS)),
+        Command::Health(what) => control::unless_unread(cluster::health(&what)),
         Command::Cluster(what) => cluster::run(*what),
         #[cfg(feature = "rules")]
         Command::Rules(what) => rules::run(*what),

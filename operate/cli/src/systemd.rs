@@ -96,13 +96,27 @@ pub(crate) fn tell_stopping(at_most: Duration) {
     tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
-/// Feeds the watchdog, if one is set, for as long as `/livez` would answer 200.
+/// Shows the readiness as the status of the service, and feeds the watchdog, if one is set.
+///
+/// The watchdog starves while the timers or the disk hang. A restart cures no other fault, and would end a drain.
 pub(crate) async fn feed_watchdog(console: Console) {
-    let Some(limit) = sd_notify::watchdog_enabled() else { return };
-    let mut turns = tokio::time::interval((limit / 3).max(Duration::from_millis(10)));
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return;
+    }
+    let watchdog = sd_notify::watchdog_enabled();
+    let limit = watchdog.unwrap_or(Duration::MAX);
+    let mut turns = tokio::time::interval((limit / 3).clamp(Duration::from_millis(10), Duration::from_secs(2)));
+    let mut shown = None;
     loop {
         turns.tick().await;
-        if console.is_live() {
+        let fault = console.readiness().into_iter().find_map(|(_, fault)| fault);
+        if fault != shown {
+            let status = fault.as_ref().map_or_else(|| "Ready".to_owned(), |why| format!("Not ready: {why}"));
+            tell(&[NotifyState::Status(&status)]);
+            shown = fault;
+        }
+        let is_disk_hung = console.node().backend().journal().is_some_and(|journal| journal.is_hung());
+        if watchdog.is_some() && console.is_live() && !is_disk_hung {
             tell(&[NotifyState::Watchdog]);
         }
     }

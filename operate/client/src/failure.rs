@@ -102,7 +102,7 @@ pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure
         (true, 0x84) => "It speaks no MQTT 5.0: try -V 311",
         (false, 2) | (true, 0x85) => "Name another client identifier: -i ID",
         (false, 4 | 5) | (true, 0x86 | 0x87) => who,
-        (false, 3) | (true, 0x88 | 0x89) => "Try again later",
+        (false, 3) | (true, 0x88 | 0x89) => "Try again later, or try another node. `primer health` says why",
         _ => "",
     };
     let mut says = format!("{} refused: {name}", options.server.place());

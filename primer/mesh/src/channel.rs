@@ -1,8 +1,8 @@
-//! Typed channels for the requests of one node to another, and for their answers.
+//! Typed channels for the requests of one node to another.
 //!
 //! A request travels as a message without an audience, with the name of its channel as the topic. It therefore arrives
-//! once, and in order with the messages of its sender. The answer is the one byte that answers each message. A node
-//! that does not know a channel answers without a code, so that a new version can add channels.
+//! once, and in order with the messages of its sender, and the receiver confirms it like a message. Whatever needs a
+//! result is a [`CallRequest`].
 
 use std::marker::PhantomData;
 
@@ -14,10 +14,7 @@ use crate::{
     forwards::Parcel,
     id::Stamp,
     log::query::Frame,
-    queue::{
-        query::{Begun, Query, Reply},
-        wire::Packet,
-    },
+    queue::wire::Packet,
     replica::{claim::Connected, wire::Notice},
     routes::Audience,
 };
@@ -27,34 +24,11 @@ pub trait Request: Sized + 'static {
     /// Name of the channel, which begins with `$cluster/`. All versions must use the same name.
     const CHANNEL: &'static str;
 
-    /// Answer of the receiver.
-    type Answer: Answer;
-
     /// Returns the bytes of the request.
     fn to_bytes(&self) -> Vec<u8>;
 
     /// Decodes a request. Returns `None` if the bytes are damaged.
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
-}
-
-/// Answer to a [`Request`].
-pub trait Answer: Sized {
-    /// Returns the code of the answer, which is neither 0 nor 0x10.
-    fn to_code(&self) -> Option<u8>;
-
-    /// Decodes an answer. `code` is `None` from a node that does not know the channel.
-    fn from_code(code: Option<u8>) -> Option<Self>;
-}
-
-/// The receiver has carried out the request.
-impl Answer for () {
-    fn to_code(&self) -> Option<u8> {
-        None
-    }
-
-    fn from_code(_: Option<u8>) -> Option<Self> {
-        Some(())
-    }
 }
 
 /// Request that is ready to be sent, also more than once.
@@ -70,15 +44,7 @@ impl<R: Request> Encoded<R> {
     /// Takes the bytes of a request.
     #[must_use]
     pub fn of_bytes(payload: &[u8]) -> Self {
-        Self::on_channel(R::CHANNEL, payload)
-    }
-}
-
-impl<R> Encoded<R> {
-    /// Takes the bytes of a request whose type is used on several channels.
-    #[must_use]
-    pub fn on_channel(channel: &str, payload: &[u8]) -> Self {
-        Self(Message::new(&Parts { topic: channel, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
+        Self(Message::new(&Parts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
     }
 
     /// Returns the length of the request.
@@ -102,7 +68,6 @@ pub fn own_parcel(message: &Message) -> Parcel<Forwarded> {
 
 impl Request for Connected {
     const CHANNEL: &'static str = "$cluster/connected";
-    type Answer = ();
 
     fn to_bytes(&self) -> Vec<u8> {
         let len = u8::try_from(self.address.len()).unwrap_or(0);
@@ -122,7 +87,6 @@ impl Request for Connected {
 /// The answer comes once the notice is carried out.
 impl Request for Notice {
     const CHANNEL: &'static str = "$cluster/sessions";
-    type Answer = ();
 
     fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
@@ -136,7 +100,6 @@ impl Request for Notice {
 /// The answer comes once the queues have the packet, and opens the sender's congestion window.
 impl Request for Packet {
     const CHANNEL: &'static str = "$cluster/queues";
-    type Answer = ();
 
     fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
@@ -148,10 +111,9 @@ impl Request for Packet {
     }
 }
 
-/// Frames may be lost, so the answer says nothing. A query gets its answer in a frame of its own.
+/// Frames may be lost, so the answer says nothing.
 impl Request for Frame {
     const CHANNEL: &'static str = "$cluster/logs";
-    type Answer = ();
 
     fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
@@ -162,32 +124,51 @@ impl Request for Frame {
     }
 }
 
-impl Request for Query {
-    const CHANNEL: &'static str = "$cluster/queues/query";
-    type Answer = Begun;
+/// Request that gets a [`CallReply`]. The receiver confirms it at once, so that a slow reply holds up nothing else.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CallRequest {
+    /// Node that calls.
+    #[prost(fixed64, tag = "1")]
+    pub from: u64,
+    /// Term of the process that is called. Links repeat old requests to the next process of a node, which ignores them.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Random number, which the reply repeats.
+    #[prost(fixed64, tag = "3")]
+    pub number: u64,
+    /// Name of the handler.
+    #[prost(string, tag = "4")]
+    pub name: String,
+    /// Argument, in the encoding of the handler.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub body: Bytes,
+}
+
+/// Reply to a [`CallRequest`]. It takes its turn among the messages, while confirmations overtake them.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct CallReply {
+    /// Number of the call.
+    #[prost(fixed64, tag = "1")]
+    pub number: u64,
+    /// Result; missing if the node has no such handler, or cannot reply.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub body: Option<Bytes>,
+}
+
+impl Request for CallRequest {
+    const CHANNEL: &'static str = "$cluster/call";
 
     fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
 
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok().filter(|query| query.operation.is_some())
+        Self::decode(bytes).ok()
     }
 }
 
-impl Answer for Begun {
-    fn to_code(&self) -> Option<u8> {
-        Some(1)
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        code.map(|_| Self)
-    }
-}
-
-impl Request for Reply {
-    const CHANNEL: &'static str = "$cluster/queues/reply";
-    type Answer = ();
+impl Request for CallReply {
+    const CHANNEL: &'static str = "$cluster/reply";
 
     fn to_bytes(&self) -> Vec<u8> {
         self.encode_to_vec()

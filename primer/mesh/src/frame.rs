@@ -33,6 +33,10 @@ pub enum Frame<V, C> {
     /// All further frames of the sender come on this path. Frames on other paths are ignored until a switch with a
     /// higher number.
     Switch(u64),
+    /// Last frame on the path that the switch with this number has replaced.
+    Flush(u64),
+    /// Answer to a flush: all frames before it have arrived.
+    Flushed(u64),
     /// Only frame to a node that an operator has removed from the cluster. Concerns the driver alone.
     Removed,
     /// Sign of life.
@@ -46,6 +50,8 @@ pub enum Frame<V, C> {
         times: Times,
         /// True if messages for the receiver wait for seconds at the sender.
         is_slow: bool,
+        /// True for the reply to a heartbeat in a WAN, which gets no reply itself.
+        is_reply: bool,
     },
     /// Frame for a node that its sender does not reach directly.
     Relay {
@@ -112,11 +118,20 @@ impl<V, C> Frame<V, C> {
         matches!(self, Self::Live(..) | Self::Multicast(_))
     }
 
-    /// Returns true for any message, also a relayed one.
+    /// Returns true for a frame after which the sender's messages may come on another connection. The driver lets the
+    /// host finish all earlier messages before it handles such a frame, and reads no other connection meanwhile.
+    pub fn changes_path(&self) -> bool {
+        match self {
+            Self::Relay { frame, .. } => frame.changes_path(),
+            _ => matches!(self, Self::Switch(_) | Self::Flush(_)),
+        }
+    }
+
+    /// Returns true for any message, also a relayed one, and for the flush that has to stay behind it.
     pub(crate) fn is_message(&self) -> bool {
         match self {
             Self::Relay { frame, .. } => frame.is_message(),
-            _ => self.is_live() || matches!(self, Self::Forward(_)),
+            _ => self.is_live() || matches!(self, Self::Forward(_) | Self::Flush(_)),
         }
     }
 

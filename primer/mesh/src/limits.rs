@@ -58,12 +58,42 @@ pub const PARCEL_BYTES: usize = 200;
 /// Interval of heartbeats and of all periodic work, in milliseconds.
 pub const MESH_TICK_MS: u64 = 200;
 
-/// Silence after which a node is dialled again, in milliseconds: two missing heartbeats. A path that stalls leaves an
-/// old TCP connection silent for longer than a new one, because TCP doubles its retransmission timeout (RFC 6298, 5.5).
+/// Silence after which a process may have ended, in milliseconds: two missing heartbeats.
 pub const SILENT_MS: u64 = 400;
 
-/// Silence after which no client waits for a node any more, in milliseconds.
+/// Silence after which no client waits for a node any more, in milliseconds. The node is then dialled again: a path
+/// that stalls leaves an old TCP connection silent for longer than a new one (RFC 6298, 5.5).
 pub const QUIET_MS: u64 = 800;
+
+/// Number of ticks for which the messages at QoS 0 on a replaced path have time to arrive.
+pub const FLUSH_TICKS: u64 = QUIET_MS / MESH_TICK_MS;
+
+/// Maximum number of later messages that wait meanwhile. With more, the replaced path is given up.
+pub const FLUSH_MESSAGES_MAX: usize = 4_096;
+
+/// Number of a peer's switches for which their paths are remembered.
+pub const SWITCHES_KEPT_MAX: usize = 8;
+
+/// Interval of the probes between two idle zones of a WAN, in milliseconds. All pairs of their nodes share it.
+pub const PROBE_MS: u64 = 2_000;
+
+/// Longest interval of the probes between two nodes, in milliseconds. Mobile networks drop idle connections.
+pub const PROBE_MS_MAX: u64 = 60_000;
+
+/// Time for the reply to a probe before the silence begins to count, in milliseconds. A modem has to wake up first.
+pub const PROBE_PATIENCE_MS: u64 = 1_000;
+
+/// Replaces [`EXCHANGE_MS`] for the comparisons in a WAN, in milliseconds.
+pub const WAN_EXCHANGE_MS: u64 = 300_000;
+
+/// Absence of a node after which its large backlogs are copied to other nodes, in milliseconds. A reboot takes less.
+pub const GRACE_PERIOD_MS: u64 = 60_000;
+
+/// Size from which the backlog of a queue is large, in bytes: 1 MiB.
+pub const LARGE_BACKLOG_BYTES: u64 = 1 << 20;
+
+/// The same for a session or a log, in messages. The node that fetches them does not know their size.
+pub const LARGE_BACKLOG_MESSAGES: u64 = 500;
 
 /// Silence after which a node is lost, in milliseconds. A stall of 2 seconds is common on mobile networks.
 pub const LOST_MS: u64 = 3_000;
@@ -257,7 +287,8 @@ pub const CONGESTION_DELAY_MS: u64 = 80;
 /// Time without traffic after which a congestion window starts small again, in milliseconds (RFC 5681, 4.1).
 pub const CONGESTION_IDLE_MS: u64 = 900;
 
-/// Replaces [`SILENT_MS`] for a congested link, in milliseconds. A new connection would begin large messages again.
+/// Silence after which a congested link is dialled again, in milliseconds. A new connection would begin large messages
+/// again.
 pub const CONGESTED_SILENT_MS: u64 = 2_000;
 
 /// Pause after repeated refusals, in milliseconds. A node may be without room for days.

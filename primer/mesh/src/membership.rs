@@ -13,8 +13,8 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use crate::{
     id::NodeId,
     limits::{
-        ASLEEP_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS, SLOW_MS, WAKING_MS,
-        WAKING_MS_MAX,
+        ASLEEP_MS, GRACE_PERIOD_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS,
+        SLOW_MS, WAKING_MS, WAKING_MS_MAX,
     },
     log::member::LogMember,
     replica::{Candidate, View},
@@ -29,8 +29,6 @@ pub struct Observation {
     pub members: Vec<ObservedMember>,
     /// True while rows or messages from before a new connection are on their way.
     pub has_backlog: bool,
-    /// True once the local node has told the others that it leaves.
-    pub is_leaving: bool,
 }
 
 /// Member in an [`Observation`].
@@ -48,8 +46,6 @@ pub struct ObservedMember {
     pub is_witness: bool,
     /// False while only the identifier of the node is known, and not its zone or its role.
     pub has_introduced_itself: bool,
-    /// True if sessions at the node may belong to users.
-    pub has_users: bool,
     /// Part of the node in logs; `None` until its incarnation is durable.
     pub logs: Option<LogMember>,
 }
@@ -76,7 +72,6 @@ pub struct Membership {
     lacks_news: bool,
     /// Number of members that do not answer, and have not handed their queues over.
     absent_dispatchers: usize,
-    is_leaving: bool,
     has_ended: bool,
     /// Last tick; `None` before the first.
     tick_ms: Option<u64>,
@@ -137,7 +132,6 @@ impl Membership {
         if *self.members != **members {
             self.members = members.as_slice().into();
         }
-        self.is_leaving = observation.is_leaving;
         self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
         self.lacks_news = *has_backlog || self.lacks_brokers();
         let may_dispatch = |member: &&ObservedMember| !member.is_witness && !member.candidate.is_draining;
@@ -149,15 +143,27 @@ impl Membership {
 
         let silent = members.iter().filter(|member| !member.is_steady && !member.candidate.is_program);
         let silent = silent.map(|member| member.candidate.node);
-        let awaited = silent.filter(|node| self.is_awaited(now_ms, *node)).collect();
-        let sessions = select(&self.sessions, members, awaited, self.sessions.copies, |member| {
-            member.candidate.node == own || member.is_steady && !member.candidate.is_program
-        });
+        let awaited = silent.filter(|node| self.has_answered_within(now_ms, *node, SILENT_BACKLOG_MS)).collect();
+        let present = |counts: &dyn Fn(&ObservedMember) -> bool| {
+            candidates(members, |member| member.candidate.node == own || member.is_steady && counts(member))
+        };
+        let absent = |counts: &dyn Fn(&ObservedMember) -> bool| {
+            candidates(members, |member| self.is_in_grace_period(now_ms, member) && counts(member))
+        };
+        let is_broker = |member: &ObservedMember| !member.candidate.is_program;
         let stores_queues =
-            |member: &ObservedMember| member.is_steady && member.has_introduced_itself && !member.is_witness;
-        let queues = select(&self.queues, members, Vec::new(), 1, |member| {
-            member.candidate.node == own || stores_queues(local) && stores_queues(member)
-        });
+            |member: &ObservedMember| !local.is_witness && !member.is_witness && member.has_introduced_itself;
+        let copies = self.sessions.copies;
+        let sessions = View { own, nodes: present(&is_broker), absent: absent(&is_broker), awaited, copies };
+        let queues = View {
+            own,
+            nodes: present(&stores_queues),
+            absent: absent(&stores_queues),
+            awaited: Vec::new(),
+            copies: 1,
+        };
+        let sessions = Some(sessions).filter(|view| *view != *self.sessions);
+        let queues = Some(queues).filter(|view| *view != *self.queues);
         let has_changed = sessions.is_some() || queues.is_some();
         if let Some(view) = queues {
             self.queues = Arc::new(view);
@@ -171,7 +177,7 @@ impl Membership {
         has_changed
     }
 
-    /// Records that the node has stopped or has left. The lack of further ticks is no pause.
+    /// Records that the node has stopped. The lack of further ticks is no pause.
     pub const fn end(&mut self) {
         self.has_ended = true;
     }
@@ -245,12 +251,6 @@ impl Membership {
         reaches_chosen(all.collect()) && reaches_chosen(in_place.collect())
     }
 
-    /// Returns true in the last moments of a node in its cluster. The node is then alone in its view of the queues.
-    #[must_use]
-    pub const fn is_leaving(&self) -> bool {
-        self.is_leaving
-    }
-
     /// Returns the time since which an absent node is silent. Silence counts only while the local node was running.
     #[must_use]
     pub fn silent_since_ms(&self, now_ms: u64, node: NodeId) -> u64 {
@@ -312,10 +312,16 @@ impl Membership {
         self.is_healing(now_ms) && self.partition.contains(&cluster_ms)
     }
 
-    /// Returns true while sessions wait for the backlog of a silent node: from the tick in which it leaves the view,
-    /// for [`SILENT_BACKLOG_MS`].
-    fn is_awaited(&self, now_ms: u64, node: NodeId) -> bool {
-        self.sessions.get(node).is_some() || now_ms < self.silent_since_ms(now_ms, node) + SILENT_BACKLOG_MS
+    /// Returns true from the tick in which a broker leaves the view, for `period_ms`.
+    fn has_answered_within(&self, now_ms: u64, node: NodeId, period_ms: u64) -> bool {
+        self.sessions.get(node).is_some() || now_ms < self.silent_since_ms(now_ms, node) + period_ms
+    }
+
+    /// Returns true for a silent broker that is expected back. A program may have ended for good.
+    fn is_in_grace_period(&self, now_ms: u64, member: &ObservedMember) -> bool {
+        !member.is_steady
+            && member.has_clients()
+            && self.has_answered_within(now_ms, member.candidate.node, GRACE_PERIOD_MS)
     }
 
     /// Counts the time since the last tick, because any task may be the first to run after a pause.
@@ -362,15 +368,6 @@ impl Membership {
     }
 }
 
-/// Returns the view of the members that count; `None` if it equals `present`.
-fn select(
-    present: &View,
-    members: &[ObservedMember],
-    awaited: Vec<NodeId>,
-    copies: usize,
-    counts: impl Fn(&ObservedMember) -> bool,
-) -> Option<View> {
-    let nodes = || members.iter().filter(|member| counts(member)).map(|member| &member.candidate);
-    let is_equal = nodes().eq(&present.nodes) && awaited == present.awaited && copies == present.copies;
-    (!is_equal).then(|| View { own: present.own, nodes: nodes().cloned().collect(), awaited, copies })
+fn candidates(members: &[ObservedMember], counts: impl Fn(&ObservedMember) -> bool) -> Vec<Candidate> {
+    members.iter().filter(|member| counts(member)).map(|member| member.candidate.clone()).collect()
 }

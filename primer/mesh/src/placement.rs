@@ -1,4 +1,9 @@
-//! Choice of the nodes that hold the messages of a session or a queue.
+//! Choice of the nodes that hold a session, a queue or a log (docs/decisions/0088).
+//!
+//! The choice depends only on the name and on the nodes, so data returns to the same places after each change. New
+//! messages follow a change at once. A large backlog waits for a node that is [briefly away](View::backlog_holders).
+
+use std::collections::BTreeSet;
 
 use crate::id::NodeId;
 
@@ -9,12 +14,14 @@ pub struct Candidate {
     pub node: NodeId,
     /// Term of the node, which rises with each start.
     pub term: u64,
-    /// Time since which the node has answered without a break. After a break, the node may have missed a message.
+    /// Time since which the node has answered without a break. A break may have cost a message, and so makes a new view.
     pub steady_since_ms: u64,
     /// Site of the node.
     pub zone: String,
     /// True if the node is about to stop, and takes no new copies.
     pub is_draining: bool,
+    /// True if the node drains only because its process stops, and is expected back with its disk.
+    pub is_restarting: bool,
     /// True if the disk of the node is nearly full, or has failed. Other nodes are preferred.
     pub is_full: bool,
     /// True if the disk of the node takes no writes. Another holder then decides about new messages.
@@ -33,6 +40,8 @@ pub struct View {
     pub own: NodeId,
     /// Reachable nodes, `own` included.
     pub nodes: Vec<Candidate>,
+    /// Nodes that have been silent for less than [`GRACE_PERIOD_MS`](crate::limits::GRACE_PERIOD_MS).
+    pub absent: Vec<Candidate>,
     /// Silent nodes whose older messages are still waited for.
     pub awaited: Vec<NodeId>,
     /// Number of copies that each message should have, at least 1. A queue can ask for more.
@@ -85,6 +94,34 @@ impl View {
             chosen.push(next);
         }
         chosen.into_iter().map(|one| one.node).collect()
+    }
+
+    /// Returns the nodes to which a large backlog may be copied: those that would be chosen if the absent and the
+    /// restarting nodes were back. If none of them is here to keep the backlog, the present choice counts.
+    pub(crate) fn backlog_holders(&self, name: &str, leader: Option<NodeId>, copies: usize) -> Vec<NodeId> {
+        let choice_in = |view: &Self| view.choose(name, leader.and_then(|leader| view.get(leader)), copies);
+        let expects_return = !self.absent.is_empty() || self.nodes.iter().any(|one| one.is_restarting);
+        // A drain waits for the copies, so they cannot wait for anything else.
+        let is_drain_waiting = self.nodes.iter().any(|one| one.is_draining && !one.is_restarting);
+        if !expects_return || is_drain_waiting {
+            return choice_in(self);
+        }
+        let returned =
+            |one: &Candidate| Candidate { is_draining: one.is_draining && !one.is_restarting, ..one.clone() };
+        let nodes = self.nodes.iter().chain(&self.absent).map(returned).collect();
+        let usual = choice_in(&Self { nodes, ..Self::default() });
+        let stays = |node: &NodeId| self.get(*node).is_some_and(|one| !one.is_draining && !one.is_unwritable);
+        if usual.iter().any(stays) { usual } else { choice_in(self) }
+    }
+
+    /// Returns true if a zone is passed over because all its nodes are full, so that two copies share another zone.
+    #[must_use]
+    pub fn passes_over_zone(&self) -> bool {
+        let staying = || self.nodes.iter().filter(|one| !one.is_draining);
+        let zones: BTreeSet<&str> = staying().map(|one| &*one.zone).collect();
+        let chosen = self.choose("", None, self.copies);
+        let used: BTreeSet<&str> = staying().filter(|one| chosen.contains(&one.node)).map(|one| &*one.zone).collect();
+        used.len() < zones.len().min(self.copies)
     }
 
     /// Returns the holder that accepts or refuses a new message: the first one that can store the message.
@@ -142,7 +179,7 @@ mod tests {
             zone: (*zone).to_owned(),
             ..Candidate::default()
         };
-        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), awaited: Vec::new(), copies: 2 }
+        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), copies: 2, ..View::default() }
     }
 
     fn times_follower(view: &View, node: u64) -> usize {
@@ -157,6 +194,25 @@ mod tests {
     #[test]
     fn a_follower_in_another_zone_comes_first() {
         assert_eq!(times_follower(&view(&["hall", "hall", "yard", "hall"]), 3), 900);
+    }
+
+    #[test]
+    fn a_backlog_waits_for_an_absent_node_unless_another_one_drains() {
+        let mut view = view(&[""; 4]);
+        let usual = view.choose("jobs", None, 2);
+        view.absent = view.nodes.extract_if(.., |one| one.node == usual[0]).collect();
+        assert_eq!(view.backlog_holders("jobs", None, 2), usual);
+        let bystander = view.nodes.iter_mut().rfind(|one| !usual.contains(&one.node)).unwrap();
+        bystander.is_draining = true;
+        assert_eq!(view.backlog_holders("jobs", None, 2), view.choose("jobs", None, 2));
+    }
+
+    #[test]
+    fn a_zone_without_room_is_reported() {
+        let mut view = view(&["hall", "hall", "yard"]);
+        assert!(!view.passes_over_zone());
+        view.nodes[2].is_full = true;
+        assert!(view.passes_over_zone());
     }
 
     #[test]

@@ -18,7 +18,7 @@ impl<C> Default for StallDetector<C> {
 
 impl<C: PartialEq> StallDetector<C> {
     /// Returns true if `oldest` has been unfinished for [`DISK_STALL_MS`] beyond `delay_ms`, the time for which the
-    /// store may hold a commit back on purpose. The host calls this at least every [`MESH_TICK_MS`].
+    /// store may hold a commit back on purpose. The host calls this at least every second [`MESH_TICK_MS`].
     pub fn look(&mut self, now_ms: u64, oldest: Option<C>, delay_ms: u64) -> bool {
         // A longer pause is one of the whole process, and not the fault of the disk.
         let passed_ms = now_ms.saturating_sub(self.looked_ms).min(2 * MESH_TICK_MS);

@@ -162,9 +162,9 @@ impl Clock {
         matches!(self.wall_time(), WallTime::Agreed(_))
     }
 
-    /// Records the time of day in the cluster; `None` when the node leaves.
-    pub(crate) fn set_wall_time(&self, time: Option<WallTime>) {
-        *self.shared.wall_time.lock() = time.map(|time| (time, self.now_ms()));
+    /// Records the time of day in the cluster.
+    pub(crate) fn set_wall_time(&self, time: WallTime) {
+        *self.shared.wall_time.lock() = Some((time, self.now_ms()));
     }
 
     /// Moves the cluster time forward, so that it was `start_ms` at the start of the node.
@@ -438,7 +438,7 @@ mod tests {
         let clock = Clock::start();
         let true_ms = wall_ms() - 2 * HOUR_MS;
         clock.go_on_from(stamp(1000, true_ms));
-        clock.set_wall_time(Some(WallTime::Agreed(true_ms)));
+        clock.set_wall_time(WallTime::Agreed(true_ms));
         assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
     }
 
@@ -447,7 +447,7 @@ mod tests {
     fn a_clock_that_stays_late_has_missed_no_time() {
         let clock = Clock::start();
         clock.go_on_from(stamp(1000, wall_ms()));
-        clock.set_wall_time(Some(WallTime::Agreed(wall_ms() + HOUR_MS)));
+        clock.set_wall_time(WallTime::Agreed(wall_ms() + HOUR_MS));
         assert_eq!(clock.newly_missed_ms(&mut 0), None);
     }
 

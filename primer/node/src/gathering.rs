@@ -1,9 +1,10 @@
 //! One call to all brokers of a cluster, for an answer about the whole cluster (docs/decisions/0079).
 
-use tokio::task::JoinHandle;
+use primer_mesh::log::wire::Bytes;
+use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{
-    cluster::{Call, Cluster, Replies, calls::EncodedCall},
+    cluster::{Call, Cluster, Peer, Replies},
     commands::CommandError,
     limits::CALL_PATIENCE,
     node::Backend,
@@ -13,7 +14,8 @@ use crate::{
 impl Backend<'_> {
     /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
     pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
-        let tasks = self.begin_calls(&EncodedCall::new(call), &is_wanted);
+        let json = Bytes::from(serde_json::to_vec(call).unwrap_or_default());
+        let tasks = self.begin_calls(C::CHANNEL, &json, &is_wanted);
         let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
         for (name, task) in tasks {
             let json = task.await.ok().flatten();
@@ -38,16 +40,16 @@ impl Backend<'_> {
     /// Starts a task for each wanted broker. Returns the names, each with the task that gives the JSON of the reply.
     fn begin_calls(
         self,
-        call: &EncodedCall,
+        call: &'static str,
+        json: &Bytes,
         is_wanted: &dyn Fn(&str) -> bool,
-    ) -> Vec<(String, JoinHandle<Option<Vec<u8>>>)> {
+    ) -> Vec<(String, JoinHandle<Option<Bytes>>)> {
         let mut tasks = Vec::new();
         let Some(cluster) = self.node.cluster().filter(|cluster| !cluster.has_ended()) else { return tasks };
         for peer in cluster.brokers() {
             let name = peer.member.name.clone();
             if peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&name) {
-                let calls = self.node.inner.node_calls.clone();
-                let task = crate::system::spawn(calls.call(cluster.clone(), peer, call.clone(), CALL_PATIENCE));
+                let task = crate::system::spawn(call_briefly(cluster.clone(), peer, call, json.clone()));
                 tasks.push((name, task));
             }
         }
@@ -107,4 +109,12 @@ fn no_reply(node: &str, missing: &[String]) -> CommandError {
         true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
         false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
     }
+}
+
+async fn call_briefly(cluster: Cluster, peer: Peer, name: &str, json: Bytes) -> Option<Bytes> {
+    // On a link that is too thin, the replies would hold up the messages of devices.
+    if peer.link.is_some_and(|link| link.is_slow) {
+        return None;
+    }
+    timeout(CALL_PATIENCE, cluster.call_bytes(peer.id, name, json)).await.ok()?.ok()
 }

@@ -12,7 +12,7 @@ use crate::{
     budget::Budget,
     calls::Calls,
     clock::Clock,
-    cluster::{self, Channels, Cluster, saved_rows::SavedRows},
+    cluster::{Channels, Cluster, saved_rows::SavedRows},
     commands::CommandHandlers,
     common_values::Commons,
     drops::Drops,
@@ -47,7 +47,6 @@ pub(crate) struct Inner {
     cluster: OnceLock<Cluster>,
     pub(crate) saved_rows: Mutex<SavedRows>,
     pub(crate) channels: Channels,
-    pub(crate) node_calls: cluster::Calls,
     pub(crate) commons: Commons,
     pub(crate) logs: OnceLock<Box<dyn LogPort>>,
     /// True if any log is bound to topics.
@@ -58,7 +57,6 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) fn new(memory_bytes_max: usize) -> Self {
-        let channels = Channels::default();
         Self {
             clock: Clock::start(),
             budget: Arc::new(Budget::new(memory_bytes_max)),
@@ -77,8 +75,7 @@ impl Inner {
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
             saved_rows: Mutex::default(),
-            node_calls: cluster::Calls::new(&channels),
-            channels,
+            channels: Channels::default(),
             commons: Commons::default(),
             logs: OnceLock::new(),
             has_bound_logs: AtomicBool::new(false),

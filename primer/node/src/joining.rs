@@ -230,13 +230,6 @@ impl Host for Joined {
         }
     }
 
-    fn forget_cluster(&self) {
-        if let Some(inner) = self.node.upgrade() {
-            inner.journal().into_iter().for_each(|journal| inner.saved_rows.lock().clear(journal));
-            Members::forget_all(&Node { inner });
-        }
-    }
-
     fn save_rows(&self, cluster: &Cluster) {
         if let Some(inner) = self.node.upgrade() {
             cluster.save_rows(&inner.saved_rows, inner.journal());

@@ -11,21 +11,26 @@ use std::sync::{
 use parking_lot::Mutex;
 use primer_core::commit::{Durable, Refused};
 use primer_mesh::stall::StallDetector;
-pub use primer_storage::Disk;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Cause, Change, CommitId, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, Move, OpenError, Options,
-    PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync, Ticket, Want,
-    Wear, Whereabouts,
+    Cause, Change, CommitId, Disk, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, Move, OpenError,
+    Options, PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync,
+    Ticket, Want, Wear, Whereabouts,
     draft::Destinations,
     folder::FolderError,
     limits::BUDGET_BYTES_MIN,
     offline::{Building, Checked, CompactError, Compacted, FileCheck, FileFigures, Reading, Sizes, check, compact},
 };
 
-pub use crate::clock::Stamp;
-pub use crate::table_name::{TABLE_STAMP, read_table_name, table_name};
-use crate::{budget::Budget, clock::Clock, clock::millis, watched::Watched};
+use crate::{
+    budget::Budget,
+    clock::{Clock, millis},
+    watched::Watched,
+};
+pub use crate::{
+    clock::Stamp,
+    table_name::{TABLE_STAMP, read_table_name, table_name},
+};
 
 /// Internal queue of the node, for its retained or its delayed messages.
 #[derive(Debug)]
@@ -105,8 +110,9 @@ pub struct Journal {
     stamped: Mutex<Stamp>,
     /// Sequence number above those of all records that the start has found.
     restored_below: u64,
-    /// True while the disk finishes no commit. Only a node in a cluster looks for that.
+    /// True while the disk finishes no commit.
     is_hung: Watched<bool>,
+    stall_detector: Mutex<StallDetector<CommitId>>,
     /// Queue of the retained messages.
     pub retained: OwnQueue,
     /// Queue of the delayed messages.
@@ -172,6 +178,7 @@ impl Journal {
                 clock: clock.clone(),
                 stamped,
                 is_hung: Watched::default(),
+                stall_detector: Mutex::default(),
                 retained,
                 delayed,
             },
@@ -211,8 +218,9 @@ impl Journal {
         }
     }
 
-    /// Returns true if the disk hangs, and logs a change.
-    pub(crate) fn look_for_hang(&self, detector: &mut StallDetector<CommitId>) -> bool {
+    /// Returns true if the disk hangs, and logs a change. Call this every 400 ms, or more often.
+    pub fn look_for_hang(&self) -> bool {
+        let mut detector = self.stall_detector.lock();
         let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
         let options = self.store.options();
         let delay = options.delivery_wait + options.gather;
@@ -220,7 +228,7 @@ impl Journal {
         if is_hung != self.is_hung() {
             self.is_hung.set(is_hung);
             if is_hung {
-                tracing::error!("The disk has finished no write for seconds. Other nodes go on without it: check it");
+                tracing::error!("The disk has finished no write for seconds: check it");
             } else {
                 tracing::info!("The disk finishes writes again");
             }
@@ -234,13 +242,13 @@ impl Journal {
         (self.store.options().sync != Sync::Never).then(|| self.store().flush())
     }
 
-    /// Returns true while the disk of a node in a cluster hangs.
+    /// Returns true while the disk hangs.
     #[must_use]
     pub fn is_hung(&self) -> bool {
         *self.is_hung.borrow()
     }
 
-    /// Waits until the disk of a node in a cluster hangs.
+    /// Waits until the disk hangs.
     pub async fn hung(&self) {
         self.is_hung.wait_for(|is_hung| *is_hung).await;
     }

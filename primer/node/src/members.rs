@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    cluster::{Cluster, Member, NodeId, Peer},
+    cluster::{Cluster, HAS_MET_ALL, Member, NodeId, OWN_TABLE, Peer},
     node::Node,
     queue::cluster::replicator::REMOVED,
     table::Table,
@@ -30,9 +30,11 @@ pub(crate) struct Members {
 impl Members {
     pub(crate) fn tick(&mut self, node: &Node, cluster: &Cluster) {
         let peers = cluster.peers();
-        let Some(own) = peers.first().filter(|own| own.has_introduced_itself() && !cluster.has_ended()) else {
-            return; // the node is leaving, and the others stay members
-        };
+        let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
+        if node.inner.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
+            // A node whose disk loses the entry only waits once more.
+            let _ = node.table(OWN_TABLE).set(HAS_MET_ALL, Some(b"1"));
+        }
         let names = node.shared_table(NAMES);
         let addresses = node.shared_table(ADDRESSES);
         let programs = node.shared_table(PROGRAMS);
@@ -64,13 +66,6 @@ impl Members {
             let is_program = programs.get(&key).is_some();
             cluster.remember(id, Member { name, addresses, is_program, ..Member::default() });
             self.known.insert(id); // the cluster may forget the member before the next tick
-        }
-    }
-
-    /// Forgets the members of a cluster that the node has left.
-    pub(crate) fn forget_all(node: &Node) {
-        for name in [NAMES, ADDRESSES, PROGRAMS] {
-            node.table(name).clear_locally();
         }
     }
 }

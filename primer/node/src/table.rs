@@ -415,19 +415,6 @@ impl Table {
         }
     }
 
-    /// Removes all entries and stamps at this node alone, which has left its cluster.
-    pub(crate) fn clear_locally(&self) {
-        let mut content = self.shared.content.lock();
-        let mut draft = Draft::default();
-        for key in content.keys() {
-            self.replace(&mut content, &key, None, &mut draft);
-            self.restamp(&mut content, &key, None, &mut draft);
-        }
-        if let Some(journal) = self.node.backend().journal() {
-            journal.store().note(draft);
-        }
-    }
-
     /// Returns the cluster with which the table is shared.
     fn cluster(&self) -> Option<&Cluster> {
         self.node.cluster().filter(|_| self.shared.content.lock().is_shared)

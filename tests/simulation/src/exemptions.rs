@@ -86,6 +86,10 @@ impl Exemptions {
                 }
                 Fault::Joins => all.add(Reason::NoMember, node, 0..schedule.end()),
                 Fault::Drains => all.add(Reason::ConnectionsEnded, node, spell.steps.start..u64::MAX),
+                Fault::Leaves => {
+                    all.add(Reason::ConnectionsEnded, node, spell.steps.start..u64::MAX);
+                    all.add(Reason::NoMember, node, spell.steps.start..u64::MAX);
+                }
                 Fault::Forgotten => all.add(Reason::NoMember, node, spell.steps.start..u64::MAX),
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
@@ -179,8 +183,10 @@ fn stops_writing(fault: Fault) -> bool {
 /// Returns the time in which a spell can keep nodes from copying, with the recovery; `None` if it cannot.
 fn until_recovered(spell: &Spell) -> Option<Range<u64>> {
     let hindered = match spell.fault {
-        Fault::JumpsTo(_) | Fault::Forgotten => return None,
-        Fault::Reset | Fault::NeverReturns | Fault::Joins | Fault::Drains => spell.steps.start..spell.steps.start,
+        Fault::JumpsTo(_) | Fault::Forgotten | Fault::Readmitted | Fault::Rotates | Fault::Stalls => return None,
+        Fault::Reset | Fault::NeverReturns | Fault::Joins | Fault::Drains | Fault::Leaves | Fault::Resumes => {
+            spell.steps.start..spell.steps.start
+        }
         Fault::BootsWith(_) | Fault::OldImage => spell.steps_off(),
         _ => spell.steps.clone(),
     };

@@ -2,17 +2,19 @@
 //! spells may overlap in any way.
 
 use primer::cluster::Peer;
-use primer_harness::wire::{self, Version};
 use serde_json::{Value, json};
 
 use crate::{
     schedule::{Fault, Schedule, Spell, WrongTime},
     sim::{self, Error, Folder, What},
-    world::{Connection, World, request},
+    world::{Connection, SECOND, World, request},
 };
 
 /// Steps before a power cut in which the disk finishes nothing, so that commits are under way.
 const LAST_GASP: u64 = 8;
+
+/// Steps from one stall to the next. No multiple of a heartbeat, so that the stalls meet each phase of it.
+const STALL_PERIOD: u64 = 137;
 
 /// State of a machine at one step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -74,6 +76,14 @@ impl<'s> Nemesis<'s> {
                 world.machines[spell.node].is_in_service = false;
             }
             Fault::Drains => self.command(world, spell.node, json!({"command": "drain"})),
+            Fault::Resumes => self.command(world, spell.node, json!({"command": "resume"})),
+            Fault::Leaves => self.command(world, spell.node, json!({"command": "leave"})),
+            Fault::Rotates => self.command(world, spell.node, json!({"command": "rotate"})),
+            Fault::Restarts => drop(world.terminate(spell.node)),
+            Fault::Readmitted => {
+                let readmit = json!({"command": "readmit", "node": world.machines[spell.node].id.to_string()});
+                self.command(world, (spell.node + 1) % world.machines.len(), readmit);
+            }
             Fault::Forgotten => {
                 let forget = json!({"command": "forget", "node": format!("node{}", spell.node)});
                 self.command(world, (spell.node + 1) % world.machines.len(), forget);
@@ -83,7 +93,7 @@ impl<'s> Nemesis<'s> {
     }
 
     fn command(&mut self, world: &World, at: usize, command: Value) {
-        if let Some(mut operator) = world.dial(at, wire::connect(Version::V5, "")) {
+        if let Some(mut operator) = world.dial(at, world.operator()) {
             operator.send(&request("cluster", &[command]));
             self.operators.push(operator);
         }
@@ -100,6 +110,7 @@ impl<'s> Nemesis<'s> {
             match spell.fault {
                 _ if !spell.steps.contains(&now) => {}
                 Fault::Sleep => condition.is_asleep = true,
+                Fault::Stalls => condition.is_asleep |= (now - spell.steps.start) % STALL_PERIOD < SECOND / 2,
                 Fault::DiskHangs => condition.does_disk_hang = true,
                 Fault::BootsWith(time) | Fault::JumpsTo(time) => condition.clock = Some(time),
                 fault if fault.refuses_writes() => condition.disk = Some(fault),
@@ -113,7 +124,7 @@ impl<'s> Nemesis<'s> {
         let condition = self.conditions[at];
         if let Some(fault) = condition.off {
             if world.machines[at].process.is_some() {
-                if fault == Fault::Kill { world.kill(at) } else { world.cut_power(at) }
+                if matches!(fault, Fault::Kill | Fault::Restarts) { world.kill(at) } else { world.cut_power(at) }
             }
             if let Some(image) = self.image.take_if(|_| fault == Fault::OldImage) {
                 world.note(format!("the disk of node{at} goes back to its image"));

@@ -21,6 +21,9 @@ const CROWDED_FROM: u64 = 1_000_000;
 /// First seed of the schedules in which a node joins, or departs, or both.
 pub(crate) const CHANGING_FROM: u64 = 2_000_000;
 
+/// First seed of the schedules of everyday work: two zones, stalls, and the commands of the maintenance guide.
+pub(crate) const EVERYDAY_FROM: u64 = 3_000_000;
+
 /// Bytes in a step at 1 Mbit/s.
 const MEGABIT: usize = 1250;
 
@@ -50,6 +53,10 @@ pub(crate) enum Workload {
     Keys,
     /// Large retained messages during each split, so that the merge takes long.
     Bulk,
+    /// A hundred messages a second at QoS 0, of which none may be missing. Only for schedules with nothing but stalls.
+    Stream,
+    /// The setting `network = "wan"`.
+    Wan,
 }
 
 pub(crate) type Workloads = BTreeSet<Workload>;
@@ -94,6 +101,10 @@ pub(crate) enum Fault {
     NeverReturns,
     /// The process is frozen.
     Sleep,
+    /// The process is frozen for half a second, again and again.
+    Stalls,
+    /// Nothing passes between the zones.
+    ZoneCut,
     /// The node reaches no other node.
     Isolation,
     /// The nodes up to this one reach none of the later ones.
@@ -126,6 +137,16 @@ pub(crate) enum Fault {
     Drains,
     /// An operator tells another node to forget this one.
     Forgotten,
+    /// An operator tells another node to let this one in again.
+    Readmitted,
+    /// An operator ends the draining.
+    Resumes,
+    /// An operator lets the node leave.
+    Leaves,
+    /// An operator changes the secret.
+    Rotates,
+    /// The node begins to stop as for SIGTERM, and starts again at the end of the spell.
+    Restarts,
 }
 
 impl Fault {
@@ -178,7 +199,7 @@ impl Fault {
     }
 
     pub(crate) const fn is_split(self) -> bool {
-        matches!(self, Self::Isolation | Self::Split)
+        matches!(self, Self::Isolation | Self::Split | Self::ZoneCut)
     }
 }
 
@@ -234,6 +255,23 @@ impl Spell {
         [spell(Fault::Drains, start), spell(Fault::NeverReturns, off), spell(Fault::Forgotten, forgotten)]
     }
 
+    /// Returns the steps of one piece of everyday work, or of an everyday fault.
+    fn everyday(dice: &mut Dice, node: usize, start: u64) -> Vec<Self> {
+        let spell = |fault, seconds: Range<u64>| Self {
+            fault,
+            node,
+            steps: start + seconds.start * SECOND..start + seconds.end * SECOND,
+        };
+        match dice.below(8) {
+            0 | 1 => vec![spell(Fault::ZoneCut, 0..5)],
+            2 | 3 => vec![spell(Fault::Restarts, 0..dice.within(3..7))],
+            4 => vec![spell(Fault::Drains, 0..1), spell(Fault::Resumes, 3..4)],
+            5 => vec![spell(Fault::Drains, 0..1), spell(Fault::Restarts, 3..6)],
+            6 => vec![spell(Fault::Rotates, 0..1), spell(Fault::Stalls, 0..4)],
+            _ => vec![spell(Fault::PowerCut, 0..8), spell(Fault::Forgotten, 4..5), spell(Fault::Readmitted, 6..7)],
+        }
+    }
+
     pub(crate) fn hits(&self, node: usize) -> bool {
         self.node == node || self.fault == Fault::Blackout
     }
@@ -244,7 +282,7 @@ impl Spell {
         match self.fault {
             Fault::PowerCut | Fault::Blackout | Fault::Kill => start..end,
             Fault::NeverReturns => start..u64::MAX,
-            Fault::OldImage => end - RESTART..end,
+            Fault::OldImage | Fault::Restarts => end - RESTART..end,
             Fault::BootsWith(_) => start..start + RESTART,
             _ => start..start,
         }
@@ -264,6 +302,9 @@ impl Schedule {
     /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
     pub(crate) fn of(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "schedule");
+        if seed >= EVERYDAY_FROM {
+            return Self::everyday(seed, &mut dice);
+        }
         let (node_counts, fault_counts): (&[usize], &[usize]) = if seed >= CHANGING_FROM {
             (&[2, 2, 3, 3, 3, 4, 4, 5], &[0, 1, 1, 2, 2, 2, 3, 3])
         } else if seed < CROWDED_FROM {
@@ -299,6 +340,33 @@ impl Schedule {
         }
         if seed >= CHANGING_FROM {
             schedule.change_members(&mut dice);
+        }
+        schedule
+    }
+
+    /// Returns a schedule in which one thing happens after the other.
+    fn everyday(seed: u64, dice: &mut Dice) -> Self {
+        let nodes = dice.pick(&[2, 3, 3, 3, 4, 5, 6]);
+        let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2)).collect();
+        let mut schedule = Self { seed, nodes, workloads, spells: Vec::new() };
+        schedule.workloads.extend(seed.is_multiple_of(5).then_some(Workload::Wan));
+        let mut start = BEGIN + SECOND;
+        if dice.one_in(6) {
+            schedule.workloads.insert(Workload::Stream);
+            let steps = start..start + 8 * SECOND;
+            schedule.spells.push(Spell { fault: Fault::Stalls, node: dice.index(nodes), steps });
+            return schedule;
+        }
+        for _ in 0..dice.within(1..3) {
+            let node = dice.index(nodes);
+            schedule.spells.extend(Spell::everyday(dice, node, start));
+            start = schedule.end() + dice.within(SECOND..4 * SECOND);
+        }
+        if dice.one_in(3) {
+            // The box runs on for a while, and its clients keep trying it.
+            let node = dice.index(nodes);
+            let spell = |fault, start| Spell { fault, node, steps: start..start + SECOND };
+            schedule.spells.extend([spell(Fault::Leaves, start), spell(Fault::NeverReturns, start + 7 * SECOND)]);
         }
         schedule
     }
@@ -342,6 +410,7 @@ impl Schedule {
                     let is_left = |at: usize| at <= node.min(nodes - 2);
                     links.cut.extend(pairs().filter(|(from, to)| is_left(*from) != is_left(*to)));
                 }
+                Fault::ZoneCut => links.cut.extend(pairs().filter(|(from, to)| from % 2 != to % 2)),
                 Fault::OneWayCut => links.cut.extend([(node, next)]),
                 Fault::LargePacketsLost => links.narrow.extend([(node, next)]),
                 Fault::ThinLinks(bytes) => links.bandwidth = Some(bytes),

@@ -34,6 +34,9 @@ const NO_SUBSCRIBERS: u8 = 0x10;
 /// State of one node.
 #[derive(Debug, Default)]
 pub(crate) struct NodeState {
+    pub(crate) zone: usize,
+    /// Queues of which the node is a holder, and the log if the node is a replica with all records that can be read.
+    pub(crate) held: BTreeSet<&'static str>,
     /// Payloads by topic.
     pub(crate) retained: BTreeMap<String, String>,
     /// Values of the registers that exist.
@@ -86,7 +89,7 @@ impl NodeState {
         if !world.process(at).is_store_well() {
             return Err("with a store that takes messages");
         }
-        let mut state = Self::default();
+        let mut state = Self { zone: at % world.zones, ..Self::default() };
         let mut reader = connect(world, at, wire::connect(Version::V5, ""))?;
         let filters = [NUMBERED, "valve/+", "status/+", "$device/+/presence"].map(|filter| (filter, 0));
         reader.send(&wire::subscribe(Version::V5, 1, &filters));
@@ -103,11 +106,15 @@ impl NodeState {
         for name in QUEUES.into_iter().chain([RULED]) {
             let waiting = world.with(at, |node| node.find_queue(name).map_or(0, |queue| queue.info().messages));
             state.queued.insert(name, waiting);
+            let is_holder = world.with(at, |node| node.find_queue(name).is_some_and(|queue| queue.info().is_holder));
+            state.held.extend(is_holder.then_some(name));
         }
         if world.has(Workload::Log) {
             let mut read = world.spawn(at, read_log);
             let read = world.within(TIMEOUT, |_| read.try_recv().ok());
             (state.records, state.log_error) = read.unwrap_or_else(|| (Vec::new(), Some("no answer".to_owned())));
+            let has_all = world.with(at, records_of_replica) >= Some(state.records.len() as u64);
+            state.held.extend(has_all.then_some(LOG));
         }
         if world.has(Workload::Expiry) {
             state.has_visitors = publish(world, at, &[VISITORS.to_owned()], "anybody?")? != [NO_SUBSCRIBERS];
@@ -143,6 +150,14 @@ impl NodeState {
             .extend(registers.into_iter().zip(values).filter_map(|(register, value)| Some((register, value?))));
         Ok(())
     }
+}
+
+/// Returns the number of records at a node; `None` unless it is a replica.
+fn records_of_replica(node: &Node) -> Option<u64> {
+    let log = node.log_infos().into_iter().find(|log| log.name == LOG)?;
+    // A node knows only of itself what is missing.
+    let missing = log.replicas.iter().find_map(|replica| replica.missing)?;
+    Some(log.messages - missing)
 }
 
 /// Returns the offsets and numbers in the log, and the error that has ended the read.

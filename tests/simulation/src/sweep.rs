@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::{
     run::run,
-    schedule::{CHANGING_FROM, Fault, Schedule},
+    schedule::{CHANGING_FROM, EVERYDAY_FROM, Fault, Schedule},
     story,
     world::{
         Observers, USUAL_WORKLOADS,
@@ -136,7 +136,17 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
 #[test]
 #[ignore = "slow"]
 fn nodes_join_and_depart_under_faults() {
-    let seeds = CHANGING_FROM..CHANGING_FROM + number_from("PRIMER_SEEDS").unwrap_or(24);
+    assert_pass_from(CHANGING_FROM);
+}
+
+#[test]
+#[ignore = "slow"]
+fn everyday_work_loses_nothing() {
+    assert_pass_from(EVERYDAY_FROM);
+}
+
+fn assert_pass_from(first: u64) {
+    let seeds = first..first + number_from("PRIMER_SEEDS").unwrap_or(24);
     let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
     results.retain(|_, violations| !violations.is_empty());
     assert!(results.is_empty(), "`cargo xtask sim --seed N` replays one of these: {results:#?}");

@@ -50,6 +50,18 @@ fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
     ran::run(&[&["user", "add", "-p", &broker.port().to_string()], words].concat(), b"secret")
 }
 
+/// Regression: a load balancer sent devices to such a box, which refused them all.
+#[test]
+fn a_box_that_has_lost_its_data_directory_is_not_ready() {
+    let place = Place::new();
+    let mut broker = site(&place);
+    against(&broker, "health").printed(0, &["ready"]);
+    broker.kill9();
+    std::fs::remove_dir_all(place.path("data")).expect("a data directory");
+    broker.start_again();
+    against(&broker, "health").failed(1, &["primer cluster join"]);
+}
+
 #[test]
 fn no_file_is_replaced() {
     let place = Place::new();

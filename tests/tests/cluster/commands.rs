@@ -1,6 +1,10 @@
 //! `primer cluster`: brokers that join and leave while they run.
 
-use primer_harness::{Broker, Client, port::free_port};
+use primer_harness::{
+    Broker, Client, TIMEOUT,
+    port::free_port,
+    wire::{self, Version},
+};
 use serde_json::Value;
 
 use crate::cluster::fixture::{SECRET, cluster_args, eventually, json, primer};
@@ -52,14 +56,34 @@ fn brokers_join_and_leave_while_they_run() {
     let mut here = Client::v5(two.addr(), "here");
     assert_eq!(here.publish("a", "both", 1), 0);
     assert_eq!(there.recv().text(), "both");
-    // A node that has left serves its clients alone. Regression: new subscriptions waited for the other nodes for ever.
-    json(&two, &["cluster", "leave"]);
-    fails(&two, &["cluster", "status"], "alone");
-    here.subscribe("b/+", 1);
-    assert_eq!(here.publish("b/1", "alone", 1), 0);
-    assert_eq!(here.recv().text(), "alone");
+    // Regression: the clients stayed, and got PUBACKs for messages that never reached the cluster.
+    let left = json(&two, &["cluster", "leave"]);
+    assert_eq!(here.expect_closed(), Some(0x9C), "use another server");
+    assert!(two.wait(TIMEOUT).is_some_and(|status| status.success()));
     eventually("the other node has forgotten it", || states(&one) == ["one here"]);
     there.expect_no_publish_before_ping();
+    // It serves nobody, even if no other node is there to refuse it.
+    one.pause();
+    two.start_again();
+    assert!(Client::try_open(two.addr(), &wire::connect(Version::V5, "here")).is_err());
+    assert!(two.wait(TIMEOUT).is_some_and(|status| !status.success()));
+    one.resume();
+    json(&one, &["cluster", "forget", "--undo", left["id"].as_str().expect("an identifier")]);
+    two.start_again();
+    assert_eq!(Client::v5(two.addr(), "here").publish("a", "back", 1), 0);
+    assert_eq!(there.recv().text(), "back");
+}
+
+#[test]
+fn the_only_node_of_a_cluster_leaves_with_its_data() {
+    let (mut only, _) = alone("only");
+    json(&only, &["cluster", "create"]);
+    Client::v5(only.addr(), "").publish("$queue/jobs", "kept", 1);
+    assert_eq!(json(&only, &["cluster", "leave"])["was_alone"], true);
+    assert!(only.wait(TIMEOUT).is_some_and(|status| status.success()));
+    only.start_again();
+    fails(&only, &["cluster", "status"], "alone");
+    assert_eq!(json(&only, &["queue", "get", "jobs"])[0]["text"], "kept");
 }
 
 /// Regression: after a start with `--join`, the next start without it was alone.

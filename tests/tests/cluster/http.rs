@@ -2,7 +2,7 @@
 
 use primer_harness::http::Http;
 
-use crate::cluster::fixture::{Cluster, DATA, eventually, resume};
+use crate::cluster::fixture::{Cluster, DATA, eventually, json, resume};
 
 #[test]
 fn changes_over_http_outlive_their_node() {
@@ -19,6 +19,8 @@ fn changes_over_http_outlive_their_node() {
     first.expect("DELETE mqtt/retainer/message/r", 204, &[]);
     first.expect(r#"POST clients/c/subscribe {"topic":"t","qos":1}"#, 200, &[]);
     first.expect(r#"POST publish {"topic":"t","qos":1,"payload":"kept"}"#, 200, &[]);
+    json(&cluster.nodes[0], &["cluster", "drain"]);
+    first.expect("GET /readyz?verbose", 503, &["[-]cluster failed", "draining"]);
     cluster.nodes[0].kill9();
     assert_eq!(resume(&cluster.nodes[1], "c").recv().text(), "kept");
     second.expect("GET mqtt/retainer/message/r", 404, &[]);

@@ -26,12 +26,19 @@ fn a_drained_node_has_nothing_that_others_lack() {
     json(&cluster.nodes[0], &["queue", "create", "here", "--local"]);
     publish_numbers(&cluster.nodes[0], "$queue/here", 0..3);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..500);
+    let stranding = primer(&cluster.nodes[0], &["cluster", "leave"]);
+    assert!(String::from_utf8_lossy(&stranding.stderr).contains("3 messages in local queues"), "{stranding:?}");
     assert_eq!(json(&cluster.nodes[0], &["cluster", "drain"])["only_here"], 3);
     assert_eq!(connected.expect_closed(), Some(0x9C), "use another server");
-    let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van").session_expiry(9));
+    let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van"));
     assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
-    assert!(!primer(&cluster.nodes[1], &["cluster", "drain"]).status.success(), "the last node");
+    let of_last_node = primer(&cluster.nodes[1], &["cluster", "drain"]);
+    assert!(String::from_utf8_lossy(&of_last_node.stderr).contains("node0 is draining"), "{of_last_node:?}");
+    let status = primer(&cluster.nodes[1], &["status"]);
+    assert!(String::from_utf8_lossy(&status.stdout).contains("node0 is draining"), "{status:?}");
+    assert_eq!(primer(&cluster.nodes[0], &["health"]).status.code(), Some(1));
     json(&cluster.nodes[0], &["cluster", "resume"]);
+    json(&cluster.nodes[0], &["health"]);
     assert!(resume(&cluster.nodes[0], "connected").session_present());
 
     cluster.nodes[0].kill9();
@@ -77,11 +84,11 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
     nodes[0].restart(); // the old messages keep their identifiers
     publish_numbers(&nodes[0], "orders", 100..200);
     json(&nodes[0], &["cluster", "leave"]);
-    assert!(!resume(&nodes[0], "van").session_present());
+    assert!(nodes[0].wait(TIMEOUT).is_some());
     let mut van = resume(&nodes[1], "van");
     publish_numbers(&nodes[1], "orders", 200..201);
     expect_numbers(&mut van, 0..201);
-    await_messages(&nodes[0], "jobs", 0);
+
     await_messages(&nodes[1], "jobs", 100);
     expect_numbers(&mut worker(&nodes[1], "$queue/jobs"), 0..100);
 }

@@ -154,21 +154,23 @@ fn getting_from_an_at_most_once_queue_takes_no_further_messages() {
     }
 }
 
-/// Regression: the node kept the messages from its last moments in the cluster, and dispatched them too.
 #[test]
-fn a_node_that_leaves_under_load_repeats_no_at_most_once_message() {
+fn a_node_that_leaves_under_load_hands_over_all_at_most_once_messages() {
     let cluster = Cluster::start(2);
     let [leaver, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     json(other, &["queue", "create", "jobs", "--at-most-once"]);
     let mut publisher = cluster.client(1, "publisher");
     publisher.publish("$queue/jobs", "x", 1);
+    let mut count = 1;
     std::thread::scope(|scope| {
         let leaving = scope.spawn(|| json(leaver, &["cluster", "leave"]));
         for _ in (0..50_000).take_while(|_| !leaving.is_finished()) {
-            publisher.publish("$queue/jobs", "x", 1);
+            assert_eq!(publisher.publish("$queue/jobs", "x", 1), 0);
+            count += 1;
         }
     });
-    await_messages(leaver, "jobs", 0);
+    await_messages(other, "jobs", count);
+    assert_eq!(worker(other, "$queue/jobs").recv().text(), "x");
 }
 
 /// Regression: answers waited behind a megabyte of copies, so that a second node began to dispatch.

@@ -83,7 +83,7 @@ fn leap(folder: &ScratchDir, http: &Http, from_hours: u32) {
     for hours in [from_hours + 1, from_hours + 2] {
         folder.write("time", format!("+{hours}h"));
         for _ in 0..20 {
-            http.expect("GET /readyz", 200, &[]); // wakes the timers
+            http.expect("GET /clusterz", 200, &[]); // wakes the timers
             sleep(TIMEOUT / 100);
         }
     }

@@ -298,6 +298,12 @@ impl Guard {
         self.now().allows_anonymous(None, None)
     }
 
+    /// Returns true if there is a user or an authority, or if clients need no name.
+    pub(crate) fn has_logins(&self) -> bool {
+        let Present { options, general, realms, .. } = &*self.now();
+        general.has_users() || !realms.is_empty() || !options.authorities.is_empty() || options.allow_anonymous
+    }
+
     pub(crate) fn fingerprints(&self) -> Fingerprints {
         let present = self.now();
         let mut all = present.general.fingerprints.clone();

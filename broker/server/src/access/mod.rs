@@ -128,10 +128,15 @@ pub enum Standing {
     Claimed,
 }
 
-/// Returns true if the broker has made up a client identifier.
+/// Beginning of the client identifiers of the command line. A node that sends devices away still admits such a client,
+/// under the same users and rules.
+pub const COMMAND_LINE_PREFIX: &str = "primer-cli-";
+
+/// Returns true if the broker or the command line has made up a client identifier.
 #[must_use]
 pub fn is_assigned(client_id: &str) -> bool {
-    client_id.strip_prefix("auto-").is_some_and(|rest| rest.len() == 2 * crate::limits::ASSIGNED_ID_BYTES)
+    client_id.starts_with(COMMAND_LINE_PREFIX)
+        || client_id.strip_prefix("auto-").is_some_and(|rest| rest.len() == 2 * crate::limits::ASSIGNED_ID_BYTES)
 }
 
 /// Returns true for loopback addresses, including IPv4-mapped ones such as ::ffff:127.0.0.1.

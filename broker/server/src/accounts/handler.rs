@@ -4,7 +4,7 @@
 use std::{path::Path, sync::Arc};
 
 use primer::{
-    cluster::{Call, Calls},
+    cluster::Call,
     frontend::{self, CommandError, Router},
     system,
 };
@@ -61,7 +61,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     // Opening the table shares it with the cluster.
     let _ = backend.find_shared_table(TABLE);
     let weak = Arc::downgrade(hub);
-    Calls::serve(backend.channels(), move |call: AwaitEntry| {
+    backend.channels().serve_call(move |call: AwaitEntry| {
         let hub = weak.upgrade();
         async move { timeout(primer::limits::CALL_PATIENCE, await_entry(&hub?, &call)).await.ok()?.ok() }
     });

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{Call, Calls, Cluster, OWN_TABLE};
+use primer::cluster::{Call, Cluster, OWN_TABLE};
 use primer_access::fingerprint;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -46,7 +46,7 @@ enum Knowledge {
 /// Answers the questions of other new nodes.
 pub(super) fn serve(hub: &Arc<Hub>) {
     let weak = Arc::downgrade(hub);
-    Calls::serve(hub.plane.node.backend().channels(), move |_: GetKnowledge| {
+    hub.plane.node.backend().channels().serve_call(move |_: GetKnowledge| {
         let hub = weak.upgrade();
         async move { Some(knowledge(&*hub?)) }
     });

@@ -26,6 +26,7 @@ use primer_mqtt::{
 use super::{Bridging, BrokerName};
 use crate::{
     access::Identity,
+    front::readiness,
     hub::Hub,
     loops::Trust,
     publish::{
@@ -88,7 +89,7 @@ impl Inlet {
         let session = &self.session;
         let identity = &self.identity;
         let bridge = Some(self.remote);
-        let from = Publisher { session, identity, queue: None, is_late: hub.is_stopping(), bridge };
+        let from = Publisher { session, identity, queue: None, is_late: readiness::takes_no_publishes(hub), bridge };
         for Entering { incoming, is_dispatched, token, note } in messages {
             let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));

@@ -4,51 +4,37 @@
 //! two clients that have connected during a network partition meet afterwards.
 //!
 //! A session belongs to its user. Every node knows the owner of a persistent session. For all other sessions, a node
-//! asks the nodes that have users before it lets a client in. If a thin link delays the refusal, the node of the owner
-//! answers the intruder's claim with a later one.
+//! asks the others before it lets a client in. Each reply comes after the news of earlier connections, so no clock has
+//! to tell which one is the last. If a thin link delays the refusal, the node of the owner answers the intruder's claim
+//! with a later one.
 
 use std::sync::Arc;
 
 use primer::cluster::{
-    Answer, Cluster, Request, Stamp,
+    Cluster, Stamp,
     replica::claim::{self, Connected},
 };
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::{access::Identity, hub::Hub, limits::MOVE_PATIENCE, schema, session::SessionState};
+use crate::{
+    access::{Identity, is_assigned},
+    hub::Hub,
+    limits::MOVE_PATIENCE,
+    schema,
+    session::SessionState,
+};
+use primer_mqtt::session::Terms;
 
-/// Question whether the receiver has a session that the client must not take over.
-#[derive(Debug)]
-pub(super) struct MayConnect(Arc<Identity>);
+/// Call that asks whether the receiver has a session that a client must not take over. Its body is the identity.
+pub(super) const MAY_CONNECT: &str = "$cluster/owner";
 
-/// Answer to [`MayConnect`].
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum ClientIdUse {
-    Available,
-    Anothers,
-}
+/// Reply if it has. The reply is empty otherwise.
+const ANOTHERS: &[u8] = b"anothers";
 
-impl Request for MayConnect {
-    const CHANNEL: &'static str = "$cluster/owner";
-    type Answer = ClientIdUse;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        schema::identity(&self.0)
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        schema::read_identity(bytes).map(Arc::new).map(Self)
-    }
-}
-
-impl Answer for ClientIdUse {
-    fn to_code(&self) -> Option<u8> {
-        (*self == Self::Anothers).then_some(1)
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        Some(if code == Some(1) { Self::Anothers } else { Self::Available })
-    }
+/// Returns true for a random identifier that the broker, or the operator's command line, has just made up. No other
+/// node has it, so the CONNECT causes no traffic between nodes.
+pub(crate) fn is_fresh(identity: &Identity, terms: &Terms) -> bool {
+    terms.assign_client_id || identity.is_operator && is_assigned(&identity.client_id)
 }
 
 /// Returns true if another user has a session with the client's identifier at another node. A node that does not answer
@@ -60,24 +46,25 @@ pub(crate) async fn is_anothers_elsewhere(hub: &Hub, identity: &Arc<Identity>) -
     }
     let membership = cluster.membership();
     let mut answers = JoinSet::new();
-    for member in membership.members().iter().skip(1).filter(|member| member.has_users && member.is_steady) {
+    for member in membership.members().iter().skip(1).filter(|member| member.has_clients() && member.is_steady) {
         let cluster = cluster.clone();
         let node = member.candidate.node;
-        let question = MayConnect(Arc::clone(identity));
-        answers.spawn(async move { timeout(MOVE_PATIENCE, cluster.ask(node, &question)).await });
+        let question = schema::identity(identity);
+        answers.spawn(async move { timeout(MOVE_PATIENCE, cluster.call_bytes(node, MAY_CONNECT, question)).await });
     }
-    answers.join_all().await.contains(&Ok(Some(ClientIdUse::Anothers)))
+    answers.join_all().await.into_iter().flatten().flatten().any(|reply| reply == ANOTHERS)
 }
 
-pub(super) fn answer(hub: &Hub, MayConnect(newcomer): &MayConnect) -> ClientIdUse {
-    let Some(session) = hub.registry.get(&newcomer.client_id) else { return ClientIdUse::Available };
+pub(super) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
+    let newcomer = &schema::read_identity(question)?;
+    let Some(session) = hub.registry.get(&newcomer.client_id) else { return Some(Vec::new()) };
     let mut state = session.lock();
     let is_anothers = state.is_anothers(hub, newcomer);
     if let Some(connected) = state.attachment.connected_mut() {
         connected.intruders = connected.intruders.saturating_add(is_anothers.into());
         connected.expects_successor |= !is_anothers;
     }
-    if is_anothers { ClientIdUse::Anothers } else { ClientIdUse::Available }
+    Some(if is_anothers { ANOTHERS.to_vec() } else { Vec::new() })
 }
 
 /// Answers the later claim of a client that was refused with a new claim. The other node then ends that client's
@@ -95,13 +82,6 @@ pub(super) fn defend(hub: &Hub, state: &mut SessionState, theirs: Stamp) -> bool
     tell(cluster, claim, &identity);
     hub.replication.defer(&identity.client_id); // the row follows the claim
     true
-}
-
-/// Makes the other nodes ask this one from now on, if the session belongs to a user. Its CONNACK waits until they do.
-pub(super) fn protect(cluster: &Cluster, state: &mut SessionState) {
-    if state.replica.is_none() && state.reader().is_some_and(|owner| owner.proven().is_some()) {
-        state.add_gate(cluster.set_has_users());
-    }
 }
 
 /// Tells the other nodes that a client has connected.

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use primer::{frontend::Empty, log::ReplicaInfo};
 use serde::{Deserialize, Serialize};
 
+/// Topic of these commands over MQTT.
+pub(crate) const TOPIC: &str = "$CONTROL/cluster/v1";
+
 primer::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
@@ -28,7 +31,7 @@ primer::requests! {
     Create {}
     /// Gives all nodes a new secret.
     Rotate {}
-    /// Leaves the cluster.
+    /// Drains this node, lets the cluster forget it, and stops it.
     Leave {}
     /// Lets the forgotten node with the identifier `node` in again.
     Readmit { node: String }
@@ -105,6 +108,8 @@ pub struct Member {
     pub is_witness: bool,
     /// True for a program that embeds queues.
     pub is_program: bool,
+    /// True while data of the node lacks a copy at a node or in a zone that should have one.
+    pub is_rebalancing: bool,
     /// True if the node lacks room for copies.
     pub is_full: bool,
     /// True if the disk has failed, hangs or has no free space.
@@ -164,8 +169,10 @@ pub struct Rotated {
 /// State of a broker that has left.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Left {
-    /// True if the configuration makes the broker join again at its next start.
-    pub is_configured: bool,
+    /// Identifier, with which `readmit` lets the node in again.
+    pub id: String,
+    /// True if the node was the only one. It keeps its data, and starts again as a lone broker.
+    pub was_alone: bool,
 }
 
 /// Node that the cluster has forgotten.

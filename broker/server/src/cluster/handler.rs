@@ -17,7 +17,7 @@ use super::{
     heal_reports, questions,
     sessions::leaving,
 };
-use crate::{accounts, hub::Hub, limits::DRAIN_PATIENCE, restored};
+use crate::{accounts, hub::Hub, restored};
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -56,8 +56,27 @@ fn cluster(hub: &Hub) -> Result<&Cluster, &'static str> {
 }
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
-    super::leave(&hub, cluster(&hub)?).await?;
-    Ok(Left { is_configured: hub.options.load().cluster.secret.is_some() })
+    let cluster = cluster(&hub)?;
+    let was_alone = cluster.peers().len() == 1;
+    if was_alone {
+        super::dissolve(&hub).await?;
+    } else {
+        check_nothing_stays(&hub)?;
+        leaving::drain_on_request(&hub).await?;
+        check_nothing_stays(&hub)?; // clients could publish until the drain
+        super::leave(&hub, cluster).await?;
+    }
+    Ok(Left { id: cluster.node().to_string(), was_alone })
+}
+
+fn check_nothing_stays(hub: &Hub) -> Result<(), String> {
+    match only_here(hub) {
+        0 => Ok(()),
+        count => Err(format!(
+            "{count} messages in local queues, or delayed before the join, are only at this node: consume or purge \
+             them first. To give them up, stop this node, and run `primer cluster forget` at another one"
+        )),
+    }
 }
 
 async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError> {
@@ -66,19 +85,14 @@ async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError>
     let objection = questions::objection(&hub, cluster, node).await;
     Ok(Readiness {
         is_ready: objection.is_none(),
-        objections: objection.into_iter().map(str::to_owned).collect(),
+        objections: objection.into_iter().collect(),
         only_here: (node == cluster.node()).then(|| only_here(&hub)),
     })
 }
 
 async fn drain(hub: Arc<Hub>, _: Drain) -> Result<Uncopied, CommandError> {
     cluster(&hub)?;
-    if !leaving::has_successor(&hub) {
-        return Err("no other node can take the sessions: `primer cluster status` shows the nodes".into());
-    }
-    if !leaving::drain(&hub, DRAIN_PATIENCE).await {
-        return Err(CommandError::unavailable(leaving::NOT_DRAINED));
-    }
+    leaving::drain_on_request(&hub).await?;
     Ok(Uncopied { only_here: only_here(&hub) })
 }
 
@@ -196,6 +210,7 @@ async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
             is_draining: peer.member.is_draining && !peer.member.is_witness,
             is_witness: peer.member.is_witness,
             is_program: peer.member.is_program,
+            is_rebalancing: peer.member.is_rebalancing,
             is_full: peer.member.is_full,
             is_unwritable: peer.member.is_unwritable,
             is_unsteady: link.is_some_and(|link| link.is_unsteady),

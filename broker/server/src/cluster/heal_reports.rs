@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     frontend::CommandError,
 };
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ impl Call for AskHeals {
 /// Lets this node answer the other nodes.
 pub(super) fn serve(hub: &Arc<Hub>) {
     let weak = Arc::downgrade(hub);
-    Calls::serve(hub.plane.node.backend().channels(), move |_: AskHeals| {
+    hub.plane.node.backend().channels().serve_call(move |_: AskHeals| {
         let hub = weak.upgrade();
         async move { Some(of_this_node(&*hub?)) }
     });

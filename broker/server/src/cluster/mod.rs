@@ -18,18 +18,12 @@ pub(crate) mod retained;
 pub(crate) mod retained_notes;
 pub(crate) mod sessions;
 
-use std::{io, sync::Arc};
+use std::{future::ready, io, sync::Arc};
 
 use primer::{
-    cluster::{
-        Cluster, OWN_TABLE, Request, Responder, Transport,
-        replica::{
-            stopping::{MayStop, Readiness},
-            wire::Notice,
-        },
-    },
-    frontend::name,
-    tls::{self, KEY_ENTRY, TlsTransport},
+    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, replica::wire::Notice},
+    frontend::{CommandError, name, stored},
+    tls::{self, TlsTransport},
 };
 pub use primer::{
     system::host_name,
@@ -38,12 +32,25 @@ pub use primer::{
 
 pub(crate) use self::arrivals::deliver;
 pub use self::options::ClusterOptions;
-use crate::{accounts::new_node, hub::Hub, inspect::model::AuditKind, limits::DRAIN_PATIENCE, restored, sys::events};
+use crate::{
+    accounts::new_node,
+    hub::Hub,
+    inspect::model::AuditKind,
+    limits::{DRAIN_PATIENCE, STORE_PATIENCE},
+    restored,
+    sys::events,
+};
 
 /// Key of the invitation, if the cluster was created or joined while the broker was running.
 const INVITATION: &str = "join";
 /// Key that only the node has that has created the cluster.
 const CREATED: &str = "created";
+
+pub(crate) const STILL_MEMBER: &str =
+    "the broker stops, but is still a member with messages: start it, and run `primer cluster leave` again";
+
+const IN_CLUSTER: &str = "this broker is in a cluster already: run `primer cluster leave` first. Unless it is the only \
+    node, start it with an empty data directory then";
 
 /// Returns true for a table with the identity of a node, the secret of its cluster, or the other members.
 #[must_use]
@@ -77,27 +84,30 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     heal_reports::serve(hub);
     on(hub, |hub, connected, responder| {
         client_ids::handle(&hub, connected);
-        responder.send(&());
+        responder.confirm();
     });
-    on(hub, |hub, question, responder| responder.send(&client_ids::answer(&hub, &question)));
     on(hub, |hub, notice: Notice, responder| {
         if let Some(client_id) = &notice.disconnected {
             events::repeat_connected(&hub, client_id);
         }
         match sessions::reports::handle(&hub, notice) {
-            Some(carried_out) => carried_out.then(|_| responder.send(&())),
-            None => responder.send(&()),
+            Some(carried_out) => carried_out.then(|_| responder.confirm()),
+            None => responder.confirm(),
         }
     });
-    on(hub, |hub, answer, responder| responder.send(&questions::settle(&hub, &answer)));
-    on(hub, |hub, will, responder| responder.send(&refused_wills::handle(&hub, will)));
-    on(hub, |hub, MayStop, responder| {
-        primer::system::spawn(async move { responder.send(&Readiness(sessions::leaving::objection(&hub).await)) });
-    });
+    questions::serve(hub);
+    on_call(hub, client_ids::MAY_CONNECT, client_ids::answer);
+    on_call(hub, refused_wills::TAKE_WILL, refused_wills::handle);
+}
+
+/// Sets the handler of a call that replies at once.
+fn on_call(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<Vec<u8>>) {
+    let weak = Arc::downgrade(hub);
+    hub.plane.node.backend().channels().serve_bytes(name, move |body| Some(ready(reply(&*weak.upgrade()?, &body))));
 }
 
 /// Sets a handler that does not keep the broker in memory.
-fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder<R::Answer>)) {
+fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve(move |request, responder| {
         if let Some(hub) = weak.upgrade() {
@@ -130,7 +140,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the tasks of a broker in a cluster. A broker that has left may still have delayed messages of the cluster.
+/// Starts the tasks of a broker in a cluster. A lone broker may still have delayed messages of a former cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     new_node::start(hub);
     sessions::ticks::start(hub);
@@ -159,7 +169,7 @@ fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
     Arc::new(transport)
 }
 
-fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) -> Cluster {
+fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
     let options = &hub.options.load().cluster;
     let mut node = options.node.clone();
     if node.is_witness {
@@ -172,8 +182,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) ->
         node.name = host_name();
     }
     let cluster = hub.plane.node.backend().prepare_to_join(node, transport);
-    hub.replication.turn_on(cluster.clone());
-    cluster
+    hub.replication.turn_on(cluster);
 }
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
@@ -203,22 +212,17 @@ async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
 
 fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String> {
     match hub.plane.node.cluster() {
-        Some(cluster) if cluster.has_ended() => {
-            Err("this broker has left a cluster since its start: restart it, and try again".to_owned())
-        }
-        Some(_) => Err("this broker is in a cluster already: run `primer cluster leave` first".to_owned()),
+        Some(_) => Err(IN_CLUSTER.to_owned()),
         None => listen(hub, invitation)
             .map_err(|error| format!("cannot listen on {} (cluster.bind): {error}", hub.options.load().cluster.bind)),
     }
 }
 
 async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), String> {
-    let cluster = prepare(hub, invitation, announced(transport));
+    prepare(hub, invitation, announced(transport));
     start(hub);
     for session in hub.registry.all() {
-        let mut state = session.lock();
-        state.announce_all(hub);
-        client_ids::protect(&cluster, &mut state);
+        session.lock().announce_all(hub);
     }
     retained::announce(hub);
     restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
@@ -231,30 +235,31 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     if receipt.durable().await { Ok(()) } else { Err(why.to_owned()) }
 }
 
-/// Leaves the cluster for good.
-async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), String> {
+/// Stops a drained node, and lets the cluster forget it.
+async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
+    // Commands, HTTP and bridges could publish until now. Their last messages need their copies too.
+    hub.begin_stop();
     let is_drained = sessions::leaving::drain(hub, DRAIN_PATIENCE).await;
-    if !is_drained && sessions::leaving::has_successor(hub) {
-        return Err(sessions::leaving::NOT_DRAINED.to_owned());
+    if is_drained {
+        cluster.leave().await;
+        tracing::info!("This node has left its cluster");
     }
-    // The messages of the queues at risk stay at this node.
-    let _ = hub.plane.node.backend().queues_at_risk().await;
-    // The drain has asked already. A second answer could be a passing no, while the chains drop this node.
-    let are_logs_safe = is_drained || hub.plane.node.backend().are_logs_safe().await;
-    cluster.leave().await;
-    if are_logs_safe {
-        hub.plane.node.backend().leave_logs().await;
+    // The other nodes refuse this one even if its own disk loses the news.
+    let _ = tokio::time::timeout(STORE_PATIENCE, hub.plane.node.sync()).await;
+    hub.must_stop.notify_one();
+    if is_drained { Ok(()) } else { Err(CommandError::unavailable(STILL_MEMBER)) }
+}
+
+/// Ends a cluster whose only member is this node, and stops. The next start is that of a lone broker with its data.
+async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
+    if hub.options.load().cluster.secret.is_some() {
+        return Err("this is the only node: start it without a secret or a join line, and then try again".into());
     }
-    sessions::leaving::set_draining(hub, false);
-    sessions::leaving::forget_all(hub);
     let table = hub.plane.node.table(OWN_TABLE);
-    for key in [INVITATION, KEY_ENTRY, CREATED, new_node::HAS_ACCOUNTS] {
-        let receipt = table.set(key, None).map_err(|error| error.to_string())?;
-        if !receipt.durable().await {
-            return Err("this broker has left, but the disk did not store that: check the disk, and run \
-                        `primer cluster leave` again after the next start"
-                .to_owned());
-        }
+    for key in [INVITATION, CREATED, new_node::HAS_ACCOUNTS] {
+        table.set(key, None).map_err(|error| error.to_string())?;
     }
+    stored(&hub.plane.node).await?;
+    hub.must_stop.notify_one();
     Ok(())
 }

@@ -50,6 +50,12 @@ impl ClusterOptions {
         matching.map(|(_, short)| *short).max().unwrap_or(self.node.redundancy.short)
     }
 
+    /// Returns true if any topic has the policy [`UnderReplicated::Wait`].
+    pub(crate) fn may_wait_for_copies(&self) -> bool {
+        let mut policies = self.short_by_topic.iter().map(|(_, short)| short).chain([&self.node.redundancy.short]);
+        policies.any(|short| *short == UnderReplicated::Wait)
+    }
+
     pub(crate) fn syncs_copies(&self, topic: &str) -> bool {
         self.node.redundancy.copy_sync == CopySync::Group
             || self.synced_topics.iter().any(|filter| topic::matches(filter, topic))

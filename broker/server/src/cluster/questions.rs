@@ -1,9 +1,9 @@
 //! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
 
-use primer::cluster::{
-    Answer, Cluster, NodeId, Request,
-    replica::stopping::{MayStop, Objection, Readiness},
-};
+use std::{future::ready, sync::Arc};
+
+use primer::cluster::{Call, Cluster, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::sessions::leaving;
 use crate::{
@@ -11,34 +11,32 @@ use crate::{
     pulls::{PullAnswer, PullError},
 };
 
-/// Answer to a [`PullAnswer`].
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum LeaseOutcome {
-    Settled,
-    NoLease,
-}
-
-impl Request for PullAnswer {
+/// The reply is false if the node has no such lease.
+impl Call for PullAnswer {
     const CHANNEL: &'static str = "$cluster/lease";
-    type Answer = LeaseOutcome;
-
-    fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes).ok()
-    }
+    type Reply = bool;
 }
 
-impl Answer for LeaseOutcome {
-    fn to_code(&self) -> Option<u8> {
-        Some(if *self == Self::Settled { 1 } else { 2 })
-    }
+/// Question whether the receiver may be stopped now. The reply is an objection, if there is one.
+#[derive(Clone, Serialize, Deserialize)]
+struct MayStop;
 
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        Some(if code? == 1 { Self::Settled } else { Self::NoLease })
-    }
+impl Call for MayStop {
+    const CHANNEL: &'static str = "$cluster/ready";
+    type Reply = Option<String>;
+}
+
+pub(super) fn serve(hub: &Arc<Hub>) {
+    let channels = hub.plane.node.backend().channels();
+    let weak = Arc::downgrade(hub);
+    channels.serve_call(move |answer: PullAnswer| {
+        ready(weak.upgrade().map(|hub| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok()))
+    });
+    let weak = Arc::downgrade(hub);
+    channels.serve_call(move |MayStop| {
+        let hub = weak.upgrade();
+        async move { Some(own_objection(&*hub?).await) }
+    });
 }
 
 /// Passes the answer of a worker to the node that has served its pull.
@@ -46,31 +44,24 @@ pub(crate) async fn pass_on(cluster: &Cluster, node: NodeId, answer: &PullAnswer
     if !cluster.peers().iter().any(|peer| peer.id == node) {
         return Err(PullError::NoLease);
     }
-    match cluster.ask(node, answer).await {
-        Some(LeaseOutcome::Settled) => Ok(()),
-        Some(LeaseOutcome::NoLease) => Err(PullError::NoLease),
+    match cluster.call(node, answer).await {
+        Some(true) => Ok(()),
+        Some(false) => Err(PullError::NoLease),
         None => Err(PullError::Unreachable),
     }
 }
 
-/// Carries out the answer of a worker that another node has passed on.
-pub(super) fn settle(hub: &Hub, answer: &PullAnswer) -> LeaseOutcome {
-    match hub.pulls.answer(hub.plane.clock.now_ms(), answer) {
-        Ok(()) => LeaseOutcome::Settled,
-        Err(_) => LeaseOutcome::NoLease,
-    }
-}
-
 /// Returns the reason why a node must not be stopped now.
-pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Option<&'static str> {
+pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Option<String> {
     if node == cluster.node() {
-        return leaving::objection(hub).await.map(Objection::text);
+        return own_objection(hub).await;
     }
     if cluster.brokers().iter().all(|broker| broker.id != node) {
-        return Some("that node is a program, which hands its queues over in `Node::shutdown`");
+        return Some("that node is a program, which hands its queues over in `Node::shutdown`".to_owned());
     }
-    match cluster.ask(node, &MayStop).await {
-        Some(Readiness(objection)) => objection.map(Objection::text),
-        None => Some("the node does not answer, or has another version: ask the node itself"),
-    }
+    cluster.call(node, &MayStop).await.unwrap_or_else(|| Some("the node does not answer: ask it directly".to_owned()))
+}
+
+async fn own_objection(hub: &Hub) -> Option<String> {
+    leaving::objection(hub).await.map(|objection| leaving::explain(hub, objection))
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Answer, Cluster, NodeId, Request, replica::Candidate};
+use primer::cluster::{Cluster, NodeId, replica::Candidate};
 
 use super::sessions::{rows::Rows, wills};
 use crate::{
@@ -19,19 +19,15 @@ use crate::{
 /// u16 length of the client identifier (little-endian), client identifier, will as in the store
 /// ```
 #[derive(Debug)]
-pub(super) struct RefusedWill {
+struct RefusedWill {
     client_id: Arc<str>,
     will: Box<Will>,
 }
 
-/// Answer of a node that is going to publish the will.
-#[derive(Debug)]
-pub(super) struct Taken;
+/// Call with a [`RefusedWill`]. A node that replies is going to publish the will.
+pub(super) const TAKE_WILL: &str = "$cluster/will";
 
-impl Request for RefusedWill {
-    const CHANNEL: &'static str = "$cluster/will";
-    type Answer = Taken;
-
+impl RefusedWill {
     fn to_bytes(&self) -> Vec<u8> {
         let len = u16::try_from(self.client_id.len()).expect("a client identifier is a string of MQTT");
         [&len.to_le_bytes()[..], self.client_id.as_bytes(), &self.will.to_stored()].concat()
@@ -42,16 +38,6 @@ impl Request for RefusedWill {
         let len = u16::from_le_bytes(value.array()?);
         let client_id = std::str::from_utf8(value.bytes(len.into())?).ok()?.into();
         Some(Self { client_id, will: Box::new(Will::from_stored(value.0)?) })
-    }
-}
-
-impl Answer for Taken {
-    fn to_code(&self) -> Option<u8> {
-        Some(1)
-    }
-
-    fn from_code(code: Option<u8>) -> Option<Self> {
-        code.map(|_| Self)
     }
 }
 
@@ -90,16 +76,16 @@ async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, request: RefusedWill)
         // Nodes never refuse a row.
         let _ = known.wait().await;
     }
-    if cluster.ask(to, &request).await.is_none() {
+    if cluster.call_bytes(to, TAKE_WILL, request.to_bytes()).await.is_err() {
         keep(&hub, request);
     }
 }
 
 /// Takes over a will, which the housekeeper then publishes.
-pub(super) fn handle(hub: &Hub, request: RefusedWill) -> Taken {
-    keep(hub, request);
+pub(super) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
+    keep(hub, RefusedWill::from_bytes(request)?);
     hub.timers_changed.notify_one();
-    Taken
+    Some(Vec::new())
 }
 
 /// Lets a will wait that no row has any more, unless a valid will of its client waits.

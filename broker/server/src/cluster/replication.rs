@@ -136,7 +136,7 @@ impl Replication {
     }
 
     /// Returns true if at the last tick all holders had their messages, and the view has not changed since.
-    pub(super) fn is_in_step(&self) -> bool {
+    pub(crate) fn is_in_step(&self) -> bool {
         self.in_step_view.load(Ordering::Acquire) == self.view_number()
     }
 

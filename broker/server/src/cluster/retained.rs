@@ -144,7 +144,8 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     // Subscribers also get the messages that the store refuses, and may then have any value.
     let was_refused = refused.is_some();
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
-    if let Some((before, qos)) = before.filter(|_| is_late) {
+    if is_late {
+        let (before, qos) = before.unwrap_or_else(|| (deletion_of(topic), qos));
         let before = Forwarded { message: before, qos: qos as u8, retain: true };
         hub.replication.retained_wills.lock().handle_late_row(before, &message);
     }

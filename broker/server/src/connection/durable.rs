@@ -113,8 +113,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) async fn await_store(&mut self) {
         let hub = std::sync::Arc::clone(&self.hub);
         let (Some(commit), Some(journal)) = (self.activity.awaiting.last(), hub.plane.journal()) else { return };
-        // The connection ends even if this takes longer.
-        let _ = timeout(STORE_PATIENCE, journal.store().ended(commit)).await;
+        // The connection ends even without the answer.
+        tokio::select! {
+            biased;
+            _ = timeout(STORE_PATIENCE, journal.store().ended(commit)) => {}
+            () = journal.hung() => {}
+        }
         if self.count_durable(journal) {
             let mut guard = self.session.lock();
             // The connection is ending, so that a refusal needs no DISCONNECT.

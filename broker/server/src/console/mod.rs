@@ -10,11 +10,7 @@ pub mod reload;
 mod retained;
 mod sessions;
 
-use std::{
-    net::SocketAddr,
-    ops::Range,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{net::SocketAddr, ops::Range, sync::Arc};
 
 pub use primer::cluster::Replies;
 use primer::{Node, cluster::Call, error::TableError, frontend::CommandError};
@@ -31,7 +27,7 @@ use crate::{
     access::Identity,
     accounts::new_node,
     bans::{self, Ban, BanKind},
-    front::Front,
+    front::{Front, readiness},
     hub::Hub,
     inspect::{
         alarms,
@@ -44,9 +40,6 @@ use crate::{
 
 /// Client identifier of the console's publishes and changes, as in EMQX.
 const CLIENT_ID: &str = "http_api";
-
-/// Time without a turn of the housekeeper after which the broker counts as stuck, in milliseconds.
-const STUCK_MS: u64 = 30_000;
 
 /// Handle of a running broker. Cheap to clone. Functions that visit all sessions say "Blocks".
 #[derive(Debug, Clone)]
@@ -102,21 +95,13 @@ impl Console {
     /// Returns true if timers have run within 30 seconds, or the broker is stopping.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.hub.is_stopping()
-            || self.hub.plane.clock.now_ms() < self.hub.ticked_at_ms.load(Ordering::Relaxed) + STUCK_MS
+        readiness::is_live(&self.hub)
     }
 
     /// Returns the checks for readiness by name, each with the reason of a failure. Other nodes do not count.
     #[must_use]
-    pub fn readiness(&self) -> [(&'static str, Option<String>); 3] {
-        let without_address =
-            self.listeners().iter().any(|one| !one.is_open).then_some("a listener waits for its address");
-        let without_accounts = (!self.has_accounts()).then_some(new_node::REFUSAL);
-        [
-            ("listeners", without_address.or(without_accounts).map(str::to_owned)),
-            ("store", self.hub.plane.journal().and_then(|journal| journal.admits().err()).map(|why| why.to_string())),
-            ("shutdown", self.hub.is_stopping().then(|| "the broker is stopping".to_owned())),
-        ]
+    pub fn readiness(&self) -> readiness::Checks {
+        readiness::check(&self.front)
     }
 
     /// Returns false while a new node waits for the users and rules of its cluster.

@@ -18,6 +18,7 @@ use primer_mqtt::{
 use super::{Actor, Console};
 use crate::{
     access::{self, Identity},
+    front::readiness,
     hub::Hub,
     publish::{
         ack_collector::{AckCollector, Acks},
@@ -85,8 +86,13 @@ impl Console {
             Arc::clone(&identity.client_id),
             Backlog::new(hub.queue_bounds.load_full()),
         ));
-        let from =
-            Publisher { session: &session, identity: &identity, queue: None, is_late: hub.is_stopping(), bridge: None };
+        let from = Publisher {
+            session: &session,
+            identity: &identity,
+            queue: None,
+            is_late: readiness::takes_no_publishes(&hub),
+            bridge: None,
+        };
         let mut batch = Batch::begin(&self.hub);
         let mut acks = Acks::default();
         batch.by = Some(Arc::clone(&identity));

@@ -332,7 +332,7 @@ impl Console {
             leader: foreign
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.leader())),
-            is_connected: foreign.map_or(state.is_connected(), |replica| replica.ownership.gone_at_ms().is_none()),
+            is_connected: foreign.map_or(state.is_connected(), |replica| replica.ownership.is_connected()),
             is_durable: state.is_durable(&self.hub),
             is_stub: state.is_stub(),
             connected_unix_ms: visit.map(|visit| visit.connected_at_ms),

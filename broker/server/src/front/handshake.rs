@@ -27,6 +27,7 @@ use crate::{
         linger::drain,
         listener::{Origin, Stream},
         login_throttle::LoginAttempt,
+        readiness,
         request::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
     },
     hub::Hub,
@@ -211,11 +212,11 @@ async fn open(
     let will = request.will.as_deref();
     let arrival = &*origin.arrival;
     if hub.plane.node.cluster().is_some() {
-        if terms.session_expiry_s > 0 && hub.replication.is_draining() {
-            return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "this node is draining: use another node"));
+        if let Some(why) = readiness::refusal(hub, identity, terms.session_expiry_s) {
+            return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, why));
         }
         Box::pin(connecting::use_links(hub, identity, will)).await;
-        if Box::pin(client_ids::is_anothers_elsewhere(hub, identity)).await {
+        if !client_ids::is_fresh(identity, terms) && Box::pin(client_ids::is_anothers_elsewhere(hub, identity)).await {
             return Err(opening::ANOTHERS);
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;

@@ -11,6 +11,7 @@ pub(crate) mod listener;
 pub(crate) mod login_throttle;
 mod newest_first;
 pub(crate) mod rate;
+pub mod readiness;
 mod request;
 pub mod transport;
 

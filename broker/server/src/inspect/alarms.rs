@@ -70,6 +70,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
     all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
+    all.extend(hub.plane.node.cluster().and_then(of_placement));
     all.extend(accounts::files::alarms(hub));
     all.extend(queues.iter().filter_map(of_queue));
     all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
@@ -84,6 +85,14 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     all.sort_by_key(|one| std::cmp::Reverse(one.severity));
     all.truncate(ALARMS_MAX);
     all
+}
+
+fn of_placement(cluster: &Cluster) -> Option<Finding> {
+    let rebalancing = cluster.peers().into_iter().filter(|peer| peer.is_steady() && peer.member.is_rebalancing);
+    let names: Vec<String> = rebalancing.map(|peer| peer.member.name).collect();
+    let text = format!("data at {} lacks a copy, or has both in one zone", names.join(", "));
+    let advice = "this passes after a change; if not, look for lost, full or slow nodes in `primer cluster status`";
+    (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, advice))
 }
 
 fn of_node(peer: &Peer) -> Option<Finding> {
@@ -104,10 +113,14 @@ fn trouble_of_node(peer: &Peer) -> Option<Finding> {
         let text = format!("the disk of the node {name} takes no writes");
         return Some(Finding::new(Fault, "node_disk", text, "the log of that node says why: check its disk"));
     }
+    if peer.member.is_draining && !peer.member.is_restarting && !peer.member.is_witness {
+        let text = format!("the node {name} is draining, and serves no devices");
+        return Some(Finding::new(Warning, "node_draining", text, "restart it, or run `primer cluster resume` there"));
+    }
     let link = peer.link.as_ref()?;
     if link.is_slow || link.is_unsteady {
         let text = format!("the link to the node {name} is slow, or comes and goes");
-        let advice = "check its bandwidth and its MTU in both directions, and the disk of that node";
+        let advice = "check its bandwidth and its MTU in both directions, and the load and the disk of that node";
         return Some(Finding::new(Warning, "node_link", text, advice));
     }
     let side = link.skew?.name();

@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer::{
-    cluster::{Call, Calls},
-    system::spawn_blocking,
-};
+use primer::{cluster::Call, system::spawn_blocking};
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +37,7 @@ pub(super) fn serve_all(hub: &Arc<Hub>, observer: &Observer) {
 
 fn serve<Q: Question>(hub: &Arc<Hub>, observer: Observer) {
     let weak = Arc::downgrade(hub);
-    Calls::serve(hub.plane.node.backend().channels(), move |question: Q| {
+    hub.plane.node.backend().channels().serve_call(move |question: Q| {
         let answering = weak.upgrade().map(|hub| question.answer(hub, observer.clone()));
         async move { answering?.await }
     });

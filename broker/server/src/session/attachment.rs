@@ -43,8 +43,8 @@ pub(crate) struct Connected {
     /// True once the connection has handled all input that had arrived when its end was requested or the
     /// broker stopped.
     pub(crate) is_heard_out: bool,
-    /// True while the client waits for the answer to a change of the accounts, which may end its own login.
-    pub(crate) awaits_accounts: bool,
+    /// True while the client waits for the answer to a command that may end its own login, or stop the node.
+    pub(crate) awaits_answer: bool,
     /// Longest permitted silence of the client in milliseconds; 0 for no limit.
     pub(crate) silence_ms_max: u32,
     /// Bytes charged for the client's topic aliases.
@@ -121,10 +121,11 @@ impl Attachment {
         }
     }
 
-    /// Returns true while a client that has ended its own login has not learned yet that the command has succeeded.
+    /// Returns true while a client that has ended its own connection has not had the answer to its command.
     pub(crate) fn owes_answer(&self) -> bool {
-        let is_shut_out = self.close_reason() == Some(ReasonCode::NOT_AUTHORIZED);
-        is_shut_out && self.connected().is_some_and(|connected| connected.awaits_accounts)
+        let is_shut_out =
+            matches!(self.close_reason(), Some(ReasonCode::NOT_AUTHORIZED | ReasonCode::SERVER_SHUTTING_DOWN));
+        is_shut_out && self.connected().is_some_and(|connected| connected.awaits_answer)
     }
 
     /// Requests the end of the connection, if there is one. The reason of an earlier request stays.
@@ -154,7 +155,7 @@ impl Connected {
             gate: None,
             close: None,
             is_heard_out: false,
-            awaits_accounts: false,
+            awaits_answer: false,
             silence_ms_max,
             alias_bytes: 0,
             ack_timer: None,

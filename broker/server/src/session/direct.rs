@@ -51,13 +51,13 @@ impl Direct {
         is_there.then(|| !is_held && state.backlog() < self.hub.options.load().outbox_bytes_max / 4)
     }
 
-    /// Says whether the connection has to stay open for the answer to a change of the accounts. A connection whose end
+    /// Says whether the connection has to stay open for the answer to a command that may end it. A connection whose end
     /// is requested already cannot gain time with further commands.
-    pub(crate) fn set_awaits_accounts(&self, awaits: bool) {
+    pub(crate) fn set_awaits_answer(&self, awaits: bool) {
         let mut state = self.session.lock();
         let is_same = state.connection == self.connection;
         let Some(connected) = state.attachment.connected_mut().filter(|_| is_same) else { return };
-        connected.awaits_accounts = awaits && connected.close.is_none();
+        connected.awaits_answer = awaits && connected.close.is_none();
         state.wake();
     }
 

@@ -148,7 +148,7 @@ impl Drop for Reserved<'_> {
         let mut state = self.session.lock();
         state.attachment = Attachment::Free;
         let is_nobodys = !state.is_established() && state.contenders.waiting.len() <= 1;
-        state.store_terms(self.hub, Some(self.hub.plane.clock.now_ms())); // in place of those of this connection
+        state.store_terms(self.hub, Some(0)); // in place of those of this connection
         drop(state);
         if is_nobodys {
             // No acknowledgement depends on the confirmation.

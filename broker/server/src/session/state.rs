@@ -489,7 +489,7 @@ impl SessionState {
         self.leave_queues(hub, leaving);
         self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
         if let Some(replica) = &mut self.replica {
-            replica.ownership.handle_disconnect(now_ms);
+            replica.ownership.handle_disconnect(now_ms, 0);
             replica.messages.handle_disconnect();
         }
         self.announce_all(hub);

@@ -11,6 +11,9 @@ use crate::{
     publish::{batch::Batch, pipeline},
 };
 
+/// Shortest interval in a WAN of the figures that travel to all nodes, in milliseconds. The uptime changes each time.
+const WAN_INTERVAL_MS: u64 = 60_000;
+
 /// Load: events per minute, averaged over 1, 5 and 15 minutes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Load {
@@ -26,6 +29,8 @@ pub(crate) struct Sys {
     started: Instant,
     loads: BTreeMap<&'static str, Load>,
     loaded_at_ms: u64,
+    /// Earliest time for the next figures that travel to all nodes.
+    share_at_ms: u64,
     /// Last published values. An unchanged value is not published again.
     published: BTreeMap<String, String>,
 }
@@ -38,6 +43,7 @@ impl Sys {
             started: Instant::now(),
             loads: BTreeMap::new(),
             loaded_at_ms: now_ms,
+            share_at_ms: 0,
             published: BTreeMap::new(),
         }
     }
@@ -66,7 +72,13 @@ impl Sys {
         let mut values = totals(&snapshot);
         values.extend(store::values(hub, &snapshot));
         values.extend(queues::values(&snapshot));
-        values.extend(emqx(hub, &snapshot));
+        values.push(("brokers".to_owned(), names_of_nodes(hub)));
+        if batch.now_ms >= self.share_at_ms {
+            values.extend(emqx(hub, &snapshot));
+            if hub.options.load().cluster.node.is_wan {
+                self.share_at_ms = batch.now_ms + WAN_INTERVAL_MS;
+            }
+        }
         values
             .extend(snapshot.cluster.iter().map(|(name, count)| (format!("broker/cluster/{name}"), count.to_string())));
         values.extend(self.loads(&snapshot, batch.now_ms));
@@ -156,15 +168,19 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
     texts.into_iter().chain(figures).map(|(name, value)| (format!("broker/{name}"), value)).chain(drops).collect()
 }
 
+/// Returns the names of the nodes that answer, separated by commas.
+fn names_of_nodes(hub: &Hub) -> String {
+    let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
+    let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
+    let mut names: Vec<String> = others.chain([hub.node_name()]).collect();
+    names.sort_unstable();
+    names.join(",")
+}
+
 /// Returns the figures that subscribers at all nodes of a cluster see.
 fn emqx(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
     let node = hub.node_name();
-    let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
-    let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
-    let mut names: Vec<String> = others.chain([node.clone()]).collect();
-    names.sort_unstable();
     vec![
-        ("brokers".to_owned(), names.join(",")),
         (format!("brokers/{node}/version"), env!("CARGO_PKG_VERSION").to_owned()),
         (format!("brokers/{node}/uptime"), (snapshot.uptime.as_secs() * 1000).to_string()),
         (format!("brokers/{node}/sysdescr"), "Primer, a distributed message queue and MQTT broker".to_owned()),

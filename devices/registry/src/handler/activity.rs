@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{
-    cluster::{Call, Calls},
-    frontend::CommandError,
-};
+use primer::{cluster::Call, frontend::CommandError};
 use serde::{Deserialize, Serialize};
 
 use crate::service::Service;
@@ -33,7 +30,7 @@ impl Call for AskActivity {
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(service: &Arc<Service>) {
     let weak = Arc::downgrade(service);
-    Calls::serve(service.host.node().backend().channels(), move |AskActivity { id }: AskActivity| {
+    service.host.node().backend().channels().serve_call(move |AskActivity { id }: AskActivity| {
         let service = weak.upgrade();
         async move { Some(of_this_node(&*service?, &id)) }
     });

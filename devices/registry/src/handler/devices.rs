@@ -5,11 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::{
-    Message,
-    cluster::{Call, Calls},
-    frontend::CommandError,
-};
+use primer::{Message, cluster::Call, frontend::CommandError};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_devices::registration::{Registration, Stage, is_id};
@@ -157,7 +153,7 @@ impl Call for RemovePresence {
 /// Lets this node take part in the removals of the other nodes.
 pub(crate) fn serve_removals(service: &Arc<Service>) {
     let weak = Arc::downgrade(service);
-    Calls::serve(service.host.node().backend().channels(), move |RemovePresence { id }: RemovePresence| {
+    service.host.node().backend().channels().serve_call(move |RemovePresence { id }: RemovePresence| {
         let service = weak.upgrade();
         async move {
             let service = service?;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::bail;
+use primer_broker::access::COMMAND_LINE_PREFIX;
 use primer_mqtt::{
     ReasonCode,
     client::{Event, Message, Options, Outgoing, Session},
@@ -64,6 +65,7 @@ impl Client {
             connect_properties.push(&Property::UserProperty("primer-prefetch", &receive_max.to_string()));
         }
         let session = Session::new(Options {
+            client_id: Some(format!("{COMMAND_LINE_PREFIX}{:016x}", primer::system::random())),
             keep_alive: 0, // `put` may read its standard input for hours
             username: target.username.clone(),
             password: target.password.clone().map(String::into_bytes),

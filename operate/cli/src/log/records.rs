@@ -289,7 +289,7 @@ fn row(csv: &CsvExport, record: &LogRecord) -> anyhow::Result<Vec<u8>> {
 
 fn tell_gap(skipped: Option<u64>) {
     match skipped {
-        Some(0) => eprintln!("primer: the offsets jump where the log has gone on without a lost disk"),
+        Some(0) => eprintln!("primer: the offsets jump where the log has gone on after the loss of a disk"),
         Some(count) => eprintln!("primer: {count} records are missing: removed, damaged, or at a node out of reach"),
         None => {}
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::{
     Node,
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     frontend::{CommandError, Router, within},
 };
 use primer_broker::console::logging::{self, GetLevel, LogLevels, SetLevel};
@@ -68,7 +68,7 @@ impl LogLevel {
     /// Registers the commands, and answers the other nodes.
     pub(super) fn serve(&self, node: &Node) -> Arc<LevelService> {
         let log = self.clone();
-        Calls::serve(node.backend().channels(), move |call: AskLevel| {
+        node.backend().channels().serve_call(move |call: AskLevel| {
             let log = log.clone();
             async move { Some(log.answer(&call)) }
         });

@@ -140,9 +140,9 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let mut in_effect = InEffect::new(settings);
     let removed = loop {
         tokio::select! {
-            _ = terminate.recv() => break None,
-            _ = interrupt.recv() => break None,
-            why = broker.removed() => break Some(why),
+            _ = terminate.recv() => break Ok(()),
+            _ = interrupt.recv() => break Ok(()),
+            removed = broker.removed() => break removed,
             () = &mut lost_lines => {}
             _ = hangup.recv() => running.reload(&mut in_effect, None).await,
             Some(reply) = reload_requests.recv() => running.reload(&mut in_effect, Some(reply)).await,
@@ -152,7 +152,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let cut = stop(broker, services, in_effect.drain_timeout()).await;
     watchdog.abort();
     tracing::info!("Stopped; {cut} connections were closed at the timeout");
-    removed.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
+    removed.map_err(anyhow::Error::msg)
 }
 
 /// Stops the broker. Returns the number of connections that were cut.

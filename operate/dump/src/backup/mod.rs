@@ -11,10 +11,7 @@ mod slots;
 
 use std::sync::Arc;
 
-use primer::{
-    cluster::Calls,
-    frontend::{CommandError, Router},
-};
+use primer::frontend::{CommandError, Router};
 use primer_broker::console::Console;
 use serde::{Deserialize, Serialize};
 
@@ -112,7 +109,7 @@ impl Backups {
         let node = console.node().clone();
         let parts = Arc::new(Parts::new(console, redact));
         let weak = Arc::downgrade(&parts);
-        Calls::serve(node.backend().channels(), move |call: PartCall| {
+        node.backend().channels().serve_call(move |call: PartCall| {
             let parts = weak.upgrade();
             async move { Some(parts?.carry_out(call).await) }
         });

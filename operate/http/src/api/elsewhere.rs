@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Call, Calls};
+use primer::cluster::Call;
 use primer_broker::console::SessionError;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -53,7 +53,7 @@ impl From<Refusal> for ApiError {
 /// Carries out the requests of other nodes. These have checked the role of their caller.
 pub(super) fn serve<R: ClientRequest>(app: &Arc<App>) {
     let weak = Arc::downgrade(app);
-    Calls::serve(app.console.node().backend().channels(), move |Forwarded { client, request }: Forwarded<R>| {
+    app.console.node().backend().channels().serve_call(move |Forwarded { client, request }: Forwarded<R>| {
         let app = weak.upgrade();
         async move {
             let app = app?;

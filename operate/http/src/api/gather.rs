@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use primer::cluster::{Call, Calls};
+use primer::cluster::Call;
 use primer_broker::console::{Console, Replies};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -152,7 +152,7 @@ pub(super) fn missing_header(missing: &[String]) -> Option<[(&'static str, Strin
 /// Answers the requests of other nodes. These have checked the role of their caller.
 pub(super) fn serve<R: NodeRequest>(app: &Arc<App>) {
     let weak = Arc::downgrade(app);
-    Calls::serve(app.console.node().backend().channels(), move |request: R| {
+    app.console.node().backend().channels().serve_call(move |request: R| {
         let app = weak.upgrade();
         async move {
             let app = app?;

@@ -8,7 +8,7 @@ use utoipa::{
 };
 use utoipa_axum::router::OpenApiRouter;
 
-use crate::{error::ApiError, guard::Access, options::Role};
+use crate::{error::ApiError, guard::Access};
 
 #[derive(OpenApi)]
 #[openapi(

@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 23] = [
+const ALARMS: [&str; 25] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -72,7 +72,9 @@ const ALARMS: [&str; 23] = [
     "node",
     "node_copied",
     "node_disk",
+    "node_draining",
     "node_link",
+    "placement",
     "certificate",
     "rule_rests",
     "queue_full",

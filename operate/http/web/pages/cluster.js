@@ -15,6 +15,7 @@ const notes = (node) => [
   node.through && `reached through ${node.through}`,
   node.clock && `its clock is ${node.clock}`,
   node.is_draining && 'draining',
+  node.is_rebalancing && 'rebalancing',
   node.is_unwritable ? 'its disk takes no writes' : node.is_full && 'full',
   node.is_unsteady && 'comes and goes',
   node.is_slow && 'messages to or from it wait for seconds',

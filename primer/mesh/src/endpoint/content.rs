@@ -82,6 +82,8 @@ pub struct Member {
     pub version: String,
     /// True if the node is about to stop, and hands its sessions to other nodes.
     pub is_draining: bool,
+    /// True if the node drains only because its process stops, and is expected back with its disk.
+    pub is_restarting: bool,
     /// True if the disk of the node is nearly full, or has failed.
     pub is_full: bool,
     /// True if the disk of the node takes no writes, because it has failed, hangs or has no free space.
@@ -90,8 +92,10 @@ pub struct Member {
     pub is_witness: bool,
     /// True for a program that embeds a node without a broker. It has queues, logs and tables, and no sessions.
     pub is_program: bool,
-    /// True once a client has proven a user name at the node. Its client identifiers may then have owners.
-    pub has_users: bool,
+    /// True while a device that connects to the node is not served.
+    pub is_unready: bool,
+    /// True while data of the node lacks a copy at a node or in a zone that should have one.
+    pub is_rebalancing: bool,
     /// Part of the node in logs; `None` until its incarnation is durable.
     pub logs: Option<LogMember>,
 }

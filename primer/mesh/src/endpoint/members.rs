@@ -88,7 +88,6 @@ impl<W: Clone> Endpoint<W> {
         let peers = self.peers(now_ms);
         Observation {
             cluster_ms: self.mesh.feed().stamp(now_ms).unix_ms,
-            is_leaving: peers.first().is_some_and(|own| !own.has_introduced_itself()),
             members: peers.into_iter().map(Peer::into_observed).collect(),
             has_backlog: self.mesh.has_backlog(),
         }

@@ -48,6 +48,7 @@ impl Peer {
             steady_since_ms: link.as_ref().map_or(0, |link| link.steady_since_ms),
             zone: member.zone,
             is_draining: member.is_draining,
+            is_restarting: member.is_restarting,
             is_full: member.is_full,
             is_unwritable: member.is_unwritable,
             is_unsteady: link.is_some_and(|link| link.is_unsteady),
@@ -60,7 +61,6 @@ impl Peer {
             is_slow,
             is_witness: member.is_witness,
             has_introduced_itself,
-            has_users: member.has_users,
             logs: member.logs,
         }
     }

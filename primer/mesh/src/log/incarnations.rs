@@ -17,13 +17,15 @@ use super::{
     view::{LogPeer, LogView},
     wire::{Identity, Incarnation, KnownIncarnation},
 };
-use crate::{id::NodeId, limits::LOST_MS, membership::ObservedMember};
+use crate::{id::NodeId, limits::LOST_MS, membership::ObservedMember, placement::Candidate};
 
 /// Cluster of a node at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Surroundings<'s> {
     /// The members, the local node first.
     pub members: &'s [ObservedMember],
+    /// Those of them that are silent, and within their grace period.
+    pub absent: &'s [Candidate],
     /// True once the node has met the other members, or has given up waiting for them.
     pub is_ready: bool,
     /// Number of voters in a cluster with enough nodes.
@@ -173,7 +175,9 @@ impl Incarnations {
         if reach.is_whole {
             self.settles_at_ms = 0;
         }
+        let is_absent = |one: &&ObservedMember| cluster.is_some_and(|cluster| cluster.absent.contains(&one.candidate));
         reach.view = LogView {
+            absent: others.iter().filter(is_absent).filter_map(|one| Some(peer(one, &one.logs?))).collect(),
             peers: answering.iter().filter(|(_, part)| !part.is_stuck).map(|(one, part)| peer(one, part)).collect(),
             ended: known.iter().filter(|known| known.has_ended).map(|known| known.incarnation).collect(),
             is_settled: now_ms >= self.settles_at_ms,
@@ -194,14 +198,15 @@ impl Incarnations {
     /// Returns true if any node wants a directory, and the local node is the one to begin it.
     ///
     /// Nodes that see each other choose the same founder: no witness if possible, then the first node of the cluster,
-    /// then the earliest start. A joining node does not found alone, because its cluster may have a directory. If two
-    /// nodes found all the same, the higher `Rank` wins and takes in the logs of the other directory.
+    /// then the earliest start. A joining node does not found alone, nor do new nodes that lack a seed, because their
+    /// cluster may have a directory. If two nodes found all the same, the higher `Rank` wins and takes in the logs of
+    /// the other directory.
     fn is_founder(&self, answering: &[(&ObservedMember, LogMember)]) -> bool {
         let able = || answering.iter().filter(|(_, part)| !part.is_stuck);
         let best =
             able().min_by_key(|(member, part)| (member.is_witness, !part.is_first, part.start, part.incarnation));
         answering.iter().any(|(_, part)| part.wants_directory)
-            && (self.own.is_first || able().count() > 1)
+            && (self.own.is_first || able().count() > 1 && able().any(|(_, part)| !part.is_new))
             && best.is_some_and(|(_, part)| part.incarnation == self.own.incarnation)
     }
 
@@ -254,6 +259,8 @@ fn peer(member: &ObservedMember, part: &LogMember) -> LogPeer {
         zone: member.candidate.zone.clone(),
         is_witness: member.is_witness,
         is_draining: member.candidate.is_draining && !member.is_witness,
+        is_restarting: member.candidate.is_restarting,
+        is_program: member.candidate.is_program,
         is_full: member.candidate.is_full,
         is_slow: member.is_slow,
     }

@@ -23,6 +23,8 @@ pub struct LocalLog {
     pub is_member: bool,
     /// True if the node is the first of them.
     pub is_head: bool,
+    /// True while the replica fetches older records, or waits to do so.
+    pub is_filling: bool,
     /// True once the log is deleted.
     pub is_deleted: bool,
     /// True once the replica has had no uncommitted batches in this process.

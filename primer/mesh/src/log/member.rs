@@ -15,6 +15,8 @@ pub struct LogMember {
     pub previous_start: u64,
     /// True for the node that has created the cluster.
     pub is_first: bool,
+    /// True until the node has once reached all its seeds and all members, with this disk.
+    pub is_new: bool,
     /// Size of the largest record that the store takes, in bytes.
     pub record_bytes_max: usize,
     /// True while the disk does not finish a write.

@@ -138,27 +138,35 @@ impl LogNode {
         let mut next = Directory { voters: vec![self.own], founder: self.own, ..self.directory().clone() };
         next.rank = Rank { is_shared: true, era: unix_ms.max(next.rank.era.saturating_add(1)), ..next.rank };
         for layout in &mut next.logs {
-            let survivor = self.view.chain(layout, |_| true).first().copied().unwrap_or(self.own);
+            let replica = layout.chain.iter().copied().find(|replica| self.view.get(*replica).is_some());
+            let survivor = replica.or_else(|| self.view.chain(layout, |_| true).first().copied()).unwrap_or(self.own);
             layout.close(None, vec![survivor]);
         }
         self.learn(now_ms, next);
     }
 
-    /// Returns true if the only voter's disk is gone for good, and no other node is a replica of any
-    /// log. No decision is possible any more and waiting brings no record back, so the host
-    /// [promotes](Self::promote) this node. The voter may have gone on alone before its end. Should its disk return,
-    /// those records fit in before the forced ranges.
+    /// Returns true if the disks of most voters are gone for good, and this node is the one to go on: the first voter
+    /// that is left, or else the only replica. No decision is possible any more and waiting brings no record back, so
+    /// the host [promotes](Self::promote) this node. The voters may have gone on alone before their end. Should their
+    /// disks return, those records fit in before the forced ranges.
     #[must_use]
-    pub fn is_sole_survivor(&self) -> bool {
+    pub fn must_promote(&self) -> bool {
+        let directory = self.directory();
         let has_ended = |incarnation: &Incarnation| self.view.ended.contains(incarnation);
+        if directory.voters.is_empty() || directory.is_majority(|voter| !has_ended(&voter)) || !self.is_spread() {
+            return false;
+        }
+        if let Some(first) = directory.voters.iter().find(|voter| !has_ended(voter)) {
+            // A replica whose disk is stuck for now may have the only copy of the last records.
+            let mut replicas = directory.logs.iter().flat_map(|layout| &layout.chain);
+            return *first == self.own && replicas.all(|one| has_ended(one) || self.view.get(*one).is_some());
+        }
         let has_no_other = |replica: &Replica| {
             replica.layout.chain.iter().all(|incarnation| *incarnation == self.own || has_ended(incarnation))
         };
         // The empty box that has replaced the voter must not take the vote as well.
         let has_taken_part = |replica: &Replica| replica.is_member() || replica.committed().index > 0;
-        matches!(&*self.directory().voters, [voter] if has_ended(voter))
-            && self.is_spread()
-            && self.replicas.values().all(has_no_other)
+        self.replicas.values().all(has_no_other)
             && (self.replicas.is_empty() || self.replicas.values().any(has_taken_part))
     }
 

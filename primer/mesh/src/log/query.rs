@@ -89,9 +89,6 @@ pub struct Frame {
     /// Message of the register, or of a chain.
     #[prost(message, optional, tag = "3")]
     pub packet: Option<Packet>,
-    /// Number of the query, and of its answer.
-    #[prost(uint64, tag = "4")]
-    pub number: u64,
     /// Query of the sender.
     #[prost(message, optional, tag = "5")]
     pub query: Option<Query>,
@@ -101,7 +98,7 @@ pub struct Frame {
     /// True if the sender has known a later state of the receiver's disk (R7).
     #[prost(bool, tag = "7")]
     pub is_outdated: bool,
-    /// Process that a query is for; 0 for any. Links repeat old frames to the next process of a node.
+    /// Process that is outdated. Links repeat old frames to the next process of a node.
     #[prost(uint64, tag = "8")]
     pub start: u64,
     /// Generation of the sender's disk.

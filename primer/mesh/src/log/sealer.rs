@@ -70,9 +70,11 @@ impl Replica {
             });
             shunned.extend(silent.map(|(incarnation, _)| (incarnation, now_ms + SHUN_MS)));
         }
-        // A new replica blocks the log until it has answered, so a slow node waits for its link, but not for ever.
+        // A new replica blocks the log until it has answered, so a slow node waits for its link, but not for ever
+        // while a copy is missing.
         let stays = |incarnation: &Incarnation| view.get(*incarnation).is_some_and(|peer| !peer.is_draining);
-        let can_wait = now_ms < *opened_ms + SHUN_MS && self.layout.chain.iter().any(stays);
+        let staying = self.layout.chain.iter().filter(|incarnation| stays(incarnation)).count();
+        let can_wait = staying >= self.layout.copies as usize || staying > 0 && now_ms < *opened_ms + SHUN_MS;
         let is_slow_newcomer = |incarnation| {
             view.get(incarnation).is_some_and(|peer| peer.is_slow) && !self.layout.chain.contains(&incarnation)
         };

@@ -15,7 +15,7 @@ fn member(node: u64, is_steady: bool) -> ObservedMember {
 
 fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_backlog: bool) -> bool {
     let members = vec![member(1, true), other];
-    let observation = Observation { cluster_ms: LEAD_MS + now_ms, members, has_backlog, is_leaving: false };
+    let observation = Observation { cluster_ms: LEAD_MS + now_ms, members, has_backlog };
     membership.handle_members(now_ms, &observation)
 }
 

@@ -19,7 +19,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     pub fn handle_opened(&mut self, now_ms: u64, connection: ConnectionId, is_dialled: bool, seed: Option<usize>) {
         self.connections.insert(
             connection,
-            Connection { origin: None, seed, opened_ms: now_ms, waiting: VecDeque::new(), waiting_bytes: 0 },
+            Connection {
+                origin: None,
+                seed,
+                opened_ms: now_ms,
+                unused_ticks: 0,
+                waiting: VecDeque::new(),
+                waiting_bytes: 0,
+            },
         );
         if is_dialled {
             let hello = self.hello(now_ms, false);
@@ -157,6 +164,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool, times: Times) {
         let node = origin.node;
         self.add_peer(now_ms, node);
+        self.probe_soon(node); // the peer has had a reason to dial
         if self.is_rival(now_ms, path, origin) {
             return self.on_rival(now_ms, path, origin, times);
         }
@@ -194,12 +202,16 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
-        peer.sending = Some(path);
+        let needs_flush = std::mem::take(&mut peer.incarnation.needs_flush);
+        let replaced = peer.sending.replace(path);
         peer.incarnation.is_comparing = false;
         peer.incarnation.merge = Merge::Rows(self.feed.written());
         self.switches += 1;
         let is_partial = peer.incarnation.is_partial;
         let difference = self.feed.difference(&peer.incarnation.has);
+        if let Some(replaced) = replaced.filter(|_| needs_flush) {
+            self.begin_flush(node, replaced);
+        }
         self.send(node, Frame::Switch(self.switches));
         self.confirm(node);
         self.send(node, Frame::Difference(difference));
@@ -225,40 +237,28 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.incarnation.term == origin.term) else {
             return;
         };
-        if let Frame::Switch(number) = frame {
-            if number > peer.incarnation.switched {
-                peer.incarnation.previous = peer.incarnation.receiving;
-                peer.incarnation.receiving = Some(path);
-                peer.incarnation.switched = number;
-                peer.incarnation.has_told = false; // a difference follows each switch
-                peer.incarnation.merge = Merge::Rows(self.feed.written());
-                peer.incarnation.is_comparing = false;
-                self.repeat_unanswered(node); // answers may be lost with the earlier path
-            }
-            return;
+        let is_present_path = peer.incarnation.receiving == Some(path);
+        if is_present_path {
+            peer.hear(now_ms);
         }
-        if peer.incarnation.receiving != Some(path) {
-            match frame.is_live() {
-                true if peer.incarnation.previous == Some(path) => self.on_live(origin, frame),
-                true => self.tell(Event::Dropped(1)),
-                false => {}
-            }
-            return; // the peer has repeated on its present path whatever was not answered
-        }
-        peer.hear(now_ms);
         match frame {
-            Frame::Hello { .. } | Frame::Switch(_) | Frame::Removed => {} // see above
-            Frame::Beat { heard, misses, times, is_slow } => {
+            Frame::Hello { .. } | Frame::Removed => {} // see `handle_frame`
+            Frame::Switch(number) => self.on_switch(node, path, number),
+            Frame::Flush(number) => self.send(node, Frame::Flushed(number)),
+            Frame::Flushed(number) => self.on_flushed(node, number),
+            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.note_live(path) => self.on_live(origin, frame),
+            Frame::Live(..) | Frame::Multicast(_) => self.tell(Event::Dropped(1)),
+            _ if !is_present_path => {} // the peer has repeated on its present path whatever was not answered
+            Frame::Beat { heard, misses, times, is_slow, is_reply } => {
                 peer.incarnation.is_slow_there = is_slow;
-                peer.incarnation.misses = misses.into_iter().collect();
-                peer.incarnation.recent_bytes = 0;
-                if heard != peer.incarnation.heard_there {
-                    peer.incarnation.heard_there = heard;
-                    peer.answered_ms = now_ms;
-                    peer.incarnation.is_unproven = false;
-                }
+                peer.handle_beat(now_ms, heard);
+                let missed_before = std::mem::replace(&mut peer.incarnation.misses, misses.iter().copied().collect());
+                misses.into_iter().filter(|one| !missed_before.contains(one)).for_each(|one| self.probe_soon(one));
                 self.on_times(now_ms, node, times);
                 self.look_at_presence(now_ms, node);
+                if !is_reply && self.probe_interval_ms(node).is_some() {
+                    self.send_beat(node, self.times(now_ms), true);
+                }
             }
             Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, from, to, *frame),
             Frame::Rows(batch) => {
@@ -286,10 +286,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 let numbers = peer.outgoing.numbers(first, last);
                 numbers.into_iter().for_each(|number| self.on_answer(node, number, &reply));
             }
-            Frame::Live(..) | Frame::Multicast(_) => {
-                peer.incarnation.previous = None;
-                self.on_live(origin, frame);
-            }
+        }
+    }
+
+    fn on_switch(&mut self, node: NodeId, path: Path, number: u64) {
+        let Some(Peer { incarnation, .. }) = self.peers.get_mut(&node) else { return };
+        incarnation.note_switch(number, path);
+        if number > incarnation.switched {
+            incarnation.receiving = Some(path);
+            incarnation.switched = number;
+            incarnation.has_told = false; // a difference follows each switch
+            incarnation.merge = Merge::Rows(self.feed.written());
+            incarnation.is_comparing = false;
+            self.repeat_unanswered(node); // answers may be lost with the earlier path
         }
     }
 
@@ -331,9 +340,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a frame that came through `through`, or passes it on to its receiver.
     fn on_relay(&mut self, now_ms: u64, through: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
         if to.node != self.origin.node {
-            let direct = self.peers.get(&to.node).and_then(|peer| peer.sending).filter(|path| path.is_direct());
-            if let Some(Path::Direct(connection)) = direct {
-                self.outputs.push(Output::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
+            // A node that is silent here too has stalled. The hello would make it leave a sound path when it wakes up.
+            let is_stalled = self.peers.get(&to.node).is_some_and(|peer| peer.silence_ms(now_ms) > SILENT_MS);
+            let offers_path = matches!(frame, Frame::Hello { is_answer: false, .. });
+            if !(is_stalled && offers_path) {
+                self.send_relayed(to.node, from, to, frame);
             }
             return;
         }

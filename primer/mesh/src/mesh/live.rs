@@ -21,7 +21,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for (to, mut audience) in receivers {
             audience.after_row = self.row_before_message(to);
             if self.is_in_own_zone(to) {
-                self.send_directly(to, audience, content.clone());
+                self.send_in_order(to, Frame::Live(audience, content.clone()));
             } else if let Some(entry) = self.entry_for(to) {
                 by_entry.entry(entry).or_default().push((to, audience));
             } else {
@@ -32,7 +32,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.multicasts += 1;
             let multicast =
                 Multicast { from: self.origin, number: self.multicasts, receivers, content: content.clone() };
-            self.send(entry, Frame::Multicast(multicast));
+            self.send_in_order(entry, Frame::Multicast(multicast));
         }
     }
 
@@ -50,9 +50,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let content = content.clone();
             if to == self.origin.node && self.is_in_order(from, sender, number) {
                 self.tell_arrival(from, None, audience, content);
-            } else if sender == from.node && self.has_path_to(to) {
+            } else if sender == from.node {
                 let receivers = vec![(to, audience)];
-                self.send(to, Frame::Multicast(Multicast { from, number, receivers, content }));
+                self.send_in_order(to, Frame::Multicast(Multicast { from, number, receivers, content }));
             } else {
                 self.tell(Event::Dropped(1));
             }
@@ -104,13 +104,5 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn has_path_to(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.sending.is_some())
-    }
-
-    fn send_directly(&mut self, to: NodeId, audience: Audience, content: C) {
-        if self.has_path_to(to) {
-            self.send(to, Frame::Live(audience, content));
-        } else {
-            self.tell(Event::Dropped(1));
-        }
     }
 }

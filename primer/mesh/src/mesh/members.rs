@@ -1,9 +1,9 @@
-//! Members of the cluster: what a node knows about the others, and how a node leaves.
+//! Members of the cluster: what a node knows about the others, and how it forgets one.
 
 use super::{
     Connection, ConnectionId, Event, Former, LIVE_ROUTE, MEMBER, Mesh, Output, Path, Peer, Presence, ROUTE, key_of,
 };
-use crate::{feed::RowValue, id::NodeId, mesh::peer::Incarnation, routes::RoutingTable, wall_clock::Skew};
+use crate::{feed::RowValue, id::NodeId, mesh::peer::Incarnation, wall_clock::Skew};
 
 /// Another node, as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,25 +116,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Deletes all that the cluster knows about a lost node: its address, its subscribers, and the messages for them.
     /// The node is a member again as soon as it connects.
     pub fn forget(&mut self, now_ms: u64, node: NodeId) {
-        self.delete_rows_of(now_ms, node);
-        self.remove_peer(node);
-    }
-
-    /// Deletes all that the cluster knows about this node. After a moment, in which the other nodes learn of it, the
-    /// driver calls [`end`](Self::end).
-    pub fn leave(&mut self, now_ms: u64) {
-        self.delete_rows_of(now_ms, self.origin.node);
-    }
-
-    /// Forgets all other nodes, so that nothing waits for them any more.
-    pub fn end(&mut self) {
-        self.routes = RoutingTable::default();
-        self.live_routes = RoutingTable::default();
-        self.peers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|node| self.remove_peer(node));
-        self.close_all(|_| true);
-    }
-
-    fn delete_rows_of(&mut self, now_ms: u64, node: NodeId) {
         self.has_member_change = true;
         for table in [ROUTE, LIVE_ROUTE, MEMBER] {
             let prefix = key_of(table, node, "");
@@ -146,6 +127,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 }
             }
         }
+        self.remove_peer(node);
     }
 
     /// Handles the deletion of a member by another node.
@@ -185,7 +167,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.close_all(|one| one.origin.is_some_and(|origin| origin.node == node));
     }
 
-    fn close_all(&mut self, is_old: impl Fn(&Connection<V, C>) -> bool) {
+    pub(super) fn close_all(&mut self, is_old: impl Fn(&Connection<V, C>) -> bool) {
         let closed = self.connections.extract_if(.., |_, one| is_old(one)).map(|(id, _)| Output::Close(id));
         self.outputs.extend(closed);
     }

@@ -9,6 +9,7 @@
 //! anywhere is missed.
 
 mod clocks;
+mod flush;
 mod frames;
 mod gossip;
 mod groups;
@@ -16,6 +17,7 @@ mod interests;
 mod live;
 mod members;
 mod peer;
+mod probes;
 mod row_order;
 mod saving;
 mod tick;
@@ -244,6 +246,11 @@ pub struct Mesh<V, C> {
     has_merged: bool,
     /// Number of the last switch to another path.
     switches: u64,
+    flushes: BTreeMap<NodeId, flush::Flush<V, C>>,
+    is_wan: bool,
+    /// Peers without a direct path at the last tick.
+    misses: Vec<NodeId>,
+    compared_ms: u64,
     next_tick_ms: u64,
     next_times_ms: u64,
     next_exchange_ms: u64,
@@ -261,6 +268,8 @@ struct Connection<V, C> {
     origin: Option<Origin>,
     seed: Option<usize>,
     opened_ms: u64,
+    /// Number of ticks since either node has last sent on the connection.
+    unused_ticks: u64,
     /// Messages that wait for a row, or behind such a message.
     waiting: VecDeque<Frame<Value<V>, C>>,
     /// Bytes that have arrived since no message was waiting.
@@ -298,6 +307,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             has_heard_time: false,
             has_merged: false,
             switches: 0,
+            flushes: BTreeMap::new(),
+            is_wan: false,
+            misses: Vec::new(),
+            compared_ms: now_ms,
             next_tick_ms: now_ms,
             next_times_ms: now_ms,
             next_exchange_ms: now_ms + EXCHANGE_MS,
@@ -592,13 +605,18 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         match path {
             Path::Direct(connection) => self.outputs.push(Output::Send(connection, frame)),
             Path::Relay(through) => {
-                let direct = self.peers.get(&through).and_then(|peer| peer.sending).filter(|path| path.is_direct());
-                if let Some(Path::Direct(connection)) = direct {
-                    let to = Origin { node: to, term: self.peers.get(&to).map_or(0, |peer| peer.incarnation.term) };
-                    let frame = Frame::Relay { from: self.origin, to, frame: Box::new(frame) };
-                    self.outputs.push(Output::Send(connection, frame));
-                }
+                let to = Origin { node: to, term: self.peers.get(&to).map_or(0, |peer| peer.incarnation.term) };
+                self.send_relayed(through, self.origin, to, frame);
             }
+        }
+    }
+
+    /// Sends a relayed frame on its next hop. Drops it if there is no direct connection to that node.
+    fn send_relayed(&mut self, next: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
+        if let Some(Path::Direct(connection)) = self.peers.get(&next).and_then(|peer| peer.sending) {
+            self.outputs.push(Output::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
+        } else if frame.is_live() {
+            self.tell(Event::Dropped(1));
         }
     }
 

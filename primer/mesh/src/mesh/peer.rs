@@ -1,13 +1,15 @@
 //! State of one other node: its connections, its signs of life, and the messages on their way.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::probes::Probes;
 use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
     id::NodeId,
     limits::{
-        CONGESTED_SILENT_MS, DIAL_FACTOR, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SILENT_MS, SLOW_MS,
+        CONGESTED_SILENT_MS, DIAL_FACTOR, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SLOW_MS,
+        SWITCHES_KEPT_MAX,
     },
     wall_clock::WallClock,
 };
@@ -83,8 +85,13 @@ pub(super) struct Incarnation {
     pub(super) term: u64,
     /// Path on which the peer sends.
     pub(super) receiving: Option<Path>,
-    /// Path on which the peer has sent before, until a message without an answer arrives on the present path.
-    pub(super) previous: Option<Path>,
+    /// Paths of the peer's latest switches, by number.
+    pub(super) switches: BTreeMap<u64, Path>,
+    /// True if messages without an answer were sent on the present path to the peer.
+    pub(super) needs_flush: bool,
+    pub(super) probes: Probes,
+    /// Number of the switch on whose path the last such message of the peer has come.
+    pub(super) live_switch: u64,
     /// Number of the peer's last switch to another path.
     pub(super) switched: u64,
     /// Rows that the peer had when it last said so.
@@ -141,6 +148,24 @@ pub(super) struct Incarnation {
     pub(super) is_slow_there: bool,
 }
 
+impl Incarnation {
+    /// Records the path of a switch, even if a later switch has overtaken it.
+    pub(super) fn note_switch(&mut self, number: u64, path: Path) {
+        self.switches.insert(number, path);
+        if self.switches.len() > SWITCHES_KEPT_MAX {
+            self.switches.pop_first();
+        }
+    }
+
+    /// Records a message without an answer. Returns false if a message on a later path has overtaken it.
+    pub(super) fn note_live(&mut self, path: Path) -> bool {
+        let switch = self.switches.range(self.live_switch..).rfind(|(_, known)| **known == path);
+        let Some((number, _)) = switch else { return false };
+        self.live_switch = *number;
+        true
+    }
+}
+
 /// Progress of the merge with which each new path to a peer begins, and each silence ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Merge {
@@ -185,6 +210,17 @@ impl<C: Clone> Peer<C> {
         self.incarnation.heard += 1;
     }
 
+    /// Records a heartbeat of a peer that has heard this node so many times.
+    pub(super) const fn handle_beat(&mut self, now_ms: u64, heard: u64) {
+        self.incarnation.recent_bytes = 0;
+        if heard != self.incarnation.heard_there {
+            self.incarnation.heard_there = heard;
+            self.answered_ms = now_ms;
+            self.incarnation.is_unproven = false;
+            self.incarnation.probes.handle_answer(now_ms);
+        }
+    }
+
     /// Times the answer to the newest message, one message at a time. Heartbeats alone cannot show that a link passes
     /// messages: they are small, and overtake a backlog.
     ///
@@ -211,7 +247,7 @@ impl<C: Clone> Peer<C> {
     }
 
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
-        self.silence_ms(now_ms) > if self.incarnation.is_congested { CONGESTED_SILENT_MS } else { SILENT_MS }
+        self.silence_ms(now_ms) >= if self.incarnation.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS }
     }
 
     /// Returns the factor for the pause between two dials. Connections that open and do not help are a sign of a full
@@ -233,9 +269,8 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Returns true if a new path should replace the sending path. Messages without an answer can be lost with a
-    /// replaced path, so that a working connection stays. Two nodes that have dialled each other at once may therefore
-    /// use two connections, one for each direction.
+    /// Returns true if a new path should replace the sending path. A working connection stays. Two nodes that have
+    /// dialled each other at once may therefore use two connections, one for each direction.
     pub(super) fn needs(&self, now_ms: u64, path: Path) -> bool {
         self.sending.is_none_or(|present| self.is_silent(now_ms) || path.is_direct() && !present.is_direct())
     }

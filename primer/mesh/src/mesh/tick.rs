@@ -1,13 +1,13 @@
 //! Periodic work: heartbeats, dialling, relays, comparison of feeds.
 
-use super::{ConnectionId, Event, Mesh, Output, Path, Peer, Presence};
+use super::{Event, Mesh, Output, Path, Peer, Presence};
 use crate::{
     feed::{Batch, RowValue},
     frame::{Frame, Times},
-    id::{NodeId, Origin},
+    id::NodeId,
     limits::{
-        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FORGET_EVERY_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS,
-        SEED_PAUSE_MS, TIMES_MS, UNSTEADY_MS,
+        BUSY_BYTES_MIN, EXCHANGE_MS, FLAPPING_MS, FLUSH_TICKS, FORGET_EVERY_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS,
+        REDIAL_MS, SEED_PAUSE_MS, TIMES_MS, UNSTEADY_MS, WAN_EXCHANGE_MS,
     },
     mesh::peer::Merge,
 };
@@ -20,15 +20,16 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         self.next_tick_ms = now_ms + MESH_TICK_MS;
         let mut times = Times::default();
-        if now_ms >= self.next_times_ms {
+        if now_ms >= self.next_times_ms || self.is_wan {
             self.next_times_ms = now_ms + TIMES_MS;
             times = self.times(now_ms);
         }
         let missed = self.peers.iter().filter(|(_, peer)| !peer.is_direct(now_ms));
         let misses: Vec<NodeId> = missed.map(|(node, _)| *node).collect();
+        let has_new_misses = self.misses != misses;
+        self.misses = misses;
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.look_at_presence(now_ms, node);
-            self.look_at_relay(node, &misses);
             self.look_at_merge(node);
             let Some(peer) = self.peers.get_mut(&node) else {
                 continue;
@@ -41,19 +42,23 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.incarnation.openings = 0;
             }
             peer.time_answers(now_ms);
-            let heard = peer.incarnation.heard;
-            let is_slow = peer.incarnation.is_slow;
-            let misses = misses.clone();
-            self.send(node, Frame::Beat { heard, misses, times, is_slow });
+            peer.incarnation.probes.is_wanted |= has_new_misses;
+            if self.poll_beat(now_ms, node) {
+                self.send_beat(node, times, false);
+            }
             self.dial_if_silent(now_ms, node);
         }
         self.has_merged |= self.has_heard_time && !self.has_backlog();
         self.gossip(now_ms);
         self.dial_seeds(now_ms);
+        self.tick_flushes();
         self.close_unused(now_ms);
         if now_ms >= self.next_exchange_ms {
             self.next_exchange_ms = now_ms + EXCHANGE_MS;
-            self.compare_with_next();
+            if !self.is_wan || now_ms >= self.compared_ms + WAN_EXCHANGE_MS {
+                self.compared_ms = now_ms;
+                self.compare_with_next();
+            }
             // A member that is away would bring back what it has not seen deleted.
             if self.is_whole(now_ms) {
                 let interval_start_ms = now_ms - now_ms % FORGET_EVERY_MS;
@@ -61,6 +66,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 self.feed.end_catching_up();
             }
         }
+    }
+
+    pub(super) fn send_beat(&mut self, to: NodeId, times: Times, is_reply: bool) {
+        let Some(peer) = self.peers.get(&to) else { return };
+        let heard = peer.incarnation.heard;
+        let is_slow = peer.incarnation.is_slow;
+        self.send(to, Frame::Beat { heard, misses: self.misses.clone(), times, is_slow, is_reply });
     }
 
     /// Updates the presence of a peer, and tells the host if it has changed. The connections of a lost node are closed:
@@ -150,18 +162,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Drops a relay path if the node in the middle does not reach the peer any more.
-    fn look_at_relay(&mut self, node: NodeId, misses: &[NodeId]) {
-        let Some(Path::Relay(through)) = self.peers.get(&node).and_then(|peer| peer.sending) else {
-            return;
-        };
-        let reaches_it = |middle: &Peer<C>| !middle.incarnation.misses.contains(&node);
-        let works = !misses.contains(&through) && self.peers.get(&through).is_some_and(reaches_it);
-        if !works && let Some(peer) = self.peers.get_mut(&node) {
-            peer.sending = None;
-        }
-    }
-
     /// Opens a new path to a peer that does not answer: a connection, and a relay through a node that reaches the peer.
     fn dial_if_silent(&mut self, now_ms: u64, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else {
@@ -216,19 +216,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.outputs.extend(missing.map(|(seed, _)| Output::DialSeed(seed)));
     }
 
-    /// Closes connections on which neither node sends.
+    /// Closes connections on which neither node sends, once a hello or a flush has had its time.
     fn close_unused(&mut self, now_ms: u64) {
-        let is_unused = |id: &ConnectionId, origin: Option<Origin>| {
+        for (id, connection) in &mut self.connections {
             let path = Some(Path::Direct(*id));
-            let peer = origin.and_then(|origin| self.peers.get(&origin.node));
-            peer.is_none_or(|peer| peer.sending != path && peer.incarnation.receiving != path)
-        };
-        let old = self.connections.iter().filter(|(_, one)| one.opened_ms + LOST_MS <= now_ms);
-        let unused: Vec<ConnectionId> = old.filter(|(id, one)| is_unused(id, one.origin)).map(|(id, _)| *id).collect();
-        for id in unused {
-            self.connections.remove(&id);
-            self.outputs.push(Output::Close(id));
+            let peer = connection.origin.and_then(|origin| self.peers.get(&origin.node));
+            let is_used = peer.is_some_and(|peer| peer.sending == path || peer.incarnation.receiving == path);
+            connection.unused_ticks = if is_used { 0 } else { connection.unused_ticks + 1 };
         }
+        self.close_all(|one| one.unused_ticks > FLUSH_TICKS && now_ms >= one.opened_ms + LOST_MS);
     }
 
     /// Asks the next peer for the rows that this node lacks. Usually there are none.

@@ -80,7 +80,8 @@ impl<W> QueueReplica<W> {
         if update.number == 1 {
             round.writer = writer;
             round.horizon = self.end;
-            if self.seen.without(&self.summary.done).without(&round.has).is_empty() {
+            round.lacking = self.seen.without(&self.summary.done).without(&round.has).len();
+            if round.lacking == 0 {
                 round.cursor.position = self.end;
             }
         }
@@ -160,11 +161,13 @@ impl<W> QueueReplica<W> {
     fn fit_round(&mut self, now_ms: u64, to: NodeId) {
         let is_to_holder = self.is_holder(to);
         let Some(round) = self.rounds.get(&to) else { return };
+        let is_deferred = self.defers_backlog(to, round);
         let has_become_holder = is_to_holder && !round.is_to_holder && round.sent > 0;
         if has_become_holder || round.refuses_until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
             self.begin_round(now_ms, to);
         }
         if let Some(round) = self.rounds.get_mut(&to) {
+            round.is_deferred = is_deferred;
             round.owes_answer |= std::mem::replace(&mut round.is_to_holder, is_to_holder) != is_to_holder;
         }
     }

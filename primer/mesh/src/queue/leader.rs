@@ -29,7 +29,10 @@ impl<W> QueueReplica<W> {
             if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
         let leader = self.summary.leader;
         // A program may end at any moment, so brokers come first, as among the holders.
-        let successor = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
+        let best = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
+        // A node that stands in would first have to fetch the backlog.
+        let mut with_backlog = self.placement.backlog_holders.iter().filter_map(|node| view.get(*node));
+        let successor = with_backlog.find(|one| !one.is_draining && !one.is_full && !one.is_program).or(best);
         let present = leader.holder().and_then(|node| view.get(node));
         let absent_ms = self.absent.filter(|(known, _)| *known == leader).map_or(now_ms, |(_, since_ms)| since_ms);
         self.absent = present.is_none().then_some((leader, absent_ms));
@@ -52,7 +55,9 @@ impl<W> QueueReplica<W> {
         let next = match self.resigned_ms {
             Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
             None if is_vacant && self.is_agreed(now_ms) => {
-                Some(view.own).filter(|own| successor.is_none_or(|one| one.node == *own))
+                // Nodes can disagree about a grace period, and would then wait for each other.
+                let claimant = if now_ms < absent_ms + LOST_MS + HAND_OVER_MS { successor } else { best };
+                Some(view.own).filter(|own| claimant.is_none_or(|one| one.node == *own))
             }
             None => None,
         };

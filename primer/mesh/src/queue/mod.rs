@@ -28,16 +28,15 @@ use self::{
     round::{Mark, Round},
     wire::{Figures, Outline},
 };
+pub use self::{
+    exchange::Lookup,
+    summary::{GroupState, Leadership, Summary},
+};
 use crate::{
     id::NodeId,
     limits::{FORMER_MAX, REFUSAL_MS},
     replica::{MessageId, MessageIdSet, View},
     run_map::RunMap,
-};
-
-pub use self::{
-    exchange::Lookup,
-    summary::{GroupState, Leadership, Summary},
 };
 
 /// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
@@ -68,6 +67,8 @@ pub struct QueueReplica<W> {
     /// Held and done messages, and messages about to be done.
     seen: MessageIdSet,
     placement: Placement,
+    /// See [`defer_backlogs`](Self::defer_backlogs).
+    message_bytes: Option<u64>,
     /// Outline in the last update of a leader.
     outline: Option<Outline>,
     /// Messages that any outline has named, and that were neither held nor done here at the last one.
@@ -112,6 +113,7 @@ impl<W> QueueReplica<W> {
             end: 0,
             seen: MessageIdSet::default(),
             placement: Placement::default(),
+            message_bytes: None,
             outline: None,
             outlined: MessageIdSet::default(),
             figures: None,

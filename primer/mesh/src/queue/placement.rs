@@ -15,7 +15,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 use super::{QueueReplica, round::Round};
 use crate::{
     id::NodeId,
-    limits::SURPLUS_PATIENCE_MS,
+    limits::{LARGE_BACKLOG_BYTES, SURPLUS_PATIENCE_MS},
     replica::{Candidate, MessageId, View},
 };
 
@@ -25,6 +25,8 @@ pub(super) struct Placement {
     pub(super) own: NodeId,
     /// Nodes that should hold the queue, the best first.
     chosen: Vec<NodeId>,
+    /// See [`View::backlog_holders`].
+    pub(super) backlog_holders: Vec<NodeId>,
     /// Other nodes of an earlier choice. They get new messages until the chosen nodes have caught up, because
     /// publishers would be short of copies meanwhile.
     former: Vec<NodeId>,
@@ -56,7 +58,8 @@ impl Placement {
         let was_holder = |node: &NodeId| self.chosen.contains(node) || self.former.contains(node);
         let former = view.others().filter(|node| was_holder(node) && !chosen.contains(node)).collect();
         let stepped_back = self.stepped_back.iter().copied().filter(|node| view.get(*node).is_some()).collect();
-        Self { own: view.own, chosen, former, keeps_surplus, shedding: None, copies, stepped_back }
+        let backlog_holders = view.backlog_holders(name, None, copies);
+        Self { own: view.own, chosen, backlog_holders, former, keeps_surplus, shedding: None, copies, stepped_back }
     }
 
     /// Returns the view in which the nodes that keep their places are not full.
@@ -122,6 +125,23 @@ impl<W> QueueReplica<W> {
             || self.placement.former.contains(&node)
     }
 
+    /// Lets large backlogs wait for a holder that is briefly away. `message_bytes` is the mean size of a message.
+    ///
+    /// A node takes messages only in their order, so new ones lack a copy meanwhile. If publishers need all copies, the
+    /// host therefore passes `None`.
+    pub const fn defer_backlogs(&mut self, message_bytes: Option<u64>) {
+        self.message_bytes = message_bytes;
+    }
+
+    /// Returns true if a node gets no messages for now, because it lacks many and only stands in.
+    pub(super) fn defers_backlog(&self, to: NodeId, round: &Round) -> bool {
+        let is_needed = self.placement.backlog_holders.contains(&to) || self.summary.leader.holder() == Some(to);
+        // Consumers may have worked the backlog off since the round began.
+        let lacking = round.lacking.min(self.message_ids.len() as u64);
+        let is_large = self.message_bytes.is_some_and(|bytes| lacking.saturating_mul(bytes) >= LARGE_BACKLOG_BYTES);
+        is_large && !is_needed && !round.is_caught_up
+    }
+
     /// Lets the local node step back, until it has room again. Returns true if that has changed.
     pub(super) fn update_own_place(&mut self, view: &View) -> bool {
         let is_full = view.get(view.own).is_some_and(|own| own.is_full);
@@ -146,7 +166,7 @@ impl<W> QueueReplica<W> {
     pub(super) fn is_filling_chosen(&self, view: &View, position: u64) -> bool {
         let chosen = view.staying().filter(|one| !one.is_unwritable && self.placement.is_chosen(one.node));
         let mut rounds = chosen.filter_map(|one| self.rounds.get(&one.node));
-        rounds.any(|round| !round.is_refused && round.confirmed.position <= position)
+        rounds.any(|round| !round.is_refused && !round.is_deferred && round.confirmed.position <= position)
     }
 
     /// Lets the holders of an earlier choice go, once the chosen nodes have all older messages.

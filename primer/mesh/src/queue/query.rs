@@ -7,12 +7,6 @@ use super::wire::QueueMessage;
 /// Operation for the leader of a queue.
 #[derive(Clone, PartialEq, Message)]
 pub struct Query {
-    /// Node that asks.
-    #[prost(uint64, tag = "1")]
-    pub from: u64,
-    /// Random number, which the reply repeats.
-    #[prost(fixed64, tag = "2")]
-    pub number: u64,
     /// Name of the queue.
     #[prost(string, tag = "3")]
     pub queue: String,
@@ -83,12 +77,9 @@ pub struct MoveQuery {
     pub messages_max: u64,
 }
 
-/// Result of any operation. It travels as a request of its own, because the answer to a request is one byte.
+/// Result of any operation.
 #[derive(Clone, PartialEq, Message)]
 pub struct Reply {
-    /// Number of the query.
-    #[prost(fixed64, tag = "1")]
-    pub number: u64,
     /// Number of purged or moved messages.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
@@ -122,7 +113,3 @@ pub struct SeenMessage {
     #[prost(uint64, optional, tag = "4")]
     pub wait_ms: Option<u64>,
 }
-
-/// Answer of a node that is going to send a [`Reply`].
-#[derive(Debug)]
-pub struct Begun;

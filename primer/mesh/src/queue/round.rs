@@ -70,6 +70,10 @@ pub(super) struct Round {
     /// True if the peer has chosen itself as a holder.
     has_chosen_itself: bool,
     pub(super) is_caught_up: bool,
+    /// Number of messages that the peer lacked when the round began.
+    pub(super) lacking: u64,
+    /// True while these are too many to send.
+    pub(super) is_deferred: bool,
     /// True if the peer has older messages that it has not sent yet.
     pub(super) awaits_backlog: bool,
     /// True if the peer takes no messages.
@@ -103,6 +107,7 @@ impl Round {
 
     pub(super) fn takes_messages(&self) -> bool {
         self.is_to_holder
+            && !self.is_deferred
             && self.received > 0
             && !self.is_refused
             && self.unconfirmed.iter().map(|sent| sent.bytes).sum::<usize>() < WINDOW_BYTES_MAX
@@ -151,7 +156,8 @@ impl Round {
     pub(super) fn is_awaited(&self, now_ms: u64, mark: Mark, is_unsteady: bool) -> bool {
         let is_late =
             is_unsteady && !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + UNSTEADY_PATIENCE_MS;
-        let is_near = self.is_caught_up || !self.is_refused && now_ms < self.begun_ms + BACKLOG_PATIENCE_MS;
+        let is_filling = !self.is_refused && !self.is_deferred;
+        let is_near = self.is_caught_up || is_filling && now_ms < self.begun_ms + BACKLOG_PATIENCE_MS;
         !self.confirmed.covers(mark) && !self.is_stalled(now_ms) && (is_near && !is_late || mark.position == 0)
     }
 }

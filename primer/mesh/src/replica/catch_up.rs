@@ -19,6 +19,8 @@ pub(super) struct CatchUp {
     ask_at_ms: Option<u64>,
     /// True if the next question is necessary even without gaps.
     must_ask: bool,
+    /// True while a large backlog stays where it is. New messages stay parked behind its place.
+    is_suspended: bool,
     /// Number of the last question.
     round: u64,
     /// Nodes that have not answered the last question.
@@ -58,10 +60,26 @@ impl CatchUp {
     pub(super) const fn ask(&mut self) {
         self.ask_at_ms = Some(0);
         self.must_ask = true;
+        self.is_suspended = false;
+    }
+
+    /// Fetches nothing until the view changes, or a client comes.
+    pub(super) const fn suspend(&mut self) {
+        self.is_suspended = true;
+        self.fetching = None;
+    }
+
+    pub(super) const fn is_suspended(&self) -> bool {
+        self.is_suspended
     }
 
     /// Makes sure that a node that has just returned is asked before the search ends.
-    pub(super) const fn handle_new_view(&mut self) {
+    ///
+    /// An open question is repeated. The node may have older messages than those that the others are about to name.
+    pub(super) fn handle_new_view(&mut self) {
+        if self.is_suspended || self.is_asking() {
+            self.ask();
+        }
         self.ask_at_ms = Some(0);
     }
 

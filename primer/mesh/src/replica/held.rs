@@ -41,7 +41,11 @@ impl HeldMessages {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, MessageId)> {
-        self.by_position.iter_from(0)
+        self.iter_from(0)
+    }
+
+    pub(super) fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, MessageId)> {
+        self.by_position.iter_from(position)
     }
 
     pub(super) const fn len(&self) -> usize {

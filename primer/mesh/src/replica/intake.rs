@@ -187,7 +187,6 @@ impl Replica {
     /// stays where it is, and waits no longer.
     pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
         let Arrival { message_id, supply, .. } = arrival;
-        // Outside of a catch-up, such a message is one that the node holds in place of a silent holder.
         let is_fetched = supply == Supply::Repaired && self.is_catching_up();
         let is_twin = is_fetched && self.order.take_spare(message_id);
         if !is_twin || !has_room {

@@ -49,7 +49,7 @@ pub use self::{
 pub use crate::placement::{Candidate, View};
 use crate::{
     id::NodeId,
-    limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
+    limits::{DONE_RUNS_MAX, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
 };
 
 /// Way on which a message reaches a replica.
@@ -65,7 +65,8 @@ pub enum Supply {
     Stale,
     /// Later, from a node that holds the message.
     Repaired,
-    /// From a local publisher, although the node is no holder (docs/decisions/0069).
+    /// From a local publisher, although the node was no holder: in a cut, or in place of a holder that has not taken
+    /// the message (docs/decisions/0069).
     Spare,
 }
 
@@ -95,6 +96,10 @@ pub struct Replica {
     unstored: BTreeSet<u64>,
     holders: Vec<NodeId>,
     placement: u32,
+    /// True from the moment at which the node has become a holder until it has caught up.
+    is_new_holder: bool,
+    /// True unless the node is among the [`View::backlog_holders`].
+    defers_backlog: bool,
     /// Messages at nodes that are not holders. Such nodes hear of progress until their messages are done.
     leftovers: BTreeMap<NodeId, MessageIdSet>,
     /// Offered messages that a holder has not confirmed.
@@ -125,6 +130,8 @@ impl Replica {
             unstored: BTreeSet::new(),
             holders: Vec::new(),
             placement: 0,
+            is_new_holder: false,
+            defers_backlog: false,
             leftovers: BTreeMap::new(),
             owed: BTreeMap::new(),
             offer_at_ms: None,
@@ -141,7 +148,14 @@ impl Replica {
     /// Sets the holders, and offers all held messages. The host calls this whenever the view or the leader changes.
     pub fn place(&mut self, view: &View, name: &str, leader: NodeId) {
         let was_holder = self.holders.contains(&view.own);
+        self.is_new_holder |= !was_holder && !self.holders.is_empty();
         self.holders = view.holders(name, leader);
+        self.is_new_holder &= self.holders.contains(&view.own);
+        self.defers_backlog = !view.backlog_holders(name, Some(leader), view.copies).contains(&view.own);
+        if self.defers_backlog {
+            // Later messages may go to other nodes, and a fetch would then put those ahead of the parked ones.
+            self.order.spare_parked(&self.held);
+        }
         if !was_holder {
             self.arrived.iter_mut().for_each(|last| last.number = 0);
         }
@@ -157,6 +171,11 @@ impl Replica {
             self.offer_at_ms = Some(0);
             self.offer_pause_ms = OFFER_PAUSE_MS.first;
         }
+    }
+
+    /// Lets a large backlog be fetched at once under the present holders, because publishers wait for all copies.
+    pub const fn waive_grace_period(&mut self) {
+        self.defers_backlog = false;
     }
 
     /// Schedules an offer of all held messages, because a holder may lack some.
@@ -198,7 +217,9 @@ impl Replica {
         if supply == Supply::Spare {
             // The node needs no earlier message. The offer makes the holders tell it when the message is done.
             self.offer(now_ms + OFFER_PAUSE_MS.first);
-            return Some(self.order.place_spare(message_id, end));
+            let position = self.order.place_fetched(end);
+            self.order.add_spare(message_id, position);
+            return Some(position);
         }
         let seen = self.seen.run_up_to(message_id).map_or(0, |(_, last)| last);
         let arrived = if supply.is_new() { self.note_arrival(message_id) } else { 0 };
@@ -216,20 +237,31 @@ impl Replica {
                 self.gaps.add_elsewhere(&gap);
             }
         }
-        // The node has become a holder. A later catch-up would put the older spare copies behind this message.
-        if supply.is_new() && self.order.has_spares() && self.catch_up.is_none() {
+        // A later catch-up would put older messages behind this one, also those of a publisher that has just moved.
+        let may_lack_older = self.is_new_holder || self.order.has_spares();
+        if supply.is_new() && may_lack_older && self.catch_up.is_none() {
             self.catch_up();
         }
         let Some(catch_up) = &mut self.catch_up else { return Some(end) };
         if !supply.is_new() {
             catch_up.handle_fetched(now_ms);
-            return Some(self.order.place_fetched(end));
+            let position = self.order.place_fetched(end);
+            if supply == Supply::Stale {
+                // Older messages may be fetched after this one.
+                self.order.add_spare(message_id, position);
+            }
+            return Some(position);
         }
         if self.order.first_reserved().is_none() {
             // The search so far may have failed for lack of room, and has delayed no new message.
             catch_up.search_anew(now_ms);
         }
-        Some(self.order.park(end))
+        let position = self.order.park(end);
+        if self.defers_backlog {
+            // The node may get only some messages, and so does not know their places among the others.
+            self.order.add_spare(message_id, position);
+        }
+        Some(position)
     }
 
     /// Records that the host holds a message. Returns false, and records nothing, if the message is held or done.
@@ -437,9 +469,10 @@ impl Replica {
     }
 
     /// Returns true if no message is known to be missing, here or at a holder, that a reachable node has.
+    /// A backlog that waits for the grace period counts only at the node that offers it.
     #[must_use]
-    pub const fn is_in_step(&self) -> bool {
-        self.catch_up.is_none() && self.offer_at_ms.is_none()
+    pub fn is_in_step(&self) -> bool {
+        self.catch_up.as_ref().is_none_or(|catch_up| catch_up.is_suspended()) && self.offer_at_ms.is_none()
     }
 
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
@@ -518,19 +551,21 @@ impl Replica {
     }
 
     fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
-        let Some(catch_up) = &mut self.catch_up else { return };
+        let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| !catch_up.is_suspended()) else { return };
         self.rounds = self.rounds.wrapping_add(1);
         // On a thin link an answer takes long, and a message that is known to exist is worth the wait.
         let is_patient = self.gaps.is_any_elsewhere(&catch_up.gaps().without(&self.seen));
         match catch_up.step(now_ms, view, &self.order.without_spares(&self.seen), self.rounds, is_patient) {
             Step::Wait => {}
             Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
+            Step::Fetch(_, held) if self.defers_backlog && held.len() >= LARGE_BACKLOG_MESSAGES => catch_up.suspend(),
             Step::Fetch(node, held) => {
                 out.push((node, Report { held, ..Report::empty(Purpose::Fetch) }));
             }
             Step::End(unfound) => {
                 self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));
                 self.gaps.handle_unfound(&unfound, view, catch_up.has_client_waited);
+                self.is_new_holder = false;
                 self.catch_up = None;
                 self.order.end_parking();
             }

@@ -19,8 +19,8 @@ pub struct Ownership {
     leader: NodeId,
     /// Stamp and leader of the row that was carried out last.
     applied: Option<(Stamp, NodeId)>,
-    /// End of the last connection at any node; `None` during a connection.
-    gone_at_ms: Option<u64>,
+    /// End of the last connection at any node, negative if before the start of this one; `None` during a connection.
+    gone_at_ms: Option<i64>,
     moving: Option<Moving>,
 }
 
@@ -100,10 +100,10 @@ impl Ownership {
         self.gone_at_ms = None;
     }
 
-    /// Records the end of the connection at the local node. Rows that came during the connection are still to be
+    /// Records that the connection has ended `absent_ms` ago. Rows that came during the connection are still to be
     /// carried out.
-    pub const fn handle_disconnect(&mut self, at_ms: u64) {
-        self.gone_at_ms = Some(at_ms);
+    pub const fn handle_disconnect(&mut self, now_ms: u64, absent_ms: u64) {
+        self.gone_at_ms = Some(time_before(now_ms, absent_ms));
         self.applied = None;
     }
 
@@ -135,7 +135,10 @@ impl Ownership {
         let is_time_known = is_same_claim && !was_presumed || self.moving.is_some();
         // A row that names this node as connected is from its last process.
         let is_gone = !row.is_connected || self.is_leader();
-        self.gone_at_ms = is_gone.then(|| self.gone_at_ms.filter(|_| is_time_known).unwrap_or(now_ms));
+        // The row may have been on its way for long, so the earlier time is the better one.
+        let told_ms = time_before(now_ms, row.absent_ms);
+        let known_ms = self.gone_at_ms.filter(|_| is_time_known).unwrap_or(told_ms);
+        self.gone_at_ms = is_gone.then_some(known_ms.min(told_ms));
         Followed::NewTerms
     }
 
@@ -181,10 +184,16 @@ impl Ownership {
         self.leader == self.own
     }
 
-    /// Returns the end of the last connection at any node; `None` during a connection.
+    /// Returns true if the client is connected to any node.
     #[must_use]
-    pub const fn gone_at_ms(&self) -> Option<u64> {
-        self.gone_at_ms
+    pub const fn is_connected(&self) -> bool {
+        self.gone_at_ms.is_none()
+    }
+
+    /// Returns the time since the end of the last connection at any node; `None` during a connection.
+    #[must_use]
+    pub fn absent_ms(&self, now_ms: u64) -> Option<u64> {
+        self.gone_at_ms.map(|gone_at_ms| now_ms.saturating_sub_signed(gone_at_ms))
     }
 
     /// Returns true if the client is connected to a node that answers.
@@ -198,6 +207,10 @@ impl Ownership {
     pub const fn moving(&self) -> Option<Moving> {
         self.moving
     }
+}
+
+const fn time_before(now_ms: u64, span_ms: u64) -> i64 {
+    now_ms.cast_signed().saturating_sub_unsigned(span_ms)
 }
 
 impl LocalConnection {

@@ -7,12 +7,12 @@ use std::ops::RangeInclusive;
 
 use crate::{endpoint::Peer, id::NodeId};
 
-/// Returns the identifiers that the local node may assign. `name` is given, because a node that is leaving has already
-/// deleted its own among the `brokers`.
+/// Returns the identifiers that the local node may assign.
 #[must_use]
-pub fn own_range(name: &str, node: NodeId, brokers: &[Peer]) -> RangeInclusive<u16> {
+pub fn own_range(node: NodeId, brokers: &[Peer]) -> RangeInclusive<u16> {
     // By name, so that the replacement of a box moves no range for good.
-    let rank = brokers.iter().filter(|peer| peer.id != node && (&*peer.member.name, peer.id) < (name, node)).count();
+    let own = brokers.iter().find(|peer| peer.id == node).map_or("", |own| &own.member.name);
+    let rank = brokers.iter().filter(|peer| (&*peer.member.name, peer.id) < (own, node)).count();
     range(rank, brokers.len(), brokers.iter().all(Peer::is_steady))
 }
 
@@ -28,17 +28,6 @@ fn range(rank: usize, members: usize, is_whole: bool) -> RangeInclusive<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoint::content::Member;
-
-    #[test]
-    fn a_node_that_has_deleted_its_name_keeps_its_range() {
-        let peer = |(id, name): (u64, &str)| {
-            let member = Member { name: name.to_owned(), ..Member::default() };
-            Peer { id: NodeId(id), term: 1, member, link: None, copy_at: None }
-        };
-        let range_with = |own| own_range("kitchen", NodeId(1), &[(1, own), (2, "garage")].map(peer));
-        assert_eq!(range_with(""), range_with("kitchen"));
-    }
 
     #[test]
     fn no_two_ranges_share_an_identifier() {

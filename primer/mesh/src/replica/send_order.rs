@@ -10,7 +10,10 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use super::message_ids::{MessageId, MessageIdSet};
+use super::{
+    held::HeldMessages,
+    message_ids::{MessageId, MessageIdSet},
+};
 use crate::limits::PARKING_DISTANCE;
 
 /// Messages that the client has not got yet.
@@ -25,8 +28,10 @@ pub(super) struct SendOrder {
     reserve: Option<Range<u64>>,
     /// Unsent [spare copies](super::Supply::Spare) that no catch-up has dealt with.
     spares: MessageIdSet,
-    /// True if the host's store says that there are spare copies.
-    has_stored_spares: bool,
+    /// Lowest position that any of them has had.
+    spares_from: u64,
+    /// The same as the host's store has it; `None` if that knows no spare copies.
+    stored_spares_from: Option<u64>,
     /// True if the last search has found only messages that have to wait.
     is_blocked: bool,
     /// True if something has changed since the last search.
@@ -42,7 +47,7 @@ impl SendOrder {
     /// Returns the position from which [`at`](Self::at) makes this order again; `None` if there is more to it.
     pub(super) fn cursor_if_empty(&self) -> Option<u64> {
         let has_messages = !self.unsent.is_empty() || !self.held_back.is_empty() || self.has_spares();
-        (!has_messages && self.reserve.is_none() && !self.has_stored_spares).then_some(self.cursor)
+        (!has_messages && self.reserve.is_none() && self.stored_spares_from.is_none()).then_some(self.cursor)
     }
 
     /// Returns the position for a new message during a catch-up. `end` is the end of the queue.
@@ -62,10 +67,16 @@ impl SendOrder {
         self.has_changed = true;
     }
 
-    /// Returns the position for a spare copy.
-    pub(super) fn place_spare(&mut self, message_id: MessageId, end: u64) -> u64 {
+    /// Makes a spare copy of the message that gets a position.
+    pub(super) fn add_spare(&mut self, message_id: MessageId, position: u64) {
+        self.spares_from = if self.has_spares() { self.spares_from.min(position) } else { position };
         self.spares.insert(message_id);
-        self.place_fetched(end)
+    }
+
+    /// Makes spare copies of the parked messages.
+    pub(super) fn spare_parked(&mut self, held: &HeldMessages) {
+        let Some(from) = self.reserve.as_ref().map(|reserve| reserve.end) else { return };
+        held.iter_from(from).for_each(|(position, message_id)| self.add_spare(message_id, position));
     }
 
     /// Ends the wait of a spare copy for its fetched twin. Returns false if the message is no such copy.
@@ -80,19 +91,19 @@ impl SendOrder {
         !self.spares.is_empty()
     }
 
-    /// Returns the spare copies if the first one has come, or the last one has gone, since the last call.
-    pub(super) fn take_unstored_spares(&mut self) -> Option<&MessageIdSet> {
-        let has_spares = self.has_spares();
-        let has_changed = std::mem::replace(&mut self.has_stored_spares, has_spares) != has_spares;
-        has_changed.then_some(&self.spares)
+    /// Returns the position from which messages are spare copies if it has changed; `u64::MAX` without any.
+    pub(super) fn take_unstored_spares(&mut self) -> Option<u64> {
+        let from = self.has_spares().then_some(self.spares_from);
+        let has_changed = std::mem::replace(&mut self.stored_spares_from, from) != from;
+        has_changed.then_some(from.unwrap_or(u64::MAX))
     }
 
-    /// Makes spare copies of the unsent messages that the node of `first` has numbered from that one on.
-    pub(super) fn restore_spares(&mut self, first: MessageId) {
-        self.has_stored_spares = true;
-        for (start, last) in self.unsent.runs() {
-            if start.is_of_same_node(first) && start.writer >= first.writer {
-                self.spares.insert_run(start.max(first), last);
+    /// Makes spare copies of the unsent messages from a position on.
+    pub(super) fn restore_spares(&mut self, from: u64, held: impl Iterator<Item = (u64, MessageId)>) {
+        self.stored_spares_from = Some(from);
+        for (position, message_id) in held {
+            if position >= from && self.unsent.contains(message_id) {
+                self.add_spare(message_id, from);
             }
         }
     }

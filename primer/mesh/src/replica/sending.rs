@@ -90,16 +90,15 @@ impl Replica {
         self.gaps.restore(missing);
     }
 
-    /// Returns the first spare copies, or none after the last one has gone, if the host's store has to learn of that.
-    /// Further ones need no change there, because they follow the first.
-    pub fn take_unstored_spares(&mut self) -> Option<&MessageIdSet> {
+    /// Returns the position from which messages are spare copies, if the host's store has to learn of a change.
+    pub fn take_unstored_spares(&mut self) -> Option<u64> {
         self.order.take_unstored_spares()
     }
 
     /// Takes back the last result of [`take_unstored_spares`](Self::take_unstored_spares), after the messages.
-    pub fn restore_spares(&mut self, stored: &MessageIdSet) {
-        if let Some((first, _)) = stored.runs().next() {
-            self.order.restore_spares(first);
+    pub fn restore_spares(&mut self, from: u64) {
+        if from < u64::MAX {
+            self.order.restore_spares(from, self.held.iter());
         }
     }
 }

@@ -11,6 +11,8 @@ pub struct ReplicaStub {
     last: MessageId,
     holders: Box<[NodeId]>,
     placement: u32,
+    is_new_holder: bool,
+    defers_backlog: bool,
     rounds: u64,
     past: Option<Box<Past>>,
 }
@@ -52,7 +54,8 @@ impl Replica {
     pub fn take_stub(&mut self) -> ReplicaStub {
         assert!(self.held.message_ids().is_empty(), "a stub has no messages");
         let holders = take(&mut self.holders).into();
-        ReplicaStub { last: self.last, holders, placement: self.placement, rounds: self.rounds, past: None }
+        let Self { last, placement, is_new_holder, defers_backlog, rounds, .. } = *self;
+        ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past: None }
     }
 
     /// Like [`take_stub`](Self::take_stub), but the stub keeps the done messages. Returns `None`, and changes nothing,
@@ -76,7 +79,9 @@ impl Replica {
 
 /// The replica goes on with the same writer, because only the numbers of one writer keep the order of a publisher.
 impl From<ReplicaStub> for Replica {
-    fn from(ReplicaStub { last, holders, placement, rounds, past }: ReplicaStub) -> Self {
+    fn from(
+        ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past }: ReplicaStub,
+    ) -> Self {
         let past = past.map_or_else(Past::default, |past| *past);
         let mut done = MessageIdSet::default();
         for (first, last) in past.done {
@@ -86,6 +91,8 @@ impl From<ReplicaStub> for Replica {
             last,
             holders: holders.into(),
             placement,
+            is_new_holder,
+            defers_backlog,
             rounds,
             arrived: past.arrived.into(),
             gaps: past.gaps.map(|gaps| *gaps).unwrap_or_default(),

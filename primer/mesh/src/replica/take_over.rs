@@ -8,7 +8,7 @@
 //! The session itself is safe. A take-over is only a revision of the claim, so it loses against a later CONNECT and
 //! against a revision by the claim's node, and a leader that still has the connection takes the row back.
 
-use super::{View, wire::SessionRow};
+use super::{Candidate, View, wire::SessionRow};
 use crate::id::NodeId;
 
 /// Session as one node finds it.
@@ -29,8 +29,8 @@ pub struct Situation<'s, L> {
 pub struct LocalSession {
     /// True if no connection has the session, or is opening or releasing it.
     pub is_free: bool,
-    /// See [`Ownership::gone_at_ms`](super::ownership::Ownership::gone_at_ms).
-    pub gone_at_ms: Option<u64>,
+    /// See [`Ownership::absent_ms`](super::ownership::Ownership::absent_ms).
+    pub absent_ms: Option<u64>,
 }
 
 /// Action for the host.
@@ -58,7 +58,9 @@ impl<L: Fn(NodeId) -> u64> Situation<'_, L> {
         }
         let leader = view.get(NodeId(row.leader));
         // A draining leader keeps a session until the connection has ended, because it alone knows if the will is due.
-        let has_let_go = leader.is_none_or(|leader| leader.is_draining && !row.is_connected);
+        // One that restarts hands over only wills, because a new leader would need other copies.
+        let hands_over = |leader: &Candidate| leader.is_draining && (!leader.is_restarting || row.will.is_some());
+        let has_let_go = leader.is_none_or(|leader| hands_over(leader) && !row.is_connected);
         if !has_let_go || view.successor(self.client_id) != Some(view.own) {
             return TakeOver::Nothing;
         }
@@ -94,8 +96,8 @@ impl<L: Fn(NodeId) -> u64> Situation<'_, L> {
         }
         // Without a connection and a will nothing is due before the expiry, and a link that flaps moves nothing.
         let is_dormant = !self.row.is_connected && self.row.will.is_none();
-        let gone_at_ms = self.local.and_then(|local| local.gone_at_ms).unwrap_or(now_ms);
-        let ends_at_ms = gone_at_ms + u64::from(self.row.expiry_s) * 1000;
+        let absent_ms = self.local.and_then(|local| local.absent_ms).unwrap_or(0);
+        let ends_at_ms = (now_ms + u64::from(self.row.expiry_s) * 1000).saturating_sub(absent_ms);
         // Whole seconds, so that many sessions share one look.
         (is_dormant && now_ms < ends_at_ms).then(|| ends_at_ms.next_multiple_of(1000))
     }
@@ -114,7 +116,8 @@ mod tests {
     }
 
     fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeOver {
-        let local = row.is_persistent.then_some(LocalSession { is_free: true, gone_at_ms: Some(500) });
+        let local =
+            row.is_persistent.then_some(LocalSession { is_free: true, absent_ms: Some(now_ms.saturating_sub(500)) });
         Situation { client_id: "valve", row, local, lost_at_ms: |_| LOST_AT_MS }.decide(now_ms, view)
     }
 

@@ -12,6 +12,7 @@ const PUBLISHED: Supply = Supply::Published { is_merging: false };
 /// Returns the leader of a session with this many messages, at the positions from 0.
 fn leader(messages: u64) -> (Replica, View) {
     let candidate = |node| Candidate {
+        is_restarting: false,
         node,
         term: 0,
         steady_since_ms: 0,
@@ -23,7 +24,7 @@ fn leader(messages: u64) -> (Replica, View) {
         is_program: false,
     };
     let view =
-        View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], awaited: Vec::new(), copies: 2 };
+        View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2, ..View::default() };
     let mut replica = Replica::new(7, MessageIdSet::default());
     replica.place(&view, "a", view.own);
     for position in 0..messages {

@@ -94,8 +94,7 @@ pub fn is_in_row(row: &SessionRow, view: &View) -> bool {
 #[must_use]
 pub fn moves_along(now_ms: u64, row: &SessionRow, delay_s: u32, ownership: &Ownership, view: &View) -> bool {
     let is_leader_alive = view.get(NodeId(row.leader)).is_some();
-    let gone_at_ms = ownership.gone_at_ms().filter(|_| is_leader_alive);
-    let is_due = gone_at_ms.is_some_and(|gone_at_ms| now_ms >= gone_at_ms + u64::from(delay_s) * 1000);
+    let is_due = is_leader_alive && ownership.absent_ms(now_ms) >= Some(u64::from(delay_s) * 1000);
     row.expiry_s > 0 && delay_s > 0 && !is_due
 }
 

@@ -1,9 +1,8 @@
 //! Data about sessions as it travels between nodes, in the encoding of Protocol Buffers. `docs/protocol.md` says in
 //! which frames and rows.
 
-pub use prost::Message;
-
 use primer_core::row::Reader;
+pub use prost::Message;
 use prost::{
     DecodeError,
     bytes::{Buf, BufMut},
@@ -40,6 +39,9 @@ pub struct SessionRow {
     /// Unpublished will, as in the store.
     #[prost(bytes = "vec", optional, tag = "7")]
     pub will: Option<Vec<u8>>,
+    /// Length of the client's absence when the row was written. A span, because no wall clock may end a session.
+    #[prost(uint64, tag = "8")]
+    pub absent_ms: u64,
 }
 
 /// Sessions at the receiving node that get a message.

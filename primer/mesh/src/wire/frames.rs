@@ -38,6 +38,8 @@ const ANNOUNCE: u8 = 12;
 const GRAFT: u8 = 13;
 const PRUNE: u8 = 14;
 const MULTICAST: u8 = 15;
+const FLUSH: u8 = 16;
+const FLUSHED: u8 = 17;
 
 /// Appends a frame: its kind, the length of the head as a varint, the head, and the content.
 pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
@@ -51,12 +53,18 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
             head.padding = vec![0; HELLO_BYTES_MIN.saturating_sub(head.encoded_len())];
             put(HELLO, &head, out);
         }
+        Frame::Flush(number) => put(FLUSH, &NumberHead { number: *number }, out),
+        Frame::Flushed(number) => put(FLUSHED, &NumberHead { number: *number }, out),
         Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
-        Frame::Beat { heard, misses, times, is_slow } => {
+        Frame::Beat { heard, misses, times, is_slow, is_reply } => {
             let Times { cluster_ms, wall_ms } = *times;
             let misses = misses.iter().map(|node| node.0).collect();
-            put(BEAT, &BeatHead { heard: *heard, misses, cluster_ms, wall_ms, is_slow: *is_slow }, out);
+            put(
+                BEAT,
+                &BeatHead { heard: *heard, misses, cluster_ms, wall_ms, is_slow: *is_slow, is_reply: *is_reply },
+                out,
+            );
         }
         Frame::Relay { from, to, frame } => {
             let head = RelayHead { from: from.node.0, from_term: from.term, to: to.node.0, to_term: to.term };
@@ -110,12 +118,14 @@ pub(super) fn decode<V: Content, C: Content>(
             let times = Times { cluster_ms, wall_ms };
             Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer, times }
         }
+        FLUSH => Frame::Flush(take::<NumberHead>(*kind, &mut rest)?.number),
+        FLUSHED => Frame::Flushed(take::<NumberHead>(*kind, &mut rest)?.number),
         REMOVED => Frame::Removed,
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
-            let BeatHead { heard, misses, cluster_ms, wall_ms, is_slow } = take(*kind, &mut rest)?;
+            let BeatHead { heard, misses, cluster_ms, wall_ms, is_slow, is_reply } = take(*kind, &mut rest)?;
             let times = Times { cluster_ms, wall_ms };
-            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times, is_slow }
+            Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times, is_slow, is_reply }
         }
         RELAY => {
             let head: RelayHead = take(*kind, &mut rest)?;
@@ -175,7 +185,7 @@ pub(super) enum Order {
 
 pub(super) fn order_of<V, C>(frame: &Frame<V, C>) -> Order {
     match frame {
-        Frame::Beat { .. } => Order::First,
+        Frame::Beat { .. } | Frame::Flushed(_) => Order::First,
         Frame::Relay { frame, .. } if matches!(**frame, Frame::Beat { .. }) => Order::First,
         Frame::Knows(_) | Frame::Answer { .. } => Order::AfterSwitch,
         Frame::Switch(_) => Order::Switch,

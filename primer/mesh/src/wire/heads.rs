@@ -44,7 +44,7 @@ pub(super) struct HelloHead {
     pub(super) padding: Vec<u8>,
 }
 
-/// Head of the frames with one number: switch, knows.
+/// Head of the frames with one number: switch, flush, knows.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct NumberHead {
     #[prost(uint64, tag = "1")]
@@ -63,6 +63,8 @@ pub(super) struct BeatHead {
     pub(super) wall_ms: u64,
     #[prost(bool, tag = "5")]
     pub(super) is_slow: bool,
+    #[prost(bool, tag = "6")]
+    pub(super) is_reply: bool,
 }
 
 /// The inner frame follows as the content.

@@ -139,7 +139,7 @@ fn frames() -> impl Strategy<Value = Wire> {
         }),
         any::<u64>().prop_map(Frame::Switch),
         (any::<u64>(), prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4), times(), any::<bool>())
-            .prop_map(|(heard, misses, times, is_slow)| Frame::Beat { heard, misses, times, is_slow }),
+            .prop_map(|(heard, misses, times, is_slow)| Frame::Beat { heard, misses, times, is_slow, is_reply: false }),
         batches().prop_map(Frame::Rows),
         differences().prop_map(Frame::Difference),
         knowns().prop_map(Frame::Compare),
@@ -226,7 +226,8 @@ proptest! {
 fn a_heartbeat_passes_a_large_message() {
     let text = Text { due_ms: NOW_MS, text: vec![7; 5 * CHUNK_BYTES_MAX] };
     let large = Wire::Live(Audience::subscribers(), text);
-    let beat = Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default(), is_slow: false };
+    let beat =
+        Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default(), is_slow: false, is_reply: false };
     let mut encoder = Encoder::default();
     let mut decoder = Decoder::default();
     let mut arrived = Vec::new();
@@ -250,7 +251,7 @@ fn a_heartbeat_passes_a_large_message() {
 #[test]
 fn nothing_but_a_heartbeat_passes_a_switch() {
     let [beat, answer] = [
-        Wire::Beat { heard: 2, misses: vec![], times: Times::default(), is_slow: false },
+        Wire::Beat { heard: 2, misses: vec![], times: Times::default(), is_slow: false, is_reply: false },
         Wire::Answer { first: 1, last: 1, reply: Ok(()).into() },
     ];
     let mut encoder = Encoder::default();

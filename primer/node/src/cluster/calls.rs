@@ -1,29 +1,24 @@
-//! Calls to another node: requests whose answer is a whole value, and may take a while (docs/decisions/0079).
+//! Calls: the one way in which a node gets a result from another node (docs/decisions/0059).
 //!
-//! The receiver confirms a call at once, and sends the reply later as a request of its own. Both are JSON, so that a
-//! new version can add fields.
+//! A call and its reply each have a body of bytes, and keep their order among the messages of their sender. A [`Call`]
+//! gives both a type, in JSON. The wait for a reply ends when the other node falls silent or restarts.
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use primer_mesh::{
-    channel::{Encoded, Request},
-    id::NodeId,
-    queue::query::Begun,
+    channel::{CallReply, CallRequest},
+    log::wire::Bytes,
+    membership::ObservedMember,
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::value::{RawValue, to_raw_value};
-use tokio::{sync::oneshot, time::timeout};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::oneshot;
 
-use super::{
-    Cluster, Peer,
-    channels::{Channels, Responder},
-};
-use crate::system::random;
+use super::{Channels, Cluster, Confirmation, Encoded, MESH_TICK_MS, NodeId};
+use crate::system::{random, spawn};
 
-/// Request with a typed reply. Each type has a channel of its own.
+/// Call with a typed reply.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// Name of the channel, which begins with `$cluster/`. All versions must use the same name.
+    /// Name of the call, which begins with `$cluster/`.
     const CHANNEL: &'static str;
 
     /// Reply of the receiver.
@@ -35,143 +30,133 @@ pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
 pub struct Replies<R> {
     /// Replies, each with the name of its node.
     pub by_node: Vec<(String, R)>,
-    /// Nodes that are silent, slow, or of a version without the call.
+    /// Nodes that are silent or slow, or do not serve the call.
     pub missing: Vec<String>,
 }
 
-/// A [`Call`] without its type, so that the program has the code that sends calls only once.
-#[derive(Debug, Clone)]
-pub(crate) struct EncodedCall {
-    channel: &'static str,
-    json: Box<RawValue>,
+/// Reason why a call has no reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoReply {
+    /// The node is silent, or too much waits for it. The call never arrives.
+    Unsent,
+    /// The node has fallen silent without confirming the call. It has probably not got it, but still may.
+    Unconfirmed,
+    /// The node has got the call, and has fallen silent since, or cannot reply.
+    Unanswered,
 }
 
-impl EncodedCall {
-    pub(crate) fn new<C: Call>(call: &C) -> Self {
-        Self { channel: C::CHANNEL, json: to_raw_value(call).unwrap_or_default() }
-    }
-}
+/// Function that begins to answer the body of a call; `None` if it cannot.
+pub(super) type CallHandler = dyn Fn(Bytes) -> Option<Replying> + Send + Sync;
 
-/// Call on its way.
-#[derive(Serialize, Deserialize)]
-struct NumberedCall<'a> {
-    from: u64,
-    number: u64,
-    #[serde(borrow)]
-    call: &'a RawValue,
-}
-
-/// Function that begins to answer the JSON of a call; `None` if the call is damaged.
-type CallHandler = dyn Fn(&[u8]) -> Option<Replying> + Send + Sync;
-
-/// Future with the JSON of a reply; `None` if the node cannot reply.
 type Replying = Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>>;
 
-/// Reply on its way: u64 number of the call (little-endian), then JSON.
-struct NumberedReply {
-    number: u64,
-    json: Vec<u8>,
-}
-
-impl Request for NumberedReply {
-    const CHANNEL: &'static str = "$cluster/calls/reply";
-    type Answer = ();
-
-    fn to_bytes(&self) -> Vec<u8> {
-        [&self.number.to_le_bytes()[..], &self.json].concat()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (number, json) = bytes.split_first_chunk()?;
-        Some(Self { number: u64::from_le_bytes(*number), json: json.to_vec() })
-    }
-}
-
 /// Calls of this node that wait for their replies, by number.
-#[derive(Debug, Clone, Default)]
-pub struct Calls(Arc<Mutex<BTreeMap<u64, oneshot::Sender<Vec<u8>>>>>);
+pub(super) type Callers = BTreeMap<u64, Caller>;
 
-impl Calls {
-    /// Takes all replies that come over the channels of a node.
-    pub(crate) fn new(channels: &Channels) -> Self {
-        let calls = Self::default();
-        let waiting = Arc::clone(&calls.0);
-        channels.serve(move |reply: NumberedReply, responder: Responder<()>| {
-            if let Some(caller) = waiting.lock().remove(&reply.number) {
-                // The caller may have given up.
-                let _ = caller.send(reply.json);
-            }
-            responder.send(&());
-        });
-        calls
+#[derive(Debug)]
+pub(super) struct Caller {
+    node: NodeId,
+    term: u64,
+    reply: oneshot::Sender<Bytes>,
+}
+
+impl Caller {
+    pub(super) fn may_get_reply(&self, members: &[ObservedMember]) -> bool {
+        !self.reply.is_closed() && steady_term(members, self.node) == Some(self.term)
+    }
+}
+
+fn steady_term(members: &[ObservedMember], node: NodeId) -> Option<u64> {
+    let member = members.iter().find(|member| member.candidate.node == node && member.is_steady)?;
+    Some(member.candidate.term)
+}
+
+impl Channels {
+    /// Sets the handler of a call, under the terms of [`serve`](Self::serve). Each future runs as a task of its own.
+    /// The handler and the future return `None` if the node cannot reply.
+    pub fn serve_bytes<F>(&self, name: &'static str, handle: impl Fn(Bytes) -> Option<F> + Send + Sync + 'static)
+    where
+        F: Future<Output = Option<Vec<u8>>> + Send + 'static,
+    {
+        let handler = move |body| -> Option<Replying> { Some(Box::pin(handle(body)?)) };
+        self.calls.write().insert(name, Arc::new(handler));
     }
 
-    /// Sets the handler of a call, under the terms of [`Channels::serve`]. Each future runs as a task of its own, and
-    /// returns `None` if the node cannot reply.
-    pub fn serve<C: Call, F>(channels: &Channels, handle: impl Fn(C) -> F + Send + Sync + 'static)
+    /// Does the same for a typed call.
+    pub fn serve_call<C: Call, F>(&self, handle: impl Fn(C) -> F + Send + Sync + 'static)
     where
         F: Future<Output = Option<C::Reply>> + Send + 'static,
     {
-        let handler = move |json: &[u8]| -> Option<Replying> {
-            let replying = handle(serde_json::from_slice(json).ok()?);
-            Some(Box::pin(async move { serde_json::to_vec(&replying.await?).ok() }))
-        };
-        Self::serve_json(channels, C::CHANNEL, Box::new(handler));
-    }
-
-    fn serve_json(channels: &Channels, channel: &'static str, handler: Box<CallHandler>) {
-        channels.serve_encoded(channel, move |bytes, responder: Responder<Begun>| {
-            let NumberedCall { from, number, call } = serde_json::from_slice(bytes).ok()?;
-            let cluster = responder.cluster.clone();
-            let replying = handler(call.get().as_bytes())?;
-            crate::system::spawn(async move {
-                let json = replying.await.unwrap_or_default();
-                // A caller that does not get the reply runs out of patience.
-                let _ = cluster.send(NodeId(from), &NumberedReply { number, json });
-            });
-            responder.send(&Begun);
-            Some(())
+        self.serve_bytes(C::CHANNEL, move |json| {
+            let replying = handle(serde_json::from_slice(&json).ok()?);
+            Some(async move { serde_json::to_vec(&replying.await?).ok() })
         });
     }
 
-    /// Calls a node, and returns the JSON of the reply. Returns `None` if the node is silent, does not know the call,
-    /// or takes too long. The call may have been carried out all the same.
-    pub(crate) async fn call(
-        self,
-        cluster: Cluster,
-        peer: Peer,
-        call: EncodedCall,
-        patience: Duration,
-    ) -> Option<Vec<u8>> {
-        // On a link that is too thin, the replies would hold up the messages of devices.
-        if !peer.is_steady() || peer.link.is_some_and(|link| link.is_slow) {
-            return None;
+    pub(super) fn handle_call(&self, cluster: &Cluster, CallRequest { from, term, number, name, body }: CallRequest) {
+        if steady_term(cluster.membership().members(), cluster.node()) != Some(term) {
+            return;
         }
-        let node = peer.id;
-        let number = random();
-        let (caller, reply) = oneshot::channel();
-        self.0.lock().retain(|_, earlier| !earlier.is_closed());
-        self.0.lock().insert(number, caller);
-        let exchange = async {
-            let numbered = NumberedCall { from: cluster.node().0, number, call: &call.json };
-            let bytes = serde_json::to_vec(&numbered).ok()?;
-            let request = Encoded::<EncodedCall>::on_channel(call.channel, &bytes);
-            cluster.ask_encoded::<Begun>(node, request.parcel()).await?;
-            reply.await.ok()
-        };
-        timeout(patience, exchange).await.ok()?
+        let handler = self.calls.read().get(&*name).cloned();
+        let replying = handler.and_then(|handler| handler(body));
+        let cluster = cluster.clone();
+        spawn(async move {
+            let body = async { replying?.await }.await.map(Bytes::from);
+            let reply = Encoded::new(&CallReply { number, body }).parcel().content.message;
+            // The caller waits for as long as the link works, even if that is too full for a while.
+            let is_awaited =
+                || !cluster.has_ended() && steady_term(cluster.membership().members(), NodeId(from)).is_some();
+            while !cluster.send_reply(NodeId(from), &reply) && is_awaited() {
+                tokio::time::sleep(Duration::from_millis(MESH_TICK_MS)).await;
+            }
+        });
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::NumberedCall;
+/// # Calls to other nodes
+impl Cluster {
+    /// Calls the handler `name` at a node, and returns its reply. Waits for as long as that node answers heartbeats.
+    ///
+    /// # Errors
+    /// See [`NoReply`].
+    pub async fn call_bytes(&self, node: NodeId, name: &str, body: impl Into<Bytes>) -> Result<Bytes, NoReply> {
+        let (arrival, reply) = self.begin_call(node, name, body.into()).ok_or(NoReply::Unsent)?;
+        let has_arrived = || arrival.is_complete() && !arrival.is_unanswered();
+        reply.await.map_err(|_| if has_arrived() { NoReply::Unanswered } else { NoReply::Unconfirmed })
+    }
 
-    #[test]
-    fn a_call_has_the_json_that_earlier_versions_send_and_read() {
-        let json = r#"{"from":7,"number":8,"call":{"client":"pump"}}"#;
-        let numbered: NumberedCall<'_> = serde_json::from_str(json).unwrap();
-        assert_eq!(numbered.call.get(), r#"{"client":"pump"}"#);
-        assert_eq!(serde_json::to_string(&numbered).unwrap(), json);
+    /// Does the same for a typed call.
+    pub async fn call<C: Call>(&self, node: NodeId, call: &C) -> Option<C::Reply> {
+        let json = serde_json::to_vec(call).ok()?;
+        serde_json::from_slice(&self.call_bytes(node, C::CHANNEL, json).await.ok()?).ok()
+    }
+
+    fn begin_call(
+        &self,
+        node: NodeId,
+        name: &str,
+        body: Bytes,
+    ) -> Option<(Arc<Confirmation>, oneshot::Receiver<Bytes>)> {
+        let term = steady_term(self.membership().members(), node)?;
+        let number = random();
+        let request = Encoded::new(&CallRequest { from: self.node().0, term, number, name: name.to_owned(), body });
+        // Under the lock, so that neither the reply nor a stop comes before the caller is listed.
+        self.0.act_now(|endpoint, _| {
+            if self.has_ended() {
+                return None;
+            }
+            let arrival = endpoint.try_send_to(node, request.parcel())?;
+            let (reply, receiver) = oneshot::channel();
+            self.0.callers.lock().insert(number, Caller { node, term, reply });
+            Some((arrival, receiver))
+        })
+    }
+
+    pub(super) fn handle_reply(&self, CallReply { number, body }: CallReply) {
+        let caller = self.0.callers.lock().remove(&number);
+        if let Some((caller, body)) = caller.zip(body) {
+            // The caller may have given up.
+            let _ = caller.reply.send(body);
+        }
     }
 }

@@ -3,112 +3,96 @@
 //! Rows take other ways, so a request can overtake them. A request that relies on a row first waits for
 //! [`Cluster::routes_known`].
 
-use std::{collections::BTreeMap, fmt::Debug, marker::PhantomData, sync::Arc};
+use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
 use parking_lot::RwLock;
-use primer_core::{commit::Refused, message::Message};
+use primer_core::message::Message;
 use primer_mesh::{
-    channel::{Answer, Encoded, Request, own_parcel},
-    endpoint::content::Forwarded,
+    channel::{CallReply, CallRequest, Encoded, Request, own_parcel},
     forwards::Parcel,
     id::NodeId,
 };
 
-use super::{Cluster, ReplyTo, confirmation::Confirmation};
+use super::{Cluster, ReplyTo, calls::CallHandler, confirmation::Confirmation};
 
-/// Means to answer one request. The sender waits until the answer comes, or until this node falls silent.
+/// Means to confirm one request. The sender waits for that, or until this node falls silent.
 #[derive(Debug)]
-#[must_use = "the sender waits for the answer"]
-pub struct Responder<A> {
-    pub(super) cluster: Cluster,
+#[must_use = "the sender waits for the confirmation"]
+pub struct Responder {
+    cluster: Cluster,
     to: Option<ReplyTo>,
-    answer: PhantomData<fn(A)>,
 }
 
-impl<A: Answer> Responder<A> {
-    /// Sends the answer.
-    pub fn send(self, answer: &A) {
-        let code = answer.to_code().map_or(Ok(()), Err);
-        self.cluster.answer(self.to.map(|to| (to, code)).as_slice());
+impl Responder {
+    /// Tells the sender that its request is carried out.
+    pub fn confirm(self) {
+        self.cluster.answer(self.to.map(|to| (to, Ok(()))).as_slice());
     }
 }
 
-/// Function that decodes and handles a request. Returns `None`, and leaves the answer to the caller, if it is damaged.
-type Handler = dyn Fn(&Cluster, &[u8], Option<ReplyTo>) -> Option<()> + Send + Sync;
+/// Function that decodes and handles a request.
+type Handler = dyn Fn(&[u8], Responder) + Send + Sync;
 
-/// Handlers of a node, by channel.
+/// Handlers of a node for requests and calls, by name.
 #[derive(Default)]
-pub struct Channels(RwLock<BTreeMap<&'static str, Arc<Handler>>>);
+pub struct Channels {
+    requests: RwLock<BTreeMap<&'static str, Arc<Handler>>>,
+    pub(super) calls: RwLock<BTreeMap<&'static str, Arc<CallHandler>>>,
+}
 
 impl Debug for Channels {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.0.read().keys()).finish()
+        f.debug_set().entries(self.requests.read().keys()).entries(self.calls.read().keys()).finish()
     }
 }
 
 impl Channels {
     /// Sets the handler of a channel. The handler runs in the task of the connection, and must return soon. It must not
     /// own a handle of the node, which would then never be freed.
-    pub fn serve<R: Request>(&self, handle: impl Fn(R, Responder<R::Answer>) + Send + Sync + 'static) {
-        self.serve_encoded(R::CHANNEL, move |bytes, responder| {
-            handle(R::from_bytes(bytes)?, responder);
-            Some(())
-        });
-    }
-
-    /// Like [`serve`](Self::serve), for a handler that decodes its requests, and returns `None` for a damaged one.
-    pub(super) fn serve_encoded<A>(
-        &self,
-        channel: &'static str,
-        handle: impl Fn(&[u8], Responder<A>) -> Option<()> + Send + Sync + 'static,
-    ) {
-        let handler = move |cluster: &Cluster, bytes: &[u8], to| {
-            handle(bytes, Responder { cluster: cluster.clone(), to, answer: PhantomData })
+    pub fn serve<R: Request>(&self, handle: impl Fn(R, Responder) + Send + Sync + 'static) {
+        let handler = move |bytes: &[u8], responder: Responder| match decode(bytes) {
+            Some(request) => handle(request, responder),
+            None => responder.confirm(),
         };
-        self.0.write().insert(channel, Arc::new(handler));
+        self.requests.write().insert(R::CHANNEL, Arc::new(handler));
     }
 
     /// Passes a request of another node to its handler.
     pub(crate) fn dispatch(&self, cluster: &Cluster, request: &Message, reply_to: Option<ReplyTo>) {
-        let channel = request.topic();
-        let handler = self.0.read().get(channel).cloned();
+        let responder = Responder { cluster: cluster.clone(), to: reply_to };
+        let bytes = request.payload();
+        let handler = self.requests.read().get(request.topic()).cloned();
         if let Some(handler) = handler {
-            if handler(cluster, request.payload(), reply_to).is_some() {
-                return;
-            }
-            tracing::warn!("Ignored a damaged request on {channel}: run the same version of Primer on all nodes");
+            return handler(bytes, responder);
         }
-        cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
+        match request.topic() {
+            CallRequest::CHANNEL if let Some(call) = decode(bytes) => self.handle_call(cluster, call),
+            CallReply::CHANNEL if let Some(reply) = decode(bytes) => cluster.handle_reply(reply),
+            _ => {}
+        }
+        responder.confirm();
     }
+}
+
+fn decode<R: Request>(bytes: &[u8]) -> Option<R> {
+    let request = R::from_bytes(bytes);
+    if request.is_none() {
+        tracing::warn!("Ignored a damaged request on {}: run the same version of Primer on all nodes", R::CHANNEL);
+    }
+    request
 }
 
 /// # Requests to other nodes
 impl Cluster {
     /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the
     /// request may still arrive later.
-    pub fn send<R: Request<Answer = ()>>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
+    pub fn send<R: Request>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
         let parcel = Encoded::new(request).parcel();
         self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
-    /// Sends a request, and returns the answer; `None` if the node is silent, or does not know the channel.
-    pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Option<R::Answer> {
-        self.ask_encoded(node, Encoded::new(request).parcel()).await
-    }
-
-    /// Like [`ask`](Self::ask), for a request that is encoded already.
-    pub(super) async fn ask_encoded<A: Answer>(&self, node: NodeId, request: Parcel<Forwarded>) -> Option<A> {
-        let answered = self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request))?;
-        let code = match answered.wait().await {
-            Err(Refused::ByNode(code)) => Some(code),
-            _ if answered.is_unanswered() => return None,
-            _ => None,
-        };
-        A::from_code(code)
-    }
-
     /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.
-    pub fn tell_all<R: Request<Answer = ()>>(&self, request: &R) {
+    pub fn tell_all<R: Request>(&self, request: &R) {
         let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
         self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
     }

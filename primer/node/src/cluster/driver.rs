@@ -42,7 +42,7 @@ pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + 
     });
 }
 
-/// Spawns a task that ends when the node stops or leaves the cluster.
+/// Spawns a task that ends when the node stops.
 fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) {
     let shared = Arc::clone(shared);
     crate::system::spawn(async move {
@@ -51,7 +51,7 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
             return;
         }
         tokio::select! {
-            biased; // a task does nothing more once the node has left
+            biased; // a task does nothing more once the node has stopped
             () = ended => {}
             () = task => {}
         }

@@ -26,9 +26,6 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Compares the members of the cluster with those in the store. Called with each heartbeat.
     fn keep_members(&self, cluster: &Cluster);
 
-    /// Forgets the members and the rows of a cluster that the node has left.
-    fn forget_cluster(&self);
-
     /// Hands the changed rows of the replicated table to the store.
     fn save_rows(&self, cluster: &Cluster);
 

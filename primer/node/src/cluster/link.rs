@@ -73,6 +73,7 @@ impl LinkTask {
         drop(endpoint);
         wakers.into_iter().for_each(Waker::wake);
         if state == LinkState::MustResume {
+            let _alone = self.cluster.delivering.write(); // a flush may have waited too
             self.cluster.act_now(|endpoint, now_ms| endpoint.mesh.resume(now_ms, self.id));
         }
         Ok(())
@@ -101,6 +102,9 @@ impl LinkTask {
             }
             return Err(io::Error::other(why));
         }
+        let changes_path = frames.iter().any(NodeFrame::changes_path);
+        let _alone = changes_path.then(|| self.cluster.delivering.write());
+        let _shared = (!changes_path).then(|| self.cluster.delivering.read());
         self.cluster.act_now(|endpoint, now_ms| endpoint.handle_frames(now_ms, self.id, len, frames));
         Ok(())
     }

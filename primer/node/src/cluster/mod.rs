@@ -26,10 +26,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
-    channel::{Answer, Request},
+    channel::Request,
     delivery,
     endpoint::{
         Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
@@ -56,7 +56,7 @@ use tokio::sync::Notify;
 #[cfg(feature = "cluster")]
 pub(crate) use self::driver::ACCEPT_PAUSE;
 pub use self::{
-    calls::{Call, Calls, Replies},
+    calls::{Call, NoReply, Replies},
     channels::{Channels, Responder},
     confirmation::Confirmation,
     shares::LinkShare,
@@ -76,6 +76,10 @@ type NodeEndpoint = Endpoint<Arc<Confirmation>>;
 /// Table with the part of a node in its cluster that outlives the process. The entry `term` has the number of the last
 /// start (u64, little-endian). The transport adds the node's private key, and a broker its invitation.
 pub const OWN_TABLE: &str = "$cluster";
+
+/// Key in that table, present once the node has reached all its seeds and all members. Until then, they may have any
+/// history.
+pub(crate) const HAS_MET_ALL: &str = "has_met_all";
 
 /// Settings of a node in a cluster.
 #[derive(Debug, Clone, Default)]
@@ -97,6 +101,9 @@ pub struct ClusterOptions {
     pub is_witness: bool,
     /// True if five nodes vote about logs instead of three.
     pub has_five_voters: bool,
+    /// True if the links between zones are metered or slow. An idle node then probes the nodes of other zones now and
+    /// then, instead of sending them five heartbeats a second. Without zones, that applies to all nodes.
+    pub is_wan: bool,
 }
 
 /// A node's place in its cluster. Cheap to clone.
@@ -117,6 +124,10 @@ struct Shared {
     /// Start of the node in the cluster, by the clock.
     started_ms: u64,
     endpoint: Mutex<NodeEndpoint>,
+    /// Shared by the connections while they deliver messages, which they do without the endpoint. A change of path
+    /// takes it alone, or the thread of the new connection could overtake that of the old one.
+    delivering: RwLock<()>,
+    callers: Mutex<calls::Callers>,
     view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
@@ -124,7 +135,7 @@ struct Shared {
     busy_bytes: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
-    /// True once the node has stopped or has left the cluster.
+    /// True once the node has stopped.
     has_ended: AtomicBool,
     ended: Notify,
     is_removed: Watched<bool>,
@@ -184,13 +195,14 @@ impl Cluster {
         let mut endpoint = self.0.endpoint.lock();
         let mut held_up = Vec::new();
         endpoint.release_users();
+        self.0.callers.lock().clear();
         pass_signals(&mut endpoint, &mut held_up);
         drop(endpoint);
         held_up.into_iter().for_each(Waker::wake);
         self.0.became_ready.notify_waiters();
     }
 
-    /// Returns true once the node has left the cluster, or has stopped.
+    /// Returns true once the node has stopped.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.has_ended.load(Ordering::Acquire)
@@ -277,7 +289,8 @@ impl Cluster {
     }
 
     /// Returns true if the view can be trusted. After a start or a pause, another node may be the leader of a queue.
-    pub(crate) fn is_awake(&self, now_ms: u64) -> bool {
+    #[must_use]
+    pub fn is_awake(&self, now_ms: u64) -> bool {
         self.is_ready() && !self.membership().is_waking(now_ms)
     }
 
@@ -324,15 +337,21 @@ impl Cluster {
         self.0.is_removed.wait_for(|is_removed| *is_removed).await;
     }
 
-    /// Leaves the cluster: the other nodes forget this one, and the node is alone until its next start.
+    /// Lets the other nodes [forget](Self::forget) this one. The caller must have handed over all that the node has,
+    /// and stops it next. This is the last step of the broker's command `leave`.
+    #[doc(hidden)]
     pub async fn leave(&self) {
-        const LAST_FRAMES: Duration = Duration::from_millis(500);
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.leave(now_ms));
-        tokio::time::sleep(LAST_FRAMES).await;
-        self.stop();
-        self.0.act_now(|endpoint, _| endpoint.mesh.end());
-        self.0.host.forget_cluster();
-        self.0.clock.set_wall_time(None);
+        self.0.host.set_departure(self.node(), Some(Departure::Removed));
+        if let Some(known) = self.routes_known() {
+            // A node that does not answer hears of it from the others.
+            let _ = known.wait().await;
+        }
+    }
+
+    /// Returns true if this node knows that it was forgotten, and has not heard since that it may return.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.0.host.departure(self.node()) == Some(Departure::Removed)
     }
 
     /// Waits until the connected nodes have all messages of this one, half a second at most. For a node that is about
@@ -409,7 +428,8 @@ impl Shared {
             ..Member::default()
         };
         let origin = Origin { node: transport.node(), term };
-        let endpoint = Endpoint::new(base_ms + clock.now_ms(), origin, member, seeds.len(), Confirmation::of);
+        let mut endpoint = Endpoint::new(base_ms + clock.now_ms(), origin, member, seeds.len(), Confirmation::of);
+        endpoint.mesh.set_wan(options.is_wan);
         Self {
             name: own_name,
             transport,
@@ -420,6 +440,8 @@ impl Shared {
             clock,
             base_ms,
             endpoint: Mutex::new(endpoint),
+            delivering: RwLock::default(),
+            callers: Mutex::default(),
             view,
             has_routes: AtomicBool::new(false),
             busy_bytes: AtomicU64::new(0),
@@ -494,6 +516,7 @@ impl Shared {
     /// Passes the present members to the view. Returns true if the view has changed.
     fn observe(&self, endpoint: &NodeEndpoint) -> bool {
         let observation = endpoint.observation(self.now_ms());
+        self.callers.lock().retain(|_, caller| caller.may_get_reply(&observation.members));
         self.view.update(|membership| membership.handle_members(self.clock.now_ms(), &observation))
     }
 
@@ -501,7 +524,7 @@ impl Shared {
     fn compare_clocks(&self, endpoint: &mut NodeEndpoint, now_ms: u64) {
         let now = self.clock.stamp();
         endpoint.mesh.handle_wall_clock(now_ms, now.wall_ms);
-        self.clock.set_wall_time(Some(endpoint.mesh.wall_time(now_ms, now.steady_ms)));
+        self.clock.set_wall_time(endpoint.mesh.wall_time(now_ms, now.steady_ms));
     }
 
     fn act_now<R>(self: &Arc<Self>, input: impl FnOnce(&mut NodeEndpoint, u64) -> R) -> R {

@@ -27,7 +27,6 @@ pub(crate) struct SavedRows {
     writers: Vec<SavedWriter>,
     /// Prefixes of the keys whose rows are not saved.
     skipped: Vec<Vec<u8>>,
-    has_left: bool,
 }
 
 impl SavedRows {
@@ -71,7 +70,7 @@ impl SavedRows {
             Unsaved::Row { key, .. } | Unsaved::Gone(key) => !self.skipped.iter().any(|prefix| key.starts_with(prefix)),
             Unsaved::Writer(_) => true,
         });
-        if changes.is_empty() || self.has_left {
+        if changes.is_empty() {
             return;
         }
         let store = journal.store();
@@ -104,13 +103,5 @@ impl SavedRows {
             // One draft for each row: the store groups drafts, and refuses one that no segment has room for.
             store.note(std::mem::take(&mut draft));
         }
-    }
-
-    /// Removes the rows of a cluster that the node has left.
-    pub(crate) fn clear(&mut self, journal: &Journal) {
-        self.has_left = true;
-        let mut draft = Draft::default();
-        self.queue.take().into_iter().for_each(|queue| draft.change(Change::Drop(queue)));
-        journal.store().note(draft);
     }
 }

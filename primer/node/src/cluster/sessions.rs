@@ -70,18 +70,8 @@ impl Cluster {
         self.change_member(|member| member.is_draining = is_draining || member.is_witness);
     }
 
-    /// Tells all nodes that sessions at this node may belong to users. Returns the confirmation that they know it;
-    /// `None` if they were told before.
-    #[must_use]
-    pub fn set_has_users(&self) -> Option<Arc<Confirmation>> {
-        if self.membership().members().first().is_some_and(|own| own.has_users) {
-            return None;
-        }
-        self.change_member(|member| member.has_users = true);
-        self.routes_known()
-    }
-
-    pub(crate) fn change_member(&self, change: impl FnOnce(&mut Member)) {
+    /// Changes what all nodes know about this one.
+    pub fn change_member(&self, change: impl FnOnce(&mut Member)) {
         self.0.act_now(|endpoint, now_ms| endpoint.change_member(now_ms, change));
     }
 }

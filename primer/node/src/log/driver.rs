@@ -11,7 +11,7 @@ use primer_mesh::log::{
     limits::{BLOCKED_MS, STALL_MS},
     pace::{Pace, Turn},
     query::{Answer, Frame, Query, fault},
-    wire::{Layout, LogId, Message, Standing, StoredGenerations},
+    wire::{Layout, LogId, Message},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{
@@ -44,8 +44,6 @@ pub(crate) struct Driver {
     /// All logs of the machine, including those that the directory does not name.
     shared: BTreeMap<LogId, Arc<SharedLog>>,
     waiting: Vec<(LogId, Admitted, oneshot::Sender<Answer>)>,
-    /// Logs of a cluster that the node has left.
-    abandoned: Option<Vec<LogId>>,
     flushes: Vec<oneshot::Sender<()>>,
     pace: Pace,
     /// True while the files do not take the records of the store.
@@ -83,7 +81,7 @@ impl Driver {
         }
         let machine =
             LogNode::new(logs.clock.now_ms(), incarnations.own.incarnation, incarnations.own.start, standing, replicas);
-        let (waiting, abandoned, flushes) = Default::default();
+        let (waiting, flushes) = Default::default();
         let mut driver = Box::new(Self {
             logs,
             disk,
@@ -92,7 +90,6 @@ impl Driver {
             places,
             shared,
             waiting,
-            abandoned,
             flushes,
             pace: Pace::default(),
             is_backlogged: false,
@@ -188,10 +185,10 @@ impl Driver {
             }
         }
         let is_current = self.logs.reach.borrow().is_whole && !self.incarnations.identity.must_reconcile;
-        if is_current && self.machine.is_sole_survivor() {
+        if is_current && self.machine.must_promote() {
             tracing::warn!(
-                "The disk of the only voter about logs is gone, and this node takes the vote. Records that the other \
-                 node has taken while this one was away are missing, unless its old disk returns"
+                "The disks of most voters about logs are gone, and this node takes the vote. Records that only those \
+                 disks had are missing, unless one of them returns"
             );
             self.machine.promote(now_ms, self.logs.clock.cluster_ms());
         }
@@ -249,7 +246,7 @@ impl Driver {
     fn handle(&mut self, now_ms: u64, input: Input) {
         match input {
             Input::Frame(frame) if frame.to != self.incarnations.own.incarnation => {}
-            Input::Frame(frame) if frame.is_outdated && frame.number == self.incarnations.own.start => {
+            Input::Frame(frame) if frame.is_outdated && frame.start == self.incarnations.own.start => {
                 self.begin_incarnation();
             }
             Input::Frame(frame) => {
@@ -278,17 +275,6 @@ impl Driver {
                 self.machine.reset(log);
                 self.shared.get(&log).inspect(|log| log.state.lock().reset());
                 self.flushes.push(done);
-            }
-            Input::Leave => {
-                self.abandoned = Some(self.machine.directory().logs.iter().map(|layout| layout.id).collect());
-                self.incarnations = incarnations::begin(&self.logs, None, &StoredGenerations::default());
-                self.machine = LogNode::new(
-                    now_ms,
-                    self.incarnations.own.incarnation,
-                    self.incarnations.own.start,
-                    Standing::default(),
-                    BTreeMap::new(),
-                );
             }
             Input::Flush(done) => {
                 self.shared
@@ -322,13 +308,7 @@ impl Driver {
     }
 
     async fn write(&mut self, node: &Node, may_skip_sync: bool) {
-        let mut writes = self.machine.take_writes();
-        let has_left = self.abandoned.is_some();
-        if let Some(abandoned) = self.abandoned.take() {
-            writes.standing = Some(Standing::default());
-            writes.deleted.extend(abandoned);
-        }
-
+        let writes = self.machine.take_writes();
         if let Some(journal) = node.inner.journal() {
             // A node without logs writes nothing, and has a new incarnation at each start.
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
@@ -356,7 +336,7 @@ impl Driver {
         }
         for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
             log.state.lock().is_deleted = true;
-            if !has_left && self.machine.directory().named(&log.name()).is_none() {
+            if self.machine.directory().named(&log.name()).is_none() {
                 outbox::delete(node, &log.name());
             }
             if let Err(error) = log.with_files(|_| Ok(())).await {
@@ -396,7 +376,7 @@ impl Driver {
         self.machine.handle_stuck_disk();
         self.incarnations.own.is_stuck = true;
         self.look(node);
-        self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..) | Input::Leave));
+        self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..)));
         for log in self.shared.values() {
             log.state.lock().handle_stuck_disk(self.logs.clock.now_ms() + patience_ms, &self.logs.reach.borrow());
         }

@@ -9,7 +9,12 @@ use primer_mesh::log::{
 };
 
 use super::logs::Logs;
-use crate::{cluster::NodeId, node::Node, queue::cluster::replicator::REMOVED, system::random};
+use crate::{
+    cluster::{HAS_MET_ALL, NodeId, OWN_TABLE},
+    node::Node,
+    queue::cluster::replicator::REMOVED,
+    system::random,
+};
 
 /// Begins the next process of the stored incarnation, or a new incarnation.
 pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Incarnations {
@@ -26,9 +31,12 @@ pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
     let logs = node.logs();
     let cluster = node.cluster().filter(|cluster| !cluster.has_ended());
     incarnations.own.is_first = cluster.is_none_or(|cluster| cluster.is_first());
+    let has_met_all = node.inner.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
+    incarnations.own.is_new = !incarnations.own.is_first && !has_met_all;
     let membership = cluster.map(|cluster| cluster.membership());
     let surroundings = cluster.zip(membership.as_deref()).map(|(cluster, membership)| Surroundings {
         members: membership.members(),
+        absent: &membership.queues().absent,
         is_ready: cluster.is_ready(),
         voters_max: cluster.voters(),
     });
@@ -40,7 +48,7 @@ pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
     let is_removed = |id: NodeId| node.inner.tables.value(REMOVED, &id.to_string()).is_some();
     let reach = incarnations.look(logs.clock.now_ms(), surroundings, is_removed);
     for (id, part) in &reach.outdated {
-        logs.send_to(*id, Frame { to: part.incarnation, number: part.start, is_outdated: true, ..Frame::default() });
+        logs.send_to(*id, Frame { to: part.incarnation, start: part.start, is_outdated: true, ..Frame::default() });
     }
     logs.common_record_bytes_max.store(reach.record_bytes_max, Ordering::Relaxed);
     logs.generations.lock().forget(&reach.view.ended);

@@ -61,8 +61,6 @@ pub(crate) struct Logs {
 
     /// Size of the largest record that all nodes take.
     pub(super) common_record_bytes_max: Arc<AtomicUsize>,
-    /// Queries that wait for another node.
-    pub(super) asked: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
     /// Last commit of unawaited records. The commit may not be synced yet.
     pub(super) unsynced: Mutex<CommitId>,
     /// Each piece of work that a stop waits for holds a clone.
@@ -91,8 +89,6 @@ pub(super) enum Input {
     /// A log is to be created, and there is no directory.
     Found,
     Promote,
-    /// The node has left its cluster, which keeps the logs.
-    Leave,
     /// The replica of a log is to be emptied. The answer comes when that is durable.
     Reset(LogId, oneshot::Sender<()>),
     /// All state is to be written now.
@@ -141,7 +137,6 @@ impl Logs {
             appenders: Mutex::default(),
             bindings: RwLock::new(Trie::new()),
 
-            asked: Mutex::default(),
             unsynced: Mutex::new(CommitId::NOW),
             common_record_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
             unfinished: Arc::default(),

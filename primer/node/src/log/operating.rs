@@ -1,4 +1,4 @@
-//! Changes of the directory, and a node that stops or leaves.
+//! Changes of the directory, and a node that stops.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -145,17 +145,15 @@ impl Backend<'_> {
         logs.flush().await;
     }
 
-    /// Forgets all logs, which stay with the cluster that the node has left. Logs that are bound to topics begin anew.
-    pub async fn leave_logs(self) {
+    /// Returns true if each log has the replicas that it should have, and this node has no older records to fetch.
+    #[must_use]
+    pub fn are_logs_placed(self) -> bool {
         let logs = self.node.logs();
-        let mut bound = self.node.log_infos();
-        bound.retain(|info| !info.definition.bind.is_empty());
-        logs.defined.lock().extend(bound.iter().map(|info| (info.name.clone(), Arc::new(info.definition.clone()))));
-        logs.tell(Input::Leave);
-        logs.flush().await;
-        for info in bound {
-            logs.spawn(Arc::clone(logs).keep_defining(info.name));
-        }
+        let view = logs.reach.borrow().view.clone();
+        logs.all().iter().all(|log| {
+            let state = log.state.lock();
+            !state.is_filling && !view.is_misplaced(&state.layout)
+        })
     }
 }
 

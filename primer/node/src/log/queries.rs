@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use primer_mesh::log::{
-    GROUP, Reach, appending,
-    query::{Answer, Frame, Query, Status, fault},
-    wire::{Bytes, Entry, Incarnation, Packet, Progress, Put},
+use primer_mesh::{
+    log::{
+        GROUP, Reach, appending,
+        query::{Answer, Frame, Query, Status, fault},
+        wire::{Bytes, Entry, Incarnation, Packet, Progress, Put},
+    },
+    replica::wire::Message as _,
 };
 use tokio::{
     sync::oneshot,
@@ -20,85 +23,78 @@ use super::{
     shared_log::SharedLog,
 };
 use crate::{
-    clock::millis,
-    cluster::{Encoded, NodeId, Responder},
+    cluster::{Cluster, Encoded, NodeId},
     node::Node,
-    system::random,
 };
 
-/// Lets the logs of a node take the frames of other nodes.
+const CALL: &str = "$cluster/logs/query";
+
+/// Lets the logs of a node take the frames and the queries of other nodes.
 pub(crate) fn serve(node: &Node) {
     let logs = Arc::clone(node.logs());
-    node.backend().channels().serve(move |frame, responder: Responder<()>| {
-        logs.receive(frame);
-        responder.send(&());
+    node.backend().channels().serve(move |frame, responder| {
+        if let Some(frame) = logs.receive(frame) {
+            logs.tell(Input::Frame(frame.into()));
+        }
+        responder.confirm();
+    });
+    let logs = Arc::clone(node.logs());
+    node.backend().channels().serve_bytes(CALL, move |body| {
+        let frame = logs.receive(Frame::decode(body).ok()?)?;
+        Some(Arc::clone(&logs).reply_to(frame))
     });
 }
 
-/// Query that is forgotten when nobody waits for it any more.
-struct Asked<'l>(&'l Logs, u64);
-
-impl Drop for Asked<'_> {
-    fn drop(&mut self) {
-        self.0.asked.lock().remove(&self.1);
-    }
-}
-
 impl Logs {
-    /// Handles a frame of another node.
-    fn receive(self: &Arc<Self>, mut frame: Frame) {
-        let Frame { from, to, number, start, .. } = frame;
-        let (own, own_start) = self.reach.borrow().identity();
-        if to == own && !self.generations.lock().handle(from, frame.generation, frame.known) {
-            let outdated = Frame { to, number: own_start, is_outdated: true, ..Frame::default() };
-            return self.tell(Input::Frame(outdated.into()));
+    /// Takes the generations in a frame. Returns `None` if they show that the local disk is an old image.
+    fn receive(&self, frame: Frame) -> Option<Frame> {
+        let (own, start) = self.reach.borrow().identity();
+        if frame.to == own && !self.generations.lock().handle(frame.from, frame.generation, frame.known) {
+            let outdated = Frame { to: own, start, is_outdated: true, ..Frame::default() };
+            self.tell(Input::Frame(outdated.into()));
+            return None;
         }
-        if let Some(answer) = frame.answer {
-            // The asker may have given up.
-            let _ = self.asked.lock().remove(&number).map(|asker| asker.send(answer).is_ok());
-        } else if let Some(mut query) = frame.query.take() {
-            // At other times, a request that looks old only shows that two clocks differ.
-            if self.is_after_outage() {
-                appending::date_if_delayed(&mut query, self.clock.wall_time());
-            }
-            let logs = Arc::clone(self);
-            self.spawn(async move {
-                // The sender may have seen this node a moment before this node sees the sender.
-                let is_known =
-                    timeout(BEAT, logs.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from)))
-                        .await
-                        .is_ok();
-                if is_known && [0, logs.reach.borrow().start].contains(&start) {
-                    let answer = Some(logs.answer(query).await);
-                    logs.send_patiently(Frame { to: from, number, answer, ..Frame::default() }).await;
-                }
-            });
-        } else {
-            self.tell(Input::Frame(frame.into()));
+        Some(frame)
+    }
+
+    async fn reply_to(self: Arc<Self>, Frame { from, to, query, .. }: Frame) -> Option<Vec<u8>> {
+        let mut query = query?;
+        // At other times, a request that looks old only shows that two clocks differ.
+        if self.is_after_outage() {
+            appending::date_if_delayed(&mut query, self.clock.wall_time());
         }
+        // The sender may have seen this node a moment before this node sees the sender.
+        let is_known = self.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from));
+        timeout(BEAT, is_known).await.ok()?;
+        let answer = Some(self.answer(query).await);
+        Some(self.with_generations(Frame { to: from, answer, ..Frame::default() }).encode_to_vec())
     }
 
     /// Returns true shortly after a pause of this process, or the return of another node.
     fn is_after_outage(&self) -> bool {
-        let Some(node) = self.node() else { return false };
-        node.cluster().is_some_and(|cluster| cluster.membership().is_healing(self.clock.now_ms()))
+        self.cluster().is_some_and(|cluster| cluster.membership().is_healing(self.clock.now_ms()))
     }
 
-    /// Sends a frame. Returns false if the frame never arrives.
-    pub(super) fn send(&self, frame: Frame) -> bool {
+    /// Sends a frame, if its receiver answers. The machine repeats what is lost.
+    pub(super) fn send(&self, frame: Frame) {
         let node = self.reach.borrow().nodes.get(&frame.to).copied();
-        node.is_some_and(|node| self.send_to(node, frame))
-    }
-
-    /// Sends an answer, also after a silence of the asker. That node may still hear this one, and would wait in vain.
-    async fn send_patiently(&self, frame: Frame) {
-        let until_ms = self.clock.now_ms() + millis(ANSWER_PATIENCE);
-        while !self.send(frame.clone()) && self.clock.now_ms() < until_ms {
-            sleep(TICK).await;
+        if let Some(node) = node {
+            self.send_to(node, frame);
         }
     }
 
-    pub(super) fn send_to(&self, to: NodeId, mut frame: Frame) -> bool {
+    pub(super) fn send_to(&self, to: NodeId, frame: Frame) {
+        if let Some(cluster) = self.cluster() {
+            cluster.try_send(to, &Encoded::new(&self.with_generations(frame)));
+        }
+    }
+
+    fn cluster(&self) -> Option<Cluster> {
+        self.node()?.cluster().cloned()
+    }
+
+    /// Adds the sender to a frame, and what it knows about both disks.
+    fn with_generations(&self, mut frame: Frame) -> Frame {
         let from = self.reach.borrow().own;
         let generations = self.generations.lock();
         frame.generation = generations.own_for(frame.to);
@@ -107,9 +103,7 @@ impl Logs {
             // The answer shows whether this disk is current. All that is left out here is repeated.
             *packet = Packet { rank: packet.rank, asks: true, ..Packet::default() };
         }
-        drop(generations);
-        let frame = Encoded::new(&Frame { from, ..frame });
-        self.node().is_some_and(|node| node.cluster().and_then(|cluster| cluster.try_send(to, &frame)).is_some())
+        Frame { from, ..frame }
     }
 
     /// Asks one node. Returns `None` if the node does not answer, or cannot now.
@@ -119,24 +113,21 @@ impl Logs {
         if to == own {
             return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
         }
-        let asked = Asked(self, random());
-        let (asker, answer) = oneshot::channel();
-        let peer = reach.borrow().view.get(to).cloned();
-        self.asked.lock().insert(asked.1, asker);
-        let start = peer.map(|peer| peer.start);
-        self.send(Frame { to, number: asked.1, start: start.unwrap_or(0), query: Some(query), ..Frame::default() })
-            .then_some(())?;
-
-        // No answer is sent to an incarnation that has ended.
+        let node = reach.borrow().nodes.get(&to).copied()?;
+        let cluster = self.cluster()?;
+        let frame = self.with_generations(Frame { to, query: Some(query), ..Frame::default() });
+        let call = timeout(ANSWER_PATIENCE, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
+        // A node whose disk is stuck still answers heartbeats, and so does one that has begun another incarnation.
+        let was_in_view = reach.borrow().view.get(to).is_some();
         let is_gone = |reach: &Reach| {
-            reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).map(|peer| peer.start) != start
+            reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).is_some() != was_in_view
         };
-        let answer = timeout(ANSWER_PATIENCE, answer);
-        tokio::select! {
+        let body = tokio::select! {
             biased;
-            answer = answer => answer.ok()?.ok().filter(|answer| answer.fault != fault::NOT_NOW),
-            () = reach.wait_for(is_gone) => None,
-        }
+            body = call => body.ok()?.ok()?,
+            () = reach.wait_for(is_gone) => return None,
+        };
+        self.receive(Frame::decode(body).ok()?)?.answer.filter(|answer| answer.fault != fault::NOT_NOW)
     }
 
     /// Repeats a query until the head of the log answers.

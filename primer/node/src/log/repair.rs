@@ -10,14 +10,23 @@ use super::{error::LogError, limits::BEAT, logs::Logs, shared_log::SharedLog, up
 use crate::node::Node;
 
 pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
+    let mut lacks_since_ms = logs.clock.now_ms();
     while let Some(node) = logs.node() {
-        let (status, epoch) = {
-            let state = log.state.lock();
-            (state.status(), state.layout.epoch)
+        let (status, layout) = {
+            let mut state = log.state.lock();
+            let status = state.status();
+            state.is_filling = status.is_member && status.missing() > 0;
+            (status, state.layout.clone())
         };
+        let reach = logs.reach.borrow().clone();
         if status.is_member {
             trim_evicted(&logs, &log).await;
-            fill(&node, &log).await;
+            let waited_ms = logs.clock.now_ms() - lacks_since_ms;
+            if reach.view.may_fetch(&layout, reach.own, status.missing(), waited_ms) {
+                fill(&node, &log).await;
+                // Whatever is still missing, no node has it, or there is no room for it.
+                log.state.lock().is_filling = false;
+            }
         } else if status.next_held(status.first).is_some()
             && let Ok(of_head) = logs.status(&log).await
         {
@@ -26,9 +35,12 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
         }
         drop(node);
         // A node hears of a new chain a moment before it is a replica there.
-        let changed = log.until(|state| state.layout.epoch != epoch || state.is_member != status.is_member);
+        let changed = log.until(|state| state.layout.epoch != layout.epoch || state.is_member != status.is_member);
         // A change and the end of the pause both lead to the next round.
         let _ = timeout(BEAT * if status.is_member { 2 } else { 30 }, changed).await;
+        if !status.is_member || status.missing() == 0 {
+            lacks_since_ms = logs.clock.now_ms();
+        }
     }
 }
 

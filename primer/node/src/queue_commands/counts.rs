@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Outcome, QueueSummary, answers::by_fate, visit_all};
 use crate::{
     Node,
-    cluster::{Call, Calls, Replies},
+    cluster::{Call, Replies},
     info::{Counts, QueueInfo},
 };
 
@@ -54,7 +54,7 @@ impl AskCounts {
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(node: &Node) {
     let weak = Arc::downgrade(&node.inner);
-    Calls::serve(node.backend().channels(), move |call: AskCounts| {
+    node.backend().channels().serve_call(move |call: AskCounts| {
         let inner = weak.upgrade();
         async move { Some(call.at_this_node(&Node { inner: inner? }).await) }
     });

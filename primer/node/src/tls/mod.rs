@@ -13,5 +13,5 @@ pub use self::{
     invitation::{Invitation, NoInvitation, is_host, own_address, own_ips},
     keyring::{Audit, newest_secret, rotate_secret},
     keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
-    transport::{CLUSTER_PORT, KEY_ENTRY, TlsTransport},
+    transport::{CLUSTER_PORT, TlsTransport},
 };

@@ -32,7 +32,7 @@ use crate::{
 pub const CLUSTER_PORT: u16 = 7883;
 
 /// Entry of the node's private key in the table [`OWN_TABLE`]. Without it, the node starts as a new member.
-pub const KEY_ENTRY: &str = "key";
+const KEY_ENTRY: &str = "key";
 
 /// Maximum number of handshakes at the same time. Above this number, a new connection ends the oldest handshake, so
 /// that idle connections of strangers do not keep the nodes out.

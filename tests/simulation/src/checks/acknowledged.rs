@@ -53,9 +53,9 @@ pub(super) fn has_arrived_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]) ->
     let owed_to_reader = &without(evidence, owed_to_log, Reason::ImageUnnoticed);
     for subscriber in subscribers {
         let owed = if subscriber.role.workload == Workload::Log { owed_to_reader } else { owed };
-        let was_ended = |step| evidence.exemptions.covers(Reason::ConnectionsEnded, subscriber.client.node, step);
+        let was_ended = |(node, step)| evidence.exemptions.covers(Reason::ConnectionsEnded, node, step);
         // A brief session expires once its connection has ended.
-        if subscriber.role.habit == Habit::Brief && subscriber.closed_at.is_some_and(was_ended) {
+        if subscriber.role.habit == Habit::Brief && subscriber.first_close.is_some_and(was_ended) {
             continue;
         }
         if subscriber.role.filter == GROUP {

@@ -10,8 +10,10 @@ mod later_wins;
 mod log_once;
 mod log_replicas;
 mod order;
+mod placement;
 mod presence;
 mod status;
+mod stream;
 mod wills;
 
 use crate::{exemptions::Exemptions, load::Load, run::Violations, schedule::Workloads, survey::Survey};
@@ -30,7 +32,7 @@ type Verdict = Result<(), String>;
 type Checker = fn(&Evidence<'_>) -> Verdict;
 
 /// Invariants that have to hold in the end. A cluster that is still merging may violate them.
-const EVENTUAL: [(&str, Checker); 10] = [
+const EVENTUAL: [(&str, Checker); 12] = [
     ("acknowledged", acknowledged::check),
     ("wills", wills::check),
     ("drained", drained::check),
@@ -41,6 +43,8 @@ const EVENTUAL: [(&str, Checker); 10] = [
     ("presence", presence::check),
     ("expiry", expiry::check),
     ("status", status::check),
+    ("placement", placement::check),
+    ("stream", stream::check),
 ];
 
 /// Invariants whose violation no later event can undo.

@@ -34,6 +34,8 @@ pub(crate) struct Client {
     pub(crate) node: usize,
     pub(crate) dialed_at: u64,
     is_connected: bool,
+    /// True once a node has said "Use another server".
+    pub(crate) was_sent_away: bool,
     unreleased: BTreeMap<u16, Publish>,
 }
 
@@ -92,6 +94,10 @@ impl Client {
                     self.unreleased.clear();
                 }
                 Some(Event::Connected { session_present })
+            }
+            Packet::Disconnect { reason: 0x9C, .. } => {
+                self.was_sent_away = true;
+                None
             }
             Packet::Publish(message) => self.receive(message),
             Packet::Ack { kind: Ack::Pubrel, pid, .. } => {

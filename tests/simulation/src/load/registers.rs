@@ -188,6 +188,9 @@ impl Operator {
 
     fn set_key(&mut self, world: &World, at: usize, name: String, text: Option<String>) {
         self.task = Some(world.spawn(at, |node| async move {
+            if node.cluster().unwrap().has_left() {
+                return false; // the program has been told to stop
+            }
             let receipt = node.shared_table(KEYS).set(&name, text.as_deref().map(str::as_bytes));
             receipt.unwrap().durable().await
         }));

@@ -29,7 +29,7 @@ pub(crate) enum Habit {
     Stays,
     /// Is away until the end, so that its messages have to outlive all faults.
     Away,
-    /// Has a session expiry of 5 s, and never connects a second time.
+    /// Has a session expiry of 5 s, and connects a second time only if it is sent to another node.
     Brief,
     /// Is connected to the broker at the far end of the bridge.
     Remote,
@@ -85,7 +85,9 @@ pub(crate) struct Subscriber {
     pub(crate) lost_session: Option<(usize, u64)>,
     pub(crate) moves: Vec<Move>,
     /// Step at which the broker has last closed the connection.
-    pub(crate) closed_at: Option<u64>,
+    closed_at: Option<u64>,
+    /// Node and step of the first such close.
+    pub(crate) first_close: Option<(usize, u64)>,
     pub(crate) interrupted: Vec<Interrupted>,
     repetitions_at_qos_2: usize,
 }
@@ -119,6 +121,7 @@ impl Subscriber {
             lost_session: None,
             moves: Vec::new(),
             closed_at: None,
+            first_close: None,
             interrupted: Vec::new(),
             repetitions_at_qos_2: 0,
         }
@@ -158,6 +161,7 @@ impl Subscriber {
                 }
                 Event::Closed => {
                     self.closed_at = Some(now);
+                    self.first_close.get_or_insert((self.client.node, now));
                     let numbers = self.client.unreleased().map(|message| number_in(&message.payload));
                     let node = self.client.node;
                     self.interrupted.extend(numbers.map(|number| Interrupted { number, node, step: now }));
@@ -192,6 +196,9 @@ impl Subscribers {
                 Habit::Moves(stay) if is_back || self.dice.one_in(stay) => {
                     subscriber.reconnect(world, self.dice.index(world.machines.len()));
                 }
+                Habit::Brief if subscriber.client.is_idle() && subscriber.client.was_sent_away => {
+                    subscriber.reconnect(world, (subscriber.client.node + 1) % world.machines.len());
+                }
                 Habit::Stays if is_back => subscriber.reconnect(world, subscriber.client.node),
                 _ => {}
             }
@@ -204,7 +211,9 @@ impl Subscribers {
             return;
         }
         let running = world.running();
-        let may_return = |subscriber: &&mut Subscriber| !matches!(subscriber.role.habit, Habit::Brief | Habit::Remote);
+        let may_return = |subscriber: &&mut Subscriber| {
+            subscriber.client.was_sent_away || !matches!(subscriber.role.habit, Habit::Brief | Habit::Remote)
+        };
         for subscriber in self.all.iter_mut().filter(may_return).filter(|subscriber| subscriber.client.is_idle()) {
             let last = subscriber.client.node;
             let stays = subscriber.role.habit == Habit::Stays && running.contains(&last);

@@ -11,10 +11,16 @@ use primer::Node;
 use primer_harness::wire::{self, Version};
 
 use super::client::{Client, Event};
-use crate::world::{SECOND, World};
+use crate::{
+    schedule::{BEGIN, Workload},
+    world::{SECOND, World},
+};
 
 /// Steps between two looks at the status.
 pub(crate) const LOOK: u64 = SECOND / 2;
+
+/// Steps in which each watcher publishes a message of [`Workload::Stream`].
+pub(crate) const STREAM: Range<u64> = BEGIN + SECOND..BEGIN + 9 * SECOND;
 
 /// Packet identifier of the SUBSCRIBE. That of a beat is the number of its look.
 const SUBSCRIBE_PID: u16 = u16::MAX;
@@ -54,6 +60,8 @@ pub(crate) struct Watcher {
     /// Beats that have arrived, each with the node of its publisher.
     pub(crate) heard: BTreeSet<(usize, u64)>,
     pub(crate) looks: Vec<Look>,
+    /// Steps of the messages of [`Workload::Stream`] in the order of their arrival, by the node of their publisher.
+    pub(crate) streams: BTreeMap<usize, Vec<u64>>,
 }
 
 impl Watcher {
@@ -62,6 +70,10 @@ impl Watcher {
         if now.is_multiple_of(LOOK) {
             self.look(world, at);
         }
+        if world.has(Workload::Stream) && self.subscribed_at.is_some() && STREAM.contains(&now) {
+            let message = wire::publish(Version::V5, &format!("stream/{at}"), now.to_string().as_bytes());
+            self.client.send(&message.build());
+        }
         while let Some(event) = self.client.poll(now) {
             match event {
                 Event::Answer { pid: SUBSCRIBE_PID, is_success: true } => self.subscribed_at = Some(now),
@@ -69,6 +81,8 @@ impl Watcher {
                 Event::Message(message) => {
                     if let Some(from) = message.topic.strip_prefix("beat/") {
                         self.heard.insert((from.parse().unwrap(), message.text().parse().unwrap()));
+                    } else if let Some(from) = message.topic.strip_prefix("stream/") {
+                        self.streams.entry(from.parse().unwrap()).or_default().push(message.text().parse().unwrap());
                     } else {
                         self.last_values.insert(message.topic.clone(), message.text());
                     }
@@ -88,7 +102,11 @@ impl Watcher {
             self.client.send(&beat.qos(1, (world.steps / LOOK) as u16).build());
         }
         if self.client.is_idle() && self.client.dial(world, at, wire::connect(Version::V5, "")) {
-            self.client.send(&wire::subscribe(Version::V5, SUBSCRIBE_PID, &[("beat/+", 1), ("valve/+", 1)]));
+            self.client.send(&wire::subscribe(
+                Version::V5,
+                SUBSCRIBE_PID,
+                &[("beat/+", 1), ("valve/+", 1), ("stream/+", 0)],
+            ));
         }
         if world.machines[at].process.as_ref().is_some_and(|process| process.slept().is_none()) {
             self.looks.push(Look { step: world.steps, listed: world.with(at, |node| status(world, node)) });

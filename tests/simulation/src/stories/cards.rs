@@ -89,15 +89,22 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
         let mut worker = world.connect(1, persistent("worker"), &[("$queue/jobs", 1)]);
         break_card(world, error);
         let last = world.all().end - 1;
-        publish(world, 1, 1..11);
-        world.run(SECOND);
-        publish(world, last, 11..21);
+        for (at, numbers) in [(1, 1..11), (last, 11..21)] {
+            publish(world, at, numbers.clone());
+            for subscriber in &mut present {
+                expect(world, subscriber, numbers.clone());
+            }
+        }
         let mut moved = world.connect(last, persistent("moves"), &[]);
-        for subscriber in present.iter_mut().chain([&mut moved, &mut worker]) {
+        for subscriber in [&mut moved, &mut worker] {
             expect(world, subscriber, 1..21);
         }
         world.connect(1, persistent("new"), &[("more", 1)]);
+        for subscriber in &mut present {
+            world.until("the node sends its client away", |_| subscriber.next()?.reason().filter(|code| *code == 0x9C));
+        }
         mend_card(world);
+        let mut present = ["1", "2"].map(|id| world.connect(SICK, persistent(id), &[]));
         publish(world, 1, 21..31);
         for subscriber in &mut present {
             expect(world, subscriber, 21..31);
@@ -173,7 +180,7 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         break_card(world, error);
         drop(devices);
         assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers do not wait for the disk");
-        let mut back = device(world, world.all().end - 1, "back");
+        let mut back = device(world, SICK, "back");
         let mut expected = vec!["dead"];
         // A cluster has retained the will in spite of the card, so the device has to replace it.
         if world.all().len() > 1 {
@@ -182,6 +189,7 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         }
         world.run(SECOND);
         mend_card(world);
+        world.all().for_each(|at| world.with(at, |node| node.cluster().unwrap().set_draining(false)));
         for at in world.all() {
             world.run(2 * SECOND);
             let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("n/#", 1)]);

@@ -129,7 +129,8 @@ fn a_box_that_returns_alone_shows_its_last_record() {
 fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
     for sick in [0, 1] {
         let world = &mut two_nodes_with_a_log();
-        let mut follower = world.connect(sick, persistent("follower"), &[("$log/history", 0)]);
+        // A node with a full disk sends all other clients away.
+        let mut follower = world.connect(sick, world.operator(), &[("$log/history", 0)]);
         append(world, sick, 1..=1);
         let full = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
         world.machines[sick].disk.set_fault(Some(full));

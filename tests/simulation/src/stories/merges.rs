@@ -134,7 +134,7 @@ fn each_kind_of_subscriber_ends_with_the_retained_value() {
 #[test]
 fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
     fill_disk(world, 0);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -191,11 +191,16 @@ fn fill_disk(world: &mut World, at: usize) {
     world.until("the store has failed", |world| (!world.process(at).is_store_well()).then_some(()));
 }
 
+/// Returns the CONNECT of a client that stays at a node with a full disk, as all do if no other node is ready.
+fn never_sent_away() -> Connect {
+    clean(primer_broker::access::COMMAND_LINE_PREFIX)
+}
+
 /// Regression: the store had refused the value, so its deletion changed nothing there, and nobody told the subscriber.
 #[test]
 fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
     fill_disk(world, 1);
     retain(world, 0, "valve", "open", 1);
     world.cut_off(0);
@@ -210,7 +215,7 @@ fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
 #[test]
 fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
     fill_disk(world, 1);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -409,7 +414,7 @@ fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
 fn a_connected_device_is_online_after_a_slow_merge() {
     for fault in [None, Some(FULL)] {
         let world = &mut World::start(0, 2);
-        let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
+        let _device = world.connect(1, never_sent_away().will(Will::new("state", b"offline").qos(1).retain()), &[]);
         retain(world, 1, "state", "online", 1);
         let mut watcher = world.connect(0, clean(""), &[("state", 1)]);
         world.machines[1].disk.set_fault(fault);
@@ -427,7 +432,7 @@ fn a_connected_device_is_online_after_a_slow_merge() {
 #[ignore = "slow"]
 fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
     let world = &mut World::start(0, 2);
-    let mut device = world.connect(0, clean("pump").will(Will::new("status", b"offline").retain()), &[]);
+    let mut device = world.connect(0, never_sent_away().will(Will::new("status", b"offline").retain()), &[]);
     device.send(&wire::publish(Version::V5, "status", b"online").retain().build());
     for is_first in [true, false] {
         world.run(SECOND);

@@ -2,15 +2,16 @@
 
 mod calls;
 mod cards;
+mod everyday;
 mod exchanges;
 mod exclusive;
 mod groups;
 mod hostile;
-mod leaving;
 mod logs;
 mod merges;
 mod outages;
 mod placement;
+mod replacements;
 mod restarts;
 mod results;
 mod schedules;

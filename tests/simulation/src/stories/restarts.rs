@@ -1,7 +1,5 @@
 //! Orderly restarts, as for an upgrade.
 
-use std::time::Duration;
-
 use super::{check, simulate};
 use crate::{
     load::Load,
@@ -10,9 +8,7 @@ use crate::{
 
 /// Stops a broker as SIGTERM does, and starts it again.
 fn restart(world: &mut World, load: &mut Load, at: usize) {
-    world.note(format!("node{at} restarts"));
-    let process = world.machines[at].process.as_mut().unwrap();
-    let stopping = process.runtime.spawn(process.broker.take().unwrap().shutdown(Duration::from_secs(1)));
+    let stopping = world.terminate(at).unwrap();
     world.until("the broker has stopped", |world| {
         load.run(world, 1);
         stopping.is_finished().then_some(())

@@ -157,6 +157,8 @@ fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
     for pid in 1..=100 {
         publisher.send(&wire::publish(Version::V5, "pictures", &[7; 8 << 10]).qos(1, pid).build());
     }
+    world.step();
+    let _waiting_at_the_far_end = world.dial(1, wire::connect(Version::V5, ""));
     assert!(world.within(10 * SECOND, |world| (slow_ends(world) == [true; 2]).then_some(())).is_some());
     assert!(!world.objections(0).is_empty());
     world.heal();

@@ -18,9 +18,10 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{Node, cluster};
+use primer_broker::access::COMMAND_LINE_PREFIX;
 use primer_harness::wire::{self, Connect, Packet, Version};
 use serde_json::{Value, json};
-use tokio::{io::DuplexStream, sync::oneshot};
+use tokio::{io::DuplexStream, sync::oneshot, task::JoinHandle};
 
 pub(crate) use self::{
     connection::Connection,
@@ -35,7 +36,7 @@ use self::{
 };
 use crate::{
     dice::Dice,
-    schedule::{Workload, Workloads},
+    schedule::{EVERYDAY_FROM, Workload, Workloads},
 };
 
 /// Simulated time of one step.
@@ -100,7 +101,7 @@ impl World {
         let network = Network::new(Dice::new(seed, "network"), observers.trace.clone());
         let mut world = Self {
             seed,
-            zones: if seed % 4 == 3 { 2 } else { 1 },
+            zones: if seed % 4 == 3 || seed >= EVERYDAY_FROM { 2 } else { 1 },
             steps: 0,
             workloads,
             dice: Dice::new(seed, "script"),
@@ -198,6 +199,7 @@ impl World {
             node: cluster::ClusterOptions {
                 name: format!("node{at}"),
                 zone: format!("zone{}", at % self.zones),
+                is_wan: self.workloads.contains(&Workload::Wan),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
                 redundancy: cluster::Redundancy { short: machine.short, ..Default::default() },
@@ -237,6 +239,13 @@ impl World {
         let (disk, unsynced) = self.machines[at].disk.after_power_cut(0);
         self.note(format!("node{at} loses its power, and {unsynced} operations of its disk"));
         self.end(at, disk);
+    }
+
+    /// Begins to stop a broker as SIGTERM does. Returns the task that ends with the stop.
+    pub(crate) fn terminate(&mut self, at: usize) -> Option<JoinHandle<u64>> {
+        self.note(format!("node{at} begins to stop"));
+        let process = self.machines[at].process.as_mut()?;
+        Some(process.runtime.spawn(process.broker.take()?.shutdown(Duration::from_secs(1))))
     }
 
     /// Ends a process as kill -9 does. The disk keeps all writes, and the other machines see their connections close.
@@ -351,10 +360,15 @@ impl World {
         connection
     }
 
+    /// Returns the CONNECT of the command line, which a node admits even if it is not ready.
+    pub(crate) fn operator(&self) -> Connect {
+        wire::connect(Version::V5, &format!("{COMMAND_LINE_PREFIX}{}", self.steps))
+    }
+
     /// Sends a command to `$CONTROL/{subject}/v1`, and returns its response.
     #[track_caller]
     pub(crate) fn command(&mut self, at: usize, subject: &str, command: &Value) -> Value {
-        let mut operator = self.connect(at, wire::connect(Version::V5, ""), &[]);
+        let mut operator = self.connect(at, self.operator(), &[]);
         operator.send(&request(subject, std::slice::from_ref(command)));
         let Packet::Publish(answer) = self.until("a response", |_| operator.next()) else { panic!("no response") };
         responses(&answer.payload).remove(0)

@@ -34,6 +34,9 @@ const WHOLE_RUN_BYTES: usize = 1 << 24;
 /// Most bytes that pass together where large packets are lost.
 const SMALL_PACKET_BYTES: usize = 1400;
 
+/// Bytes that a write costs beside its own: a TLS record, the headers of TCP and IP, and an acknowledgement.
+const OVERHEAD_BYTES: usize = 22 + 52 + 52;
+
 /// End of a connection that the simulator reads and writes without a runtime.
 #[derive(Debug)]
 pub(crate) struct Socket(DuplexStream);
@@ -96,6 +99,8 @@ pub(crate) struct Network {
     /// Connections of bridges that the remote broker has not accepted yet.
     pub(crate) for_remote: Vec<DuplexStream>,
     pub(crate) links: Links,
+    /// Bytes that have passed from one machine to another, with those of TLS, TCP and IP.
+    pub(crate) traffic: BTreeMap<(usize, usize), usize>,
     dice: Dice,
     trace: Trace,
     buffer: Vec<u8>,
@@ -109,6 +114,7 @@ impl Network {
             cables: Vec::new(),
             for_remote: Vec::new(),
             links: Links::default(),
+            traffic: BTreeMap::new(),
             dice,
             trace,
             buffer: vec![0; FAST_BYTES],
@@ -138,6 +144,7 @@ impl Network {
         if !is_lost && !sender.stuck.is_empty() {
             self.trace.note(Place::Cable { from, to }, &sender.stuck);
             receiver.socket.write(&sender.stuck);
+            *self.traffic.entry((from, to)).or_default() += sender.stuck.len() + OVERHEAD_BYTES;
             sender.stuck.clear();
         }
         true

@@ -97,6 +97,9 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
         },
         ..without_listeners()
     };
+    if workloads.contains(&Workload::Wan) {
+        options.sys_interval = Options::default().sys_interval; // `$SYS` is a part of the idle traffic
+    }
     // A message comes again after each fault, and must not become a dead letter.
     let patient = Definition { deliveries_max: 1_000, ..Definition::default() };
     let bind = vec![NUMBERED.to_owned()];

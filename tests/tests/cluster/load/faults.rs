@@ -85,8 +85,8 @@ impl Run {
         returned.into_iter().for_each(Client::disconnect);
     }
 
-    /// Cuts or slows the links of a node, or breaks or fills its disk. The node keeps its clients, and those of the
-    /// other nodes keep their connections, publish and receive (14).
+    /// Cuts or slows the links of a node, or breaks or fills its disk. The clients of the other nodes
+    /// keep their connections, publish and receive (14).
     pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
         let node = &sites.nodes[at];
         let other = &sites.nodes[(at + 1) % sites.nodes.len()];

@@ -2,7 +2,12 @@
 
 use std::{collections::BTreeSet, io::Read, process::Command};
 
-use primer_harness::{Broker, Client, SILENCE, port::free_port, ran::against, wire::prop};
+use primer_harness::{
+    Broker, Client, SILENCE,
+    port::free_port,
+    ran::against,
+    wire::{self, Version, prop},
+};
 
 use super::{
     DUPLICATE, NO_OFFSET, await_chain, damage, header, is_redelivered, log, lose_store, numbered, produce, records,
@@ -73,10 +78,11 @@ fn history_producers_and_positions_outlive_both_first_replicas() {
 
     nodes[head].kill9();
     assert_eq!([5_000, 5_001].map(|number| produce(&nodes[spare], number)), [DUPLICATE, 0]);
-    assert_eq!(await_chain(&nodes[spare], 2), [tail, spare]);
     std::fs::remove_dir_all(nodes[head].dir().join("data")).expect("a data directory");
     nodes[head].start_again();
     await_voters(&nodes[spare], 3);
+    // The history moves without a grace period, because the old disk is known to be gone.
+    await_ready(&nodes[tail]);
     nodes[tail].kill9();
     assert_eq!([5_001, 5_002].map(|number| produce(&nodes[head], number)), [DUPLICATE, 0]);
     expect_numbers(&mut reader, 5_000..5_003);
@@ -197,7 +203,8 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
     publish_numbers(&second, "$log/l", 100..200);
     assert_eq!((records(&second), await_chain(&second, 1)), (numbered(0..200), vec![1]));
     assert_eq!(json(&witness, &["queue", "stats"])["messages"], 0);
-    assert_eq!(produce(&witness, 0), 0x97);
+    let refused = Client::try_open(witness.addr(), &wire::connect(Version::V5, ""));
+    assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
 }
 
 /// Regression: the records that the node had taken alone never reached the log of the cluster.
@@ -229,10 +236,6 @@ fn the_only_voter_hands_over_before_it_leaves() {
     json(&nodes[0], &["cluster", "leave"]);
     publish_numbers(&nodes[1], "$log/l", 100..200);
     assert_eq!(records(&nodes[1]), numbered(0..200));
-    // Devices that stay with the broker once published into nothing.
-    publish_numbers(&nodes[0], "t", 0..1);
-    expect_numbers(&mut worker(&nodes[0], "$log/l/from/0"), 0..1);
-    assert_eq!(records(&nodes[0]), numbered(0..1));
 }
 
 #[test]

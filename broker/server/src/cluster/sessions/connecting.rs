@@ -177,8 +177,9 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     if let Some(will) = state.will.as_ref().and_then(|will| will.retained()) {
         hub.replication.retained_wills.lock().insert(Arc::clone(&session.client_id), will.clone());
     }
-    client_ids::tell(rows.cluster, claim, identity);
-    client_ids::protect(rows.cluster, &mut state);
+    if !client_ids::is_fresh(identity, terms) {
+        client_ids::tell(rows.cluster, claim, identity);
+    }
     let new = rows.row_of(&state);
     if new.is_some() || row.is_some() {
         rows.write(client_id, new.as_deref(), claim);

@@ -147,7 +147,7 @@ fn stand_in(
 ) {
     addressees.all.retain(Addressee::needs_copy);
     let mut batch = Batch::begin(hub);
-    let holding = hold_all(hub, &mut batch, message, &addressees, Supply::Repaired, true);
+    let holding = hold_all(hub, &mut batch, message, &addressees, Supply::Spare);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if holding.awaits_copies(short) {
@@ -194,21 +194,13 @@ pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addre
     let is_repair = addressees.is_repair;
     let is_merging = hub.replication.membership().is_merging(batch.now_ms);
     let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
-    let mut holding = hold_all(hub, batch, message, &addressees, supply, false);
+    let mut holding = hold_all(hub, batch, message, &addressees, supply);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding
 }
 
-/// Holds a message, or a bundle, for each addressed session. `stands_in` is true at the publisher's node, in place of a
-/// holder.
-fn hold_all(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    message: &Message,
-    addressees: &Addressees,
-    supply: Supply,
-    stands_in: bool,
-) -> Holding {
+/// Holds a message, or a bundle, for each addressed session.
+fn hold_all(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &Addressees, supply: Supply) -> Holding {
     let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
     // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
     let bytes_max = if was_retained { 0 } else { 2 * BUNDLE_BYTES_MAX };
@@ -224,7 +216,7 @@ fn hold_all(
     if is_unqueued_value {
         hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
     }
-    let mut intake = BundleIntake { hub, burst, supply, stands_in, holding: Holding::default() };
+    let mut intake = BundleIntake { hub, burst, supply, holding: Holding::default() };
     addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
     if is_unqueued_value {
         retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], first.topic, first.payload);
@@ -238,7 +230,6 @@ struct BundleIntake<'r> {
     hub: &'r Hub,
     burst: Burst<'r, 'r>,
     supply: Supply,
-    stands_in: bool,
     holding: Holding,
 }
 
@@ -248,7 +239,8 @@ impl BundleIntake<'_> {
     /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
     /// be the one that lacks the latest row, so the sender keeps the messages.
     fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
-        let Self { hub, burst, supply, stands_in, ref mut holding } = *self;
+        let Self { hub, burst, supply, ref mut holding } = *self;
+        let stands_in = supply == Supply::Spare;
         let topic = burst.first().topic;
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
             holding.is_partial |= one.needs_copy();

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use primer::cluster::replica::stopping::{Findings, Objection};
-use primer_mqtt::ReasonCode;
+use primer::{
+    cluster::{
+        Cluster, Peer,
+        replica::stopping::{Findings, Objection},
+    },
+    frontend::CommandError,
+};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::rows::Rows;
 use crate::{
+    front::readiness,
     hub::Hub,
-    limits::{MOVE_PATIENCE, REPLICA_TICK},
-    session::end,
+    limits::{DRAIN_PATIENCE, MOVE_PATIENCE, REPLICA_TICK},
 };
-
-/// Error of a drain that has run out of time.
-pub(crate) const NOT_DRAINED: &str = "the other nodes do not have all messages of this node yet, and it \
-    goes on draining: look for full nodes in `primer cluster status`, then run the command again, or \
-    `primer cluster resume`";
 
 /// Returns true if another node answers and is not draining.
 pub(crate) fn has_successor(hub: &Hub) -> bool {
@@ -30,27 +30,73 @@ pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
     }
 }
 
-/// Disconnects the clients with persistent sessions, and waits until other nodes have the sessions and their messages.
+/// Drains for an operator.
+pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
+    if !has_successor(hub) {
+        return Err(explain(hub, Objection::NoSuccessor).into());
+    }
+    if drain(hub, DRAIN_PATIENCE).await {
+        return Ok(());
+    }
+    if !hub.replication.is_draining() {
+        return Err("`primer cluster resume` has ended the drain".into());
+    }
+    let why = explain(hub, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
+    Err(CommandError::unavailable(format!(
+        "{why}. This node goes on draining: run the command again, or `primer cluster resume`"
+    )))
+}
+
+/// Returns an objection in words, with the other nodes that may be its cause.
+pub(crate) fn explain(hub: &Hub, objection: Objection) -> String {
+    let trouble = |peer: &Peer| {
+        let state = match &peer.member {
+            _ if !peer.is_steady() => "does not answer",
+            member if member.is_draining && !member.is_witness => "is draining",
+            member if member.is_full => "is full",
+            _ => return None,
+        };
+        Some(format!("{} {state}", peer.member.name))
+    };
+    let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
+    let troubles: Vec<String> = peers.iter().skip(1).filter_map(trouble).collect();
+    if troubles.is_empty() {
+        return objection.text().to_owned();
+    }
+    format!("{} ({})", objection.text(), troubles.join(", "))
+}
+
+/// Hands over what cannot wait for the next start, for `patience` at most. Other nodes take over the rest later.
+pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration) {
+    if hub.plane.journal().is_some() && !hub.replication.is_draining() {
+        cluster.change_member(|member| {
+            member.is_draining = true;
+            member.is_restarting = true;
+        });
+    }
+    drain(hub, patience).await;
+}
+
+/// Sends the clients away, and waits until other nodes have the sessions and their messages.
 /// Returns false if that takes longer than `patience`, if there is no other node, or after a `resume`.
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
     set_draining(hub, true);
     // A stop goes on without the answer.
     let _ = timeout(patience, check_view(hub)).await;
+    let view = hub.replication.view();
+    let is_restarting = view.get(view.own).is_some_and(|own| own.is_restarting);
     while has_successor(hub) && hub.replication.is_draining() {
-        let mut is_drained =
+        let mut is_drained = readiness::send_clients_away(hub) == 0;
+        is_drained &=
             timeout_at(end, hub.plane.node.backend().queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
         is_drained &= timeout_at(end, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
         for session in hub.registry.all() {
-            let mut state = session.lock();
+            let state = session.lock();
             let Some(replica) = &state.replica else { continue };
             let is_at_rest = replica.messages.is_idle();
-            is_drained &=
-                !replica.ownership.is_leader() && is_at_rest && replica.is_placed(hub.replication.view_number());
-            if state.is_connected() && state.attachment.close_reason().is_none() {
-                state.attachment.force_close(ReasonCode::USE_ANOTHER_SERVER);
-                state.wake();
-            }
+            let must_hand_over = replica.ownership.is_leader() && (!is_restarting || state.will.is_some());
+            is_drained &= !must_hand_over && is_at_rest && replica.is_placed(hub.replication.view_number());
         }
         if is_drained || Instant::now() >= end {
             return is_drained;
@@ -79,18 +125,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
     let are_sessions_copied = hub.replication.is_in_step();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
-    let findings = Findings { are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
+    let are_logs_placed = hub.plane.node.backend().are_logs_placed();
+    let findings = Findings { are_logs_placed, are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
     findings.objection(&hub.replication.view(), &peers)
-}
-
-/// Drops the sessions of a cluster that the local node has left.
-pub(crate) fn forget_all(hub: &Hub) {
-    let _order_guard = hub.replication.order.lock();
-    for session in hub.registry.all() {
-        if session.lock().replica.as_ref().is_some_and(|replica| !replica.ownership.is_leader()) {
-            end::discard(hub, &session);
-        }
-        session.lock().stop_replicating();
-        session.changed.notify_waiters();
-    }
 }

@@ -196,13 +196,14 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
 fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row: &SessionRow) {
     let Some(replica) = &state.replica else { return };
     let is_leader = replica.ownership.is_leader();
-    let gone_at_ms = replica.ownership.gone_at_ms();
+    let now_ms = hub.plane.clock.now_ms();
+    let absent_ms = replica.ownership.absent_ms(now_ms);
     state.session_expiry_s = row.expiry_s;
     state.will = row.will.as_deref().filter(|_| is_leader).and_then(Will::from_stored).map(Box::new);
     if let Some(identity) = schema::read_identity(&row.identity) {
         state.was_read_by(hub, identity);
     }
-    let after = |seconds: u32| gone_at_ms.unwrap_or(0) + u64::from(seconds) * 1000;
+    let after = |seconds: u32| (now_ms + u64::from(seconds) * 1000).saturating_sub(absent_ms.unwrap_or(0));
     state.ends_at_ms = u64::MAX;
     if is_leader && row.expiry_s != SESSION_NEVER_EXPIRES {
         state.ends_at_ms = after(row.expiry_s);
@@ -212,7 +213,7 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
         state.will_due_ms = after(will.delay_s.min(row.expiry_s));
         hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&session.client_id)));
     }
-    state.store_terms(hub, gone_at_ms);
+    state.store_terms(hub, absent_ms);
 }
 
 /// Carries out the rows of all subscriptions of a session.

@@ -70,11 +70,13 @@ impl<'h> Rows<'h> {
 
     /// Returns the encoded row of a session whose leader is this node; `None` if other nodes need not know the session.
     pub(super) fn row_of(&self, state: &SessionState) -> Option<Vec<u8>> {
+        let now_ms = self.hub.plane.clock.now_ms();
         let row = || SessionRow {
             leader: self.own.0,
             epoch: state.replica.as_ref().map_or(0, |replica| replica.note.epoch),
             is_persistent: state.replica.is_some(),
             is_connected: state.is_connected(),
+            absent_ms: state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms)).unwrap_or(0),
             expiry_s: state.session_expiry_s,
             identity: state.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
             will: state.will.as_ref().map(|will| will.to_stored().into()),

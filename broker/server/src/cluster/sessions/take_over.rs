@@ -18,18 +18,18 @@ use crate::{
 /// Takes over a session if the local node is the successor of its leader, and places the replica for the present view.
 pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     let hub = rows.hub;
+    let now_ms = hub.plane.clock.now_ms();
     let Some((Some(row), stamp)) = rows.session(client_id) else { return };
     let session = hub.registry.get(client_id);
     let local = session.as_ref().map(|session| {
         let mut state = session.lock();
         state.place(hub);
-        let gone_at_ms = state.replica.as_ref().and_then(|replica| replica.ownership.gone_at_ms());
-        LocalSession { is_free: state.is_free(), gone_at_ms }
+        let absent_ms = state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms));
+        LocalSession { is_free: state.is_free(), absent_ms }
     });
     if rows.keeps_will(client_id, stamp) {
         return;
     }
-    let now_ms = hub.plane.clock.now_ms();
     let lost_at_ms = |node| hub.replication.lost_at_ms(now_ms, node);
     let situation = Situation { client_id, row: &row, local, lost_at_ms };
     match situation.decide(now_ms, &hub.replication.view()) {
@@ -39,7 +39,8 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         TakeOver::Adopt => {
             hub.counters.wills_adopted.add(u64::from(row.will.is_some()));
             hub.counters.sessions_adopted.add(1);
-            let adopted = SessionRow { leader: rows.own.0, is_connected: false, ..row };
+            let absent_ms = local.and_then(|local| local.absent_ms).unwrap_or(0);
+            let adopted = SessionRow { leader: rows.own.0, is_connected: false, absent_ms, ..row };
             rows.revise(client_id, Some(&adopted.encode_to_vec()), stamp);
             reconcile::session(rows, client_id);
         }

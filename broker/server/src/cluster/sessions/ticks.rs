@@ -79,10 +79,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
 
 fn update_packet_ids(hub: &Hub, cluster: &Cluster) {
     let brokers = cluster.brokers();
-    // A node that has left has forgotten the others, which are still members.
-    if !cluster.has_ended() {
-        *hub.replication.packet_ids.write() = packet_ids::own_range(cluster.name(), cluster.node(), &brokers);
-    }
+    *hub.replication.packet_ids.write() = packet_ids::own_range(cluster.node(), &brokers);
 }
 
 fn has_all_copies(hub: &Hub) -> bool {

@@ -99,7 +99,7 @@ impl SessionState {
                 }
                 answer(index, delivered);
             } else if let Some(replica) = &self.replica {
-                if replica.ownership.gone_at_ms().is_none() {
+                if replica.ownership.is_connected() {
                     batch.address(index..index + 1, replica.ownership.leader(), addressee.clone());
                 } else {
                     self.count_drops(hub, Reason::Offline, 1);
@@ -150,7 +150,6 @@ impl SessionState {
             // The next cut may leave this node with the client and without the holders. Its new messages would then
             // overtake this one. The acknowledgement does not depend on the spare copy.
             self.hold(hub, batch, &Held { burst, index, options, message_id, supply: Supply::Spare, is_first: false });
-            self.store_spares(hub);
         }
         if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut self.replica) {
             if replica.messages.handle_own_refusal(own, &mut message) {
@@ -205,6 +204,7 @@ impl SessionState {
             Intake::ByPolicy(position) => self.hold_by_policy(hub, batch, held, Position(position)),
         };
         batch.message_id = None;
+        self.store_spares(hub);
         if !arrival.decides() && self.is_connected() {
             self.pump(hub, batch.now_ms);
         }
@@ -304,7 +304,7 @@ impl SessionState {
             return Delivered::Queued(Ok(self.queue.confirm()));
         };
         // The node with the connection reports the client's acknowledgement, which then spares the write here.
-        let is_connected_elsewhere = replica.ownership.gone_at_ms().is_none() && !replica.ownership.is_leader();
+        let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
         if qos == QoS::AtLeastOnce
             && is_connected_elsewhere
             && let Some(journal) = hub.plane.journal()

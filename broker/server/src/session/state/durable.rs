@@ -243,10 +243,12 @@ impl Wanted {
 }
 
 impl SessionState {
-    /// Stores the terms of a session without a connection here. `gone_at_ms` is `None` during a connection elsewhere.
-    pub(crate) fn store_terms(&mut self, hub: &Hub, gone_at_ms: Option<u64>) {
+    /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
+    pub(crate) fn store_terms(&mut self, hub: &Hub, absent_ms: Option<u64>) {
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        match gone_at_ms.and_then(|at_ms| journal.to_steady_ms(at_ms)) {
+        let steady_ms = journal.to_steady_ms(hub.plane.clock.now_ms());
+        // A time of 0 would mark a session that has ended.
+        match absent_ms.zip(steady_ms).map(|(absent_ms, steady_ms)| steady_ms.saturating_sub(absent_ms).max(1)) {
             Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
             None => durable.remove(schema::GONE_AT.into()),
         }

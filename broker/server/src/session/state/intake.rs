@@ -193,7 +193,7 @@ impl SessionState {
     /// Checks that a session that rejects when it is full has room for a burst.
     pub(crate) fn check_room_for(&mut self, hub: &Hub, now_ms: u64, burst: Burst<'_, '_>) -> Result<(), Refused> {
         // The copy of a session whose client is at another node hears late of acknowledgements.
-        let is_away = self.replica.as_ref().is_some_and(|replica| replica.ownership.gone_at_ms().is_some());
+        let is_away = self.replica.as_ref().is_some_and(|replica| !replica.ownership.is_connected());
         let Bounds { messages_max, overflow, .. } = **self.queue.bounds();
         let decides = overflow == OverflowPolicy::Reject && (is_away || self.is_served_here());
         if !decides || !self.takes(hub, burst.first().topic) {

@@ -90,6 +90,9 @@ impl SessionState {
         let has_just_come = replica.ownership.is_leader() && before.is_none_or(|(_, former)| former != leader);
         replica.may_lack |= !has_just_come;
         replica.messages.place(&hub.replication.view(), &self.client_id, leader);
+        if hub.options.load().cluster.may_wait_for_copies() {
+            replica.messages.waive_grace_period();
+        }
         replica.is_retiring = false;
         if replica.exchanges.has_exactly_once() {
             replica.messages.offer(0); // a new follower lacks the exchanges, and so may a leader that has restarted
@@ -273,7 +276,7 @@ impl SessionState {
     pub(super) fn store_spares(&mut self, hub: &Hub) {
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
         let Some(spares) = self.replica.as_mut().and_then(|one| one.messages.take_unstored_spares()) else { return };
-        let value = Runs::from(spares).encode_to_vec().into();
+        let value = spares.to_le_bytes().into();
         durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
         durable.note(journal);
     }

@@ -48,7 +48,7 @@ impl SessionState {
         let Some(replica) = self.replica.as_ref().filter(|_| self.durable.is_none()) else { return };
         let (Some(journal), Some(cluster)) = (hub.plane.journal(), hub.plane.node.cluster()) else { return };
         let Some(session) = hub.registry.get(&self.client_id) else { return };
-        let gone_at_ms = replica.ownership.gone_at_ms();
+        let absent_ms = replica.ownership.absent_ms(hub.plane.clock.now_ms());
         let mut durable = Durable::define(journal, &session);
         for whole in self.subscriptions.all() {
             let row = cluster.session_row(&schema::subscription_key(&self.client_id, &whole)).and_then(|(row, _)| row);
@@ -58,7 +58,7 @@ impl SessionState {
         }
         self.durable = Some(Box::new(durable));
         self.store_note();
-        self.store_terms(hub, gone_at_ms);
+        self.store_terms(hub, absent_ms);
     }
 
     /// Makes a former holder a stub, in two calls. The first call offers the done messages and the exchanges to the

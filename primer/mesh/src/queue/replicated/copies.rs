@@ -124,7 +124,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
-            self.sent_below = self.sent_below.max(position + 1);
             room = room.saturating_sub(bytes);
             Lookup::Sent(bytes)
         });

@@ -31,6 +31,11 @@ use primer_core::{
 };
 
 use self::{consumers::RemoteConsumers, copies::CopyStream};
+pub use self::{
+    consumers::{Answer, Dispatcher, Inbox, Inboxes, Parcel},
+    copies::{Admission, Arrival, Loaded, Received, Unsent},
+    roles::{Election, Route},
+};
 use super::{
     Leadership, QueueReplica, Summary,
     wire::{FinishedId, Message as _},
@@ -41,12 +46,6 @@ use crate::{
     limits::{SLOW_MS, SUMMARY_BYTES_MAX, SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS},
     membership::Membership,
     replica::{MessageId, View, intake::UnderReplicated},
-};
-
-pub use self::{
-    consumers::{Answer, Dispatcher, Inbox, Inboxes, Parcel},
-    copies::{Admission, Arrival, Loaded, Received, Unsent},
-    roles::{Election, Route},
 };
 
 /// Message of a replicated queue.
@@ -124,10 +123,6 @@ pub struct ReplicatedQueue<C, W> {
     last_leader: Option<NodeId>,
     /// Time of the next warning about groups waiting for the token holder.
     warn_at_ms: u64,
-    /// Messages below the position were at a staying node at the last check.
-    handed_over_below: u64,
-    /// Position after the last message sent to any node.
-    sent_below: u64,
     /// Earliest time for the next write of the summary.
     store_at_ms: u64,
     /// Encoded header of the last stored summary.
@@ -182,8 +177,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             is_informed: false,
             last_leader: None,
             warn_at_ms: 0,
-            handed_over_below: 0,
-            sent_below: 0,
             store_at_ms: 0,
             stored_header: Vec::new(),
             has_lost: false,

@@ -1,8 +1,8 @@
-//! Roles of the local node for a queue: whether it dispatches, whom it asks, and what it keeps when it leaves.
+//! Roles of the local node for a queue: whether it dispatches, whom it asks, and whether it may stop.
 
-use primer_core::queue::{Mode, Position, Queue, Role};
+use primer_core::queue::{Mode, Queue, Role};
 
-use super::{Inbox, Inboxes, Replicable, ReplicatedQueue};
+use super::{Replicable, ReplicatedQueue};
 use crate::{id::NodeId, limits::TOKEN_HOLDER_WARNING_MS, membership::Membership};
 
 /// Result of an election.
@@ -51,41 +51,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Election { is_adopted, has_token_moved, awaits_token, silent_token_holder }
     }
 
-    /// Returns true if a node that stays has the messages up to a position. [`leave`](Self::leave) relies on that.
+    /// Returns true if a node that stays has the messages up to a position.
     ///
     /// A draining node also waits for the holder that replaces it, or the queue would be left with one copy less.
-    pub fn check_copies(&mut self, position: u64) -> bool {
+    pub fn check_copies(&self, position: u64) -> bool {
         let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
-        self.handed_over_below = if is_safe { position + 1 } else { 0 };
         let is_draining = self.view.get(self.view.own).is_some_and(|own| own.is_draining);
         let awaits_successor = is_draining && self.replica.is_filling_chosen(&self.view, position);
         is_safe && !awaits_successor
-    }
-
-    /// Makes the queue a lone queue with only the messages that the cluster lacks. `is_at_most_once` is the mode of
-    /// future groups. The host then drops this state.
-    pub fn leave<I: Inbox<C>>(
-        &mut self,
-        now_ms: u64,
-        queue: &mut Queue<C>,
-        inboxes: &mut Inboxes<I>,
-        is_at_most_once: bool,
-    ) {
-        self.detach_proxies(now_ms, queue, inboxes);
-        queue.set_role(now_ms, Role::Leader);
-        let careful = queue.groups().filter(|(.., options)| options.mode == Mode::AtMostOnce);
-        let mut careful: Vec<_> = careful.map(|(group, ..)| Some(group)).collect();
-        if is_at_most_once && queue.groups().next().is_none() {
-            careful.push(None);
-        }
-        for group in careful {
-            for position in self.forfeited() {
-                queue.settle(group, position);
-            }
-        }
-        for (position, _) in self.replica.messages().take_while(|(at, _)| *at < self.handed_over_below) {
-            drop(queue.remove_one(Position(position)));
-        }
     }
 
     /// Returns the role in which the queue dispatches, if the view can be trusted.
@@ -137,16 +110,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     fn is_token_holder(&self) -> bool {
         self.replica.summary().token_holder.holder() == Some(self.view.own)
-    }
-
-    /// Returns the messages that another node may dispatch to at-most-once groups. If no token holder is known, a node
-    /// that stays is about to become one.
-    fn forfeited(&self) -> impl Iterator<Item = Position> {
-        let shared = self
-            .replica
-            .messages()
-            .filter(|(at, message_id)| *at < self.sent_below || message_id.writer != self.writer());
-        shared.filter(|_| !self.is_token_holder()).map(|(at, _)| Position(at))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests of the decisions about one message.
 
 use super::*;
-use crate::limits::PARKING_DISTANCE;
-use crate::replica::{Candidate, MessageIdSet};
+use crate::{
+    limits::PARKING_DISTANCE,
+    replica::{Candidate, MessageIdSet},
+};
 
 const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -16,7 +18,7 @@ fn arrival(number: u64, is_first: bool) -> Arrival {
 /// Returns the replica at the leader of a session. The disk of the leader has failed.
 fn at_failed_leader() -> (Replica, View) {
     let candidate = |node| Candidate { node, is_unwritable: node == OWN, ..Candidate::default() };
-    let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], awaited: Vec::new(), copies: 2 };
+    let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2, ..View::default() };
     let mut replica = Replica::new(1, MessageIdSet::default());
     replica.place(&view, "pump", OWN);
     (replica, view)

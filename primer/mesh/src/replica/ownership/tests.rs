@@ -45,15 +45,15 @@ fn the_expiry_runs_from_the_end_that_the_leader_reports_and_not_from_a_presumed_
     let mut at_c = Ownership::new(C);
     assert_eq!(at_c.handle_row(100, &row(A, true), claim, None), Followed::NewTerms);
     assert_eq!(at_c.handle_row(150, &row(A, true), claim, Some(claim)), Followed::Known);
-    assert_eq!((at_c.leader(), at_c.gone_at_ms()), (A, None));
+    assert_eq!((at_c.leader(), at_c.gone_at_ms), (A, None));
 
     let presumed = claim::revise(claim, B);
     at_c.handle_row(200, &row(B, false), presumed, Some(claim));
     at_c.handle_row(250, &row(B, false), claim::revise(presumed, B), Some(claim));
-    assert_eq!(at_c.gone_at_ms(), Some(200));
+    assert_eq!(at_c.gone_at_ms, Some(200));
 
     at_c.handle_row(900, &row(A, false), claim::revise(claim, A), Some(claim));
-    assert_eq!(at_c.gone_at_ms(), Some(900));
+    assert_eq!(at_c.gone_at_ms, Some(900));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_move_begins_once_and_does_not_renew_an_expired_session() {
     let new = claim_by(B, 9);
     at_b.handle_row(900, &row(B, false), new, Some(old));
     assert!(at_b.is_leader());
-    assert_eq!(at_b.gone_at_ms(), Some(100));
+    assert_eq!(at_b.gone_at_ms, Some(100));
 
     at_b.end_move();
     assert!(!at_b.begin_move(&row(B, false), new, new.unix_ms), "the last connection was here");

@@ -3,13 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::log::{
-    Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
-    wire::{
-        Append, Batch, Bytes, ClosedRange, Directory, Incarnation, Layout, Packet, Rank, Standing, Submission, Voter,
+use primer_mesh::{
+    log::{
+        Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
+        wire::{
+            Append, Batch, Bytes, ClosedRange, Directory, Incarnation, Layout, Packet, Rank, Standing, Submission,
+            Voter,
+        },
     },
+    wall_clock::WallTime,
 };
-use primer_mesh::wall_clock::WallTime;
 
 use super::Mutant;
 use crate::{random::Random, seeds::ONLY};
@@ -213,6 +216,7 @@ impl World {
             .collect();
         LogView {
             peers,
+            absent: Vec::new(),
             ended: self.ended.clone(),
             is_settled: true,
             expects_peer: false,

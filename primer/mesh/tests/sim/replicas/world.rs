@@ -241,6 +241,7 @@ impl World {
     fn look(&mut self, at: usize) {
         let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
         let candidate = |to: &usize| Candidate {
+            is_restarting: false,
             is_full: false,
             is_unwritable: false,
             is_unsteady: false,

@@ -1,77 +1,48 @@
 //! Operations that the leader carries out for other nodes: browse, purge and move. The leader has all messages, and
 //! alone knows their leases, so every node gives the same answer.
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use primer_core::queue::{Position, Standing};
 use primer_mesh::{
     limits::WINDOW_BYTES_MAX,
+    log::wire::Bytes,
     queue::{
-        query::{Begun, BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+        query::{BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
         replicated::{Route, figures::count},
     },
 };
 use prost::Message as _;
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{copies, replicator::Replicator};
+use super::copies;
 use crate::{
     clock::{time_of, unix_ms_of},
-    cluster::{Cluster, NodeId, Responder},
+    cluster::{Cluster, NoReply, NodeId},
     inner::Inner,
     limits::QUERY_PATIENCE,
     node::Node,
     queue::{Browse, BrowseFrom, Envelope, Moved, Page, Queue, Seen, at_leader::AtLeader},
-    system::random,
 };
 
-/// Pause between two checks that the leader is still there.
+/// Pause between two looks for a new leader.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Query that is forgotten when nobody waits for it any more.
-struct Asked<'r> {
-    replicator: &'r Replicator,
-    number: u64,
-}
+const CALL: &str = "$cluster/queues/query";
 
-impl Drop for Asked<'_> {
-    fn drop(&mut self) {
-        self.replicator.askers.lock().remove(&self.number);
-    }
-}
-
-/// Lets a node take the queries and the replies of other nodes.
+/// Lets a node answer the queries of other nodes.
 pub(super) fn serve(node: &Node) {
     let weak = Arc::downgrade(&node.inner);
-    node.backend().channels().serve(move |query: Query, responder: Responder<Begun>| {
-        crate::system::spawn(reply_to(Weak::clone(&weak), query));
-        responder.send(&Begun);
-    });
-    let replicator = Arc::clone(&node.inner.replicator);
-    node.backend().channels().serve(move |reply: Reply, responder: Responder<()>| {
-        let asker = replicator.askers.lock().remove(&reply.number);
-        // The asker may have given up.
-        let _ = asker.map(|asker| asker.send(reply).is_ok());
-        responder.send(&());
-    });
+    node.backend().channels().serve_bytes(CALL, move |body| Some(reply_to(Node { inner: weak.upgrade()? }, body)));
 }
 
-async fn reply_to(node: Weak<Inner>, query: Query) {
-    let Some(node) = node.upgrade().map(|inner| Node { inner }) else { return };
-    let reply = match node.find_queue(&query.queue).zip(query.operation) {
-        Some((queue, operation)) => queue.carry_out(operation).await,
+async fn reply_to(node: Node, body: Bytes) -> Option<Vec<u8>> {
+    let query = Query::decode(body).ok()?;
+    let reply = match node.find_queue(&query.queue) {
+        Some(queue) => queue.carry_out(query.operation?).await,
         None => Reply::default(),
     };
-    if let Some(cluster) = node.cluster() {
-        // An asker that does not get the reply has lost this node from its view, and waits no longer.
-        let _ = cluster.send(NodeId(query.from), &Reply { number: query.number, ..reply });
-    }
+    Some(reply.encode_to_vec())
 }
 
 impl Queue {
@@ -121,28 +92,18 @@ impl Queue {
 
     /// Asks one node. Returns `None` if that node is silent, and it does no harm to ask another one.
     async fn ask(&self, cluster: &Cluster, to: NodeId, operation: Operation, end: Instant) -> Option<AtLeader<Reply>> {
-        let since_ms = self.steady_since_ms(to)?;
         let is_move = matches!(operation, Operation::Move(_));
-        let is_purge = matches!(operation, Operation::Purge(()));
-        let replicator = &self.node.inner.replicator;
-        let asked = Asked { replicator, number: random() };
-        let (asker, mut reply) = oneshot::channel();
-        replicator.askers.lock().insert(asked.number, asker);
-        let queue = self.name().to_owned();
-        let query = Query { from: cluster.node().0, number: asked.number, queue, operation: Some(operation) };
-        let has_begun = cluster.ask(to, &query).await.is_some();
-        let is_in_time = || is_move || Instant::now() < end;
-        while has_begun && is_in_time() && self.steady_since_ms(to) == Some(since_ms) && !cluster.has_ended() {
-            if let Ok(reply) = timeout(LOOK_PAUSE, &mut reply).await {
-                return Some(reply.map_or(AtLeader::Unanswered, AtLeader::Answered));
-            }
+        let is_browse = matches!(operation, Operation::Browse(_));
+        let query = Query { queue: self.name().to_owned(), operation: Some(operation) };
+        let call = cluster.call_bytes(to, CALL, query.encode_to_vec());
+        let reply = if is_move { call.await } else { timeout_at(end, call).await.unwrap_or(Err(NoReply::Unanswered)) };
+        match reply {
+            Ok(body) => Some(Reply::decode(body).map_or(AtLeader::Unanswered, AtLeader::Answered)),
+            Err(NoReply::Unsent) => None,
+            // A second move would double messages, and a second purge would remove those that have come since.
+            Err(NoReply::Unconfirmed) => is_move.then_some(AtLeader::Unanswered),
+            Err(NoReply::Unanswered) => (!is_browse).then_some(AtLeader::Unanswered),
         }
-        // A second move would double messages, and a second purge would remove those that have come since the first.
-        (is_move || is_purge && has_begun).then_some(AtLeader::Unanswered)
-    }
-
-    fn steady_since_ms(&self, node: NodeId) -> Option<u64> {
-        Some(self.node.inner.queue_view()?.get(node)?.steady_since_ms)
     }
 
     async fn carry_out(&self, operation: Operation) -> Reply {

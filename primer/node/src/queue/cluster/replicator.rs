@@ -9,8 +9,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::queue::{query::Reply, wire::Packet};
-use tokio::sync::{Notify, oneshot};
+use primer_mesh::queue::wire::Packet;
+use tokio::sync::Notify;
 
 use crate::cluster::{Confirmation, Redundancy, Responder};
 
@@ -45,14 +45,12 @@ pub(crate) struct Replicator {
     pub(super) work: Mutex<Work>,
     pub(super) has_work: Notify,
     pub(super) counters: Mutex<QueueCopies>,
-    /// Receivers of the replies to the local node's queries, by the number of the query.
-    pub(super) askers: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
 }
 
 /// Work for the task. Queues are given by their keys.
 #[derive(Debug, Default)]
 pub(super) struct Work {
-    pub(super) packets: Vec<(Packet, Responder<()>)>,
+    pub(super) packets: Vec<(Packet, Responder)>,
     pub(super) changed: Vec<u64>,
     /// Queue and former position of each message that is safe in another queue.
     pub(super) moved: Vec<(u64, u64)>,

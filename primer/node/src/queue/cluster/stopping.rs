@@ -1,4 +1,4 @@
-//! A node that is about to stop or to leave: do other nodes have its queues?
+//! A node that is about to stop: do other nodes have its queues?
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -34,19 +34,15 @@ impl Node {
         let _ = tokio::time::timeout(patience, handed_over).await;
     }
 
-    /// Ends all waits for other nodes. A node that has left keeps only the messages that the cluster lacks.
+    /// Ends all waits for other nodes.
     pub(crate) fn end_replication(&self) {
         let inner = &self.inner;
         inner.replicator.is_on.store(false, Ordering::Release);
         for queue in inner.registry.all() {
-            queue.with(inner, |state, now_ms| {
+            queue.with(inner, |state, _| {
                 let Some(replicated) = &mut state.replicated else { return };
                 for waiter in replicated.replica.take_waiters() {
                     waiter.token.confirm(Err(Refused::Stopping));
-                }
-                if !inner.is_stopping() {
-                    replicated.leave(now_ms, &mut state.machine, &mut state.inboxes, state.definition.at_most_once);
-                    state.replicated = None;
                 }
             });
         }
@@ -100,7 +96,7 @@ impl Backend<'_> {
             // The replica has recorded the answers.
             let _ = answered.wait().await;
             let is_safe =
-                queue.state.lock().replicated.as_mut().zip(last).is_none_or(|(one, last)| one.check_copies(last));
+                queue.state.lock().replicated.as_ref().zip(last).is_none_or(|(one, last)| one.check_copies(last));
             if is_needed || !is_safe {
                 at_risk.push(Arc::clone(&queue.name));
             }

@@ -16,7 +16,6 @@ use primer_mesh::{
         wire::{Packet, Part},
     },
     replica::View,
-    stall::StallDetector,
 };
 
 use super::{
@@ -26,10 +25,10 @@ use super::{
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
-    cluster::{Cluster, CopySync, NodeId, Redundancy},
+    cluster::{Cluster, CopySync, NodeId, Redundancy, Responder, UnderReplicated},
     drops::Reason,
     inner::Inner,
-    journal::CommitId,
+    journal::{CommitId, Journal},
     limits::COPIES_DISK_PERCENT,
     node::Node,
     queue::shared_queue::{QueueKey, QueueState, SharedQueue},
@@ -65,7 +64,6 @@ struct Task {
     schedule: Schedule,
     /// View for which all queues have got a turn.
     view: Arc<View>,
-    disk: StallDetector<CommitId>,
     /// Last failed commit whose messages have left their queues.
     cleared: Option<CommitId>,
 }
@@ -77,7 +75,6 @@ impl Task {
             outboxes: BTreeMap::new(),
             schedule: Schedule::default(),
             view: Arc::default(),
-            disk: StallDetector::default(),
             cleared: None,
         }
     }
@@ -131,17 +128,17 @@ impl Task {
         if !self.schedule.is_behind() && self.view.others().next().is_some() {
             inner.replicator.handle_queues_in_step();
         }
-        responders.into_iter().for_each(|responder| responder.send(&()));
+        responders.into_iter().for_each(Responder::confirm);
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
     }
 
     /// Tells all nodes when the local disk becomes full or unwritable, or recovers.
-    fn tell_disk_state(&mut self, inner: &Inner) {
+    fn tell_disk_state(&self, inner: &Inner) {
         let view = Arc::clone(self.cluster.membership().sessions());
         let (was_full, was_unwritable) =
             view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
-        let is_hung = inner.journal().is_some_and(|one| one.look_for_hang(&mut self.disk));
+        let is_hung = inner.journal().is_some_and(Journal::look_for_hang);
         let is_full = is_hung
             || inner
                 .journal()
@@ -197,15 +194,15 @@ impl Task {
             replicated.release_permits();
         }
         if is_awake {
-            // A leaving node is alone in its view, and would elect itself.
-            if !self.cluster.membership().is_leaving() {
-                is_waiting |= self.elect(inner, queue, state, now_ms);
-            }
+            is_waiting |= self.elect(inner, queue, state, now_ms);
             state.answer_waiters(inner, now_ms);
         }
         let holds = state.holds(inner);
         queue.drive(inner, state, now_ms, &mut wakers);
+        let may_lack_copies = state.redundancy(inner).short == UnderReplicated::Accept;
+        let message_bytes = state.machine.bytes().checked_div(state.machine.len() as u64);
         let known = state.replicated.as_mut().map(|replicated| {
+            replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
             replicated.review_hidden_ends(now_ms, &state.machine, inner.replicator.is_under_replicated());
             replicated.share_figures(&state.machine);
             (Arc::clone(replicated.view()), replicated.writer())

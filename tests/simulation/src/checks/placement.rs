@@ -1,0 +1,28 @@
+//! Once the cluster is quiet, each zone has a whole copy of each log, and a holder of each queue.
+//!
+//! Sessions show their holders to nobody. `stories::everyday` takes a zone away from them instead.
+
+use std::collections::BTreeSet;
+
+use super::{Evidence, Verdict};
+use crate::{
+    schedule::Workload,
+    world::software::{LOG, QUEUES},
+};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    let nodes = || evidence.survey.nodes.values();
+    let zones: BTreeSet<usize> = nodes().map(|state| state.zone).collect();
+    if zones.len() < 2 {
+        return Ok(());
+    }
+    let queues = QUEUES.into_iter().filter(|_| evidence.workloads.contains(&Workload::Queues));
+    let log = evidence.workloads.contains(&Workload::Log).then_some(LOG);
+    for name in queues.chain(log) {
+        let has_copy = |zone: usize| nodes().any(|state| state.zone == zone && state.held.contains(name));
+        if let Some(zone) = zones.iter().find(|zone| !has_copy(**zone)) {
+            return Err(format!("zone{zone} has no copy of {name}"));
+        }
+    }
+    Ok(())
+}
