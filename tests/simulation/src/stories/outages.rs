@@ -201,6 +201,8 @@ fn a_record_that_is_under_way_when_the_first_box_dies_comes_once() {
         append(world, second, 2..=4);
         assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [2, 3, 4], "{filter}");
         world.boot(first);
+        // A group gets a provisional record again if the log takes it before the acknowledgement has arrived.
+        world.run(2 * SECOND);
         append(world, second, 5..=5);
         assert_eq!(numbers_of(&take_all(world, &mut client, 10)), [5], "{filter}, with the first box");
     }

@@ -67,6 +67,8 @@ pub(super) struct Run {
     pub(super) may_trim_log: AtomicBool,
     /// True while the publishers are slow.
     pub(super) is_calm: AtomicBool,
+    /// True while publishers that a node has sent away go back to the node at which they began.
+    pub(super) is_going_back: AtomicBool,
     pub(super) has_enough: AtomicBool,
     pub(super) is_over: AtomicBool,
 }
@@ -123,10 +125,18 @@ impl Run {
         *longest = begun.elapsed().max(*longest);
     }
 
+    fn is_first_node_of(&self, publisher: usize, node: SocketAddr) -> bool {
+        let alive = lock(&self.alive);
+        alive[publisher % alive.len()] == node
+    }
+
     /// Publishes on one connection. A message without an acknowledgement is not repeated.
     pub(super) fn publish(&self, publisher: usize, turn: usize, number: &mut u64) -> Option<()> {
         let (mut link, _) = self.connect((turn, None), &wire::connect(Version::V5, ""))?;
         while !self.has_enough.load(Relaxed) {
+            if self.is_going_back.load(Relaxed) && !self.is_first_node_of(publisher, link.1) {
+                return None;
+            }
             *number += 1;
             lock(&self.sent).insert((publisher, *number), link.1);
             let topic = format!("n/{publisher}");

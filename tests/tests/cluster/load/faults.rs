@@ -136,6 +136,10 @@ impl Run {
         if kind == 0 {
             self.calmly(|| check_reports(&sites.nodes, at, reports));
         }
+        // A node with a bad disk may have sent its clients away, and the next fault needs publishers at each node.
+        self.is_going_back.store(true, Relaxed);
+        self.witness(other, "n/+", &[node.addr()]);
+        self.is_going_back.store(false, Relaxed);
     }
 
     /// Stops a node as an operator does, and starts another build, or with `None` the one under test (15).
