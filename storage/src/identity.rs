@@ -14,7 +14,7 @@
 
 use std::io;
 
-use crate::{folder::Disk, segment::FORMAT};
+use crate::{disk::Disk, segment::FORMAT};
 
 /// Name of the file.
 pub(crate) const NAME: &str = "STORE";

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use crate::{
-    folder::Disk,
+    disk::Disk,
     history,
     image_hold::{Held, ImageHold},
     journal::RowMap,

@@ -23,7 +23,7 @@ use redb::StorageBackend;
 use crate::{
     commit::Prepared,
     cost::row_cost,
-    folder::{self, Disk},
+    disk::{self, Disk},
     limits::{JOURNAL_BYTES, JOURNAL_RETRY_PAUSE, PAGE_BYTES},
     record::{HEADER_BYTES, Kind, Seal},
     salvage::salvage,
@@ -166,7 +166,7 @@ impl Journal {
         }
         self.make_at = now + JOURNAL_RETRY_PAUSE;
         let disk = &*opener.disk;
-        let made = folder::make_filled(disk, NAME, JOURNAL_BYTES);
+        let made = disk::make_filled(disk, NAME, JOURNAL_BYTES);
         let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
             file.write(LABEL_AT, &label(opener.seal()))?;
             file.sync_data().map(|()| file)

@@ -19,6 +19,7 @@ mod clean;
 mod commit;
 mod commit_delay;
 mod cost;
+mod disk;
 mod disk_space;
 pub mod draft;
 pub mod folder;
@@ -61,8 +62,9 @@ mod writer;
 
 pub use self::{
     change::{Change, Move, QueueId, Whereabouts},
+    disk::Disk,
     draft::{Draft, Patience},
-    folder::{Disk, Folder},
+    folder::Folder,
     image::{Image, ImageHandle},
     intervals::Intervals,
     loader::{Loaded, LoadedMessage, Loader, Want},

@@ -21,7 +21,7 @@
 use std::io;
 
 use crate::{
-    folder::Disk,
+    disk::Disk,
     segment::FORMAT,
     varint::{self, VarintReader},
 };

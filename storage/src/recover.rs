@@ -14,7 +14,7 @@ use crate::{
     change::QueueId,
     clean::is_wanted,
     cost::row_cost,
-    folder::Disk,
+    disk::Disk,
     identity::{self, Identity},
     journal::{self, Replayed, RowMap},
     ledger::Ledger,

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    folder::{self, Disk},
+    disk::{self, Disk},
     limits::{REFILL_PAUSE_MAX, RESERVE_BYTES, RETRY_PAUSE},
     segment::{SegmentError, of_io},
 };
@@ -69,7 +69,7 @@ impl Reserve {
         if self.try_at.is_none_or(|at| now < at) {
             return;
         }
-        match folder::make_filled(disk, NAME, RESERVE_BYTES) {
+        match disk::make_filled(disk, NAME, RESERVE_BYTES) {
             Ok(()) => {
                 self.is_there = true;
                 self.lacks_room = false;
@@ -88,5 +88,5 @@ impl Reserve {
 
 /// Removes the file. A start on a full disk also does this.
 pub(crate) fn remove(disk: &dyn Disk) {
-    folder::remove(disk, NAME);
+    disk::remove(disk, NAME);
 }

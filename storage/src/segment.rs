@@ -21,7 +21,7 @@ use self::error::{Failure, guarded};
 use crate::{
     backend::{Counting, FileSize},
     cost::row_cost,
-    folder::Disk,
+    disk::Disk,
     limits::{BODY_BYTES_MAX, PICTURE_SHARE, segment_bytes},
     record::{self, Kind, Seal},
     stats::Stats,

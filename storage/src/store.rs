@@ -17,8 +17,8 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::{
     change::{Change, QueueId, Whereabouts},
+    disk::Disk,
     draft::{Draft, Patience},
-    folder::Disk,
     intervals::Intervals,
     journal::Tail,
     limits::{GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::{
-    folder::Disk,
+    disk::Disk,
     identity::{self, Identity},
     journal,
     limits::{READ_CACHE_BYTES, READ_ROWS_MAX},

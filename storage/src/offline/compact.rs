@@ -86,7 +86,7 @@ struct RecordPlace {
 /// Returns an error if the store cannot be opened, copied or replaced; see [`CompactError`].
 pub fn compact(directory: &Path, options: &Options) -> Result<Compacted, CompactError> {
     let folder = Arc::new(Folder::take(directory)?);
-    let disk: Arc<dyn crate::folder::Disk> = Arc::<Folder>::clone(&folder);
+    let disk: Arc<dyn crate::disk::Disk> = Arc::<Folder>::clone(&folder);
     let recovered = recover::recover(&disk, options, &Arc::new(Stats::default()), &mut |_, _| {})?;
     drop(disk);
     let before = sizes(recovered.segments.values().map(|segment| segment.len()));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    folder::Disk,
+    disk::Disk,
     offline::View,
     options::Options,
     recover::{self, OpenError, Recovered, Report, Stored},

@@ -16,7 +16,8 @@ use std::{
 };
 
 use crate::{
-    folder::{Disk, Folder},
+    disk::Disk,
+    folder::Folder,
     identity, journal,
     limits::ACTIVE_CACHE_BYTES,
     manifest,

@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use crate::folder::Disk;
+use crate::disk::Disk;
 
 const PAGE_BYTES: usize = 4096;
 
