@@ -5,6 +5,8 @@
 //!
 //! Publishers often choose the keys, by their topics. Each entry therefore counts for the user whose message has last
 //! changed it, and one user gets four fifths of the room that others leave. Restored entries count for nobody.
+//!
+//! Entries that look back over a length of time end by themselves. Later writes remove them.
 
 mod script;
 pub(crate) mod sparkplug;
@@ -14,12 +16,19 @@ mod windows;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
 
 use primer::limits::TABLE_VALUE_BYTES_MAX;
 use primer_core::shares::{PartyId, Shares};
 
 pub(crate) use self::script::{StateHandle, module, shown};
+
+/// Number of ended entries that each write removes. More than one, so that a burst of keys goes away again.
+const REMOVALS_PER_WRITE: usize = 2;
 
 /// State of one rule.
 #[derive(Debug, Clone)]
@@ -27,6 +36,10 @@ pub struct RuleState {
     entries: BTreeMap<Box<str>, Entry>,
     /// Previous entries of the keys written since [`RuleState::begin`].
     before: BTreeMap<Box<str>, Option<Entry>>,
+    /// Keys of the entries that end, by their time in milliseconds since 1970.
+    by_end: BTreeSet<(u64, Box<str>)>,
+    /// Time of the present call, or of an earlier one.
+    now_unix_ms: u64,
     /// Total size of keys and values in bytes.
     bytes: usize,
     keys_max: usize,
@@ -54,7 +67,7 @@ pub struct StateChange {
     pub after: Option<Vec<u8>>,
 }
 
-/// Reason why a value was not stored. The state is unchanged.
+/// Reason why a value was not stored. No entry that matters has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StateFull {
     /// Too many keys.
@@ -78,6 +91,8 @@ impl RuleState {
         Self {
             entries: BTreeMap::new(),
             before: BTreeMap::new(),
+            by_end: BTreeSet::new(),
+            now_unix_ms: 0,
             bytes: 0,
             keys_max,
             bytes_max,
@@ -172,8 +187,14 @@ impl RuleState {
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &[u8]) -> Result<(), StateFull> {
-        self.room(key, value.len())?;
-        self.check_share(key, value.len())?;
+        for _ in 0..REMOVALS_PER_WRITE {
+            self.remove_one_ended();
+        }
+        while let Err(full) = self.room(key, value.len()).and_then(|()| self.check_share(key, value.len())) {
+            if matches!(full, StateFull::Value(_)) || !self.remove_one_ended() {
+                return Err(full);
+            }
+        }
         self.note(key);
         self.store(key, Some(Entry { value: value.into(), party: self.party }));
         Ok(())
@@ -195,6 +216,12 @@ impl RuleState {
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(prefix))
             .map(|(key, entry)| (&**key, &*entry.value))
+    }
+
+    /// Removes the entry that has ended first. Returns false if none has ended.
+    fn remove_one_ended(&mut self) -> bool {
+        let ended = self.by_end.first().filter(|(end_unix_ms, _)| *end_unix_ms <= self.now_unix_ms).cloned();
+        ended.is_some_and(|(_, key)| self.remove(&key))
     }
 
     fn room(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
@@ -228,7 +255,11 @@ impl RuleState {
     }
 
     fn store(&mut self, key: &str, entry: Option<Entry>) {
+        if let Some(end) = self.get(key).and_then(|value| script::end_of(key, value)) {
+            self.by_end.remove(&(end, key.into()));
+        }
         if let Some(Entry { value, party }) = &entry {
+            self.by_end.extend(script::end_of(key, value).map(|end| (end, key.into())));
             self.bytes += key.len() + value.len();
             self.key_shares.add(*party, 1);
             self.byte_shares.add(*party, key.len() + value.len());

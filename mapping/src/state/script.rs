@@ -27,6 +27,9 @@ const SEEN_MAX: usize = 1024;
 /// Functions with separate data under a key.
 const KEEPERS: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "rate_of", "once", "seen"];
 
+/// Functions whose data can end, and `id` for the identifiers of `seen`. Such data is an array that begins with its end.
+const TIMED: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "once", "seen", "id"];
+
 /// Value of `state` in a script. Holds no data, because the state belongs to the call.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StateHandle;
@@ -62,6 +65,7 @@ pub(super) fn within<R>(
         return Err(format!("state.{name}: {}", StateError::Key(key.chars().take(64).collect())).into());
     }
     let result = with_call(ctx, |Call { state, now_unix_ms, found_state_full, .. }| {
+        state.now_unix_ms = *now_unix_ms;
         let result = act(state, *now_unix_ms);
         *found_state_full |= matches!(result, Err(StateError::Full(_)));
         result
@@ -153,13 +157,25 @@ fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -
     })
 }
 
-/// Returns the time stored by a function.
-fn time_of(state: &RuleState, kept_under: &str) -> Option<u64> {
-    state.get(kept_under).and_then(|kept| Decoder::new(kept).u64().ok())
+/// Returns the time from which an entry makes no difference to any call; `None` if it stays.
+pub(super) fn end_of(kept_under: &str, kept: &[u8]) -> Option<u64> {
+    let (function, _) = kept_under.strip_prefix('~')?.split_once('/')?;
+    let mut source = Decoder::new(kept);
+    TIMED.contains(&function).then(|| source.array().and_then(|_| source.u64()).ok())?
 }
 
-fn keep_time(state: &mut RuleState, kept_under: &str, time_unix_ms: u64) -> Result<(), StateError> {
-    Ok(state.put(kept_under, &minicbor::to_vec(time_unix_ms).map_err(|_| broken())?)?)
+/// Returns the number that a function has stored with an end.
+fn read_timed(kept: &[u8]) -> Option<u64> {
+    minicbor::decode(kept).ok().map(|(_, number): (u64, u64)| number)
+}
+
+fn put_timed(state: &mut RuleState, kept_under: &str, end_unix_ms: u64, number: u64) -> Result<(), StateError> {
+    Ok(state.put(kept_under, &minicbor::to_vec((end_unix_ms, number)).map_err(|_| broken())?)?)
+}
+
+/// Returns true if the time under a key is less than `length` ago.
+fn is_recent(state: &RuleState, kept_under: &str, now: u64, length: u64) -> bool {
+    state.get(kept_under).and_then(read_timed).is_some_and(|time| now.saturating_sub(time) < length)
 }
 
 /// Returns the key prefix of all identifiers known under a key. The prefix contains the length of the key, to separate
@@ -172,30 +188,26 @@ fn seen(state: &mut RuleState, now: u64, key: &str, id: &Dynamic, length: u64) -
     let under = identifiers_under(key);
     let hash = Sha256::digest(values::to_cbor(id)?);
     let kept_under = hash.iter().take(16).fold(under.clone(), |text, byte| format!("{text}{byte:02x}"));
-    let known = time_of(state, &kept_under);
-    if known.is_some_and(|time| now.saturating_sub(time) < length) {
+    if is_recent(state, &kept_under, now, length) {
         return Ok(true);
     }
+    // The counter is an upper bound, because it includes identifiers that have ended.
     let counter = format!("~seen/{key}");
-    let kept: Option<(usize, u64)> = state.get(&counter).and_then(|kept| minicbor::decode(kept).ok());
-    let (mut count, mut sweep_at) = kept.unwrap_or((0, now.saturating_add(length)));
-    if count >= SEEN_MAX || now >= sweep_at {
-        count = sweep(state, now, &under, length);
-        sweep_at = now.saturating_add(length);
+    let mut count = state.get(&counter).and_then(read_timed).unwrap_or(0);
+    if count >= SEEN_MAX as u64 {
+        count = sweep(state, now, &under, length) as u64;
     }
-    count += usize::from(time_of(state, &kept_under).is_none());
-    keep_time(state, &kept_under, now)?;
-    state.put(&counter, &minicbor::to_vec((count, sweep_at)).map_err(|_| broken())?)?;
+    let end = now.saturating_add(length);
+    put_timed(state, &kept_under, end, now)?;
+    put_timed(state, &counter, end, count + 1)?;
     Ok(false)
 }
 
 /// Removes expired identifiers, and also the oldest quarter if too many are left. Returns the number of
 /// remaining identifiers.
 fn sweep(state: &mut RuleState, now: u64, under: &str, length: u64) -> usize {
-    let mut known: Vec<(u64, String)> = state
-        .beginning_with(under)
-        .map(|(key, kept)| (Decoder::new(kept).u64().unwrap_or(0), key.to_owned()))
-        .collect();
+    let mut known: Vec<(u64, String)> =
+        state.beginning_with(under).map(|(key, kept)| (read_timed(kept).unwrap_or(0), key.to_owned())).collect();
     known.sort_unstable();
     let over = known.iter().take_while(|(time, _)| now.saturating_sub(*time) >= length).count();
     let past = if known.len() - over >= SEEN_MAX { over + SEEN_MAX / 4 } else { over };
@@ -459,10 +471,10 @@ mod state_functions {
         within(&ctx, key, |state, now| {
             let length = length_ms(length)?;
             let kept_under = kept_under("once", key);
-            if time_of(state, &kept_under).is_some_and(|time| now.saturating_sub(time) < length) {
+            if is_recent(state, &kept_under, now, length) {
                 return Ok(false);
             }
-            keep_time(state, &kept_under, now)?;
+            put_timed(state, &kept_under, now.saturating_add(length), now)?;
             Ok(true)
         })
     }

@@ -329,3 +329,23 @@ fn identifiers_that_were_seen_are_bounded() {
     );
     assert_eq!(bench.with_rule_state(|state| state.len()), 2);
 }
+
+/// Regression: a rule with a key for each order failed for good once the state was full.
+#[test]
+fn entries_whose_time_is_over_make_room() {
+    let calls = [r#"state.once(key, "1s")"#, r#"state.seen(key, 1, "1s")"#, r#"state.average(key, 1, "1s")"#];
+    for call in calls {
+        let bench = Bench::with_state(RuleState::new(10, 1 << 20));
+        bench.set_now(0);
+        bench.json(
+            r#"state.set("kept", 1); state.sum("kept", 1, 5); state.rate_of("kept", 1); state.once("kept", "1h")"#,
+        );
+        for order in 0..100 {
+            bench.set_now(order * 400);
+            bench.json(&format!(r#"let key = "order {order}"; {call}"#));
+        }
+        let kept =
+            r#"[state.get("kept"), state.sum("kept", 1, 5), state.rate_of("kept", 1), state.once("kept", "1h")]"#;
+        assert_eq!(bench.json(kept), "[1,2.0,0.0,false]", "{call}");
+    }
+}

@@ -48,11 +48,16 @@ impl Window {
         Self { parts }
     }
 
-    /// Encodes the window for the state.
+    /// Encodes the window for the state. It begins with the time at which its last value leaves it, if there is one.
     pub(super) fn write(&self, span: Span) -> Result<Vec<u8>, ValueError> {
         let mut out = Encoder::new(Vec::with_capacity(16 + self.parts.len() * 9));
         let failed = |error: minicbor::encode::Error<std::convert::Infallible>| ValueError::Type(error.to_string());
-        out.begin_array().map_err(failed)?.bool(matches!(span, Span::Ms(_))).map_err(failed)?;
+        let last_ms = self.parts.last().map_or(0, |last| last.begin_ms);
+        let end_ms = match span {
+            Span::Values(_) => None,
+            Span::Ms(length) => Some(last_ms.saturating_add(length)),
+        };
+        out.begin_array().map_err(failed)?.encode(end_ms).map_err(failed)?;
         let mut begin_ms = 0;
         for part in &self.parts {
             if matches!(span, Span::Ms(_)) {
@@ -129,7 +134,7 @@ impl Part {
 fn read(kept: &[u8], span: Span) -> Result<Vec<Part>, decode::Error> {
     let mut source = Decoder::new(kept);
     source.array()?;
-    if source.bool()? != matches!(span, Span::Ms(_)) {
+    if source.decode::<Option<u64>>()?.is_some() != matches!(span, Span::Ms(_)) {
         return Ok(Vec::new());
     }
     let mut parts = Vec::new();
