@@ -84,6 +84,20 @@ fn sys_has_the_names_of_mosquitto() {
     assert!(value("uptime").ends_with(" seconds"), "{}", value("uptime"));
 }
 
+/// Regression: the retained topics of each queue that had ever existed stayed until a restart.
+#[test]
+fn sys_forgets_a_queue_that_is_deleted() {
+    let broker = Broker::with_args(&["--sys-interval", "1"]);
+    let mut client = Client::v5(broker.addr(), "watcher");
+    let topic = "$SYS/broker/queues/order-1/messages";
+    client.publish("$queue/order-1", "x", 1);
+    client.subscribe(topic, 0);
+    assert_eq!(client.recv().text(), "1");
+    let deletion = r#"{"commands": [{"command": "deleteQueue", "name": "order-1"}]}"#;
+    client.publish("$CONTROL/queue/v1", deletion, 1);
+    collect(&mut client, |values| values.get(topic).is_some_and(String::is_empty));
+}
+
 /// `--sys-interval 0` disables `$SYS`.
 #[test]
 fn sys_can_be_turned_off() {

@@ -41,3 +41,8 @@ pub(super) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
     }
     values
 }
+
+/// Returns true for a topic that [`values`] can return.
+pub(super) fn is_own(topic: &str) -> bool {
+    topic.starts_with("broker/queues/") || topic.starts_with("broker/sessions/")
+}

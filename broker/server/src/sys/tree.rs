@@ -1,6 +1,9 @@
 //! The `$SYS` tree, with mosquitto's names and a few of EMQX's names (`$SYS/brokers/...`).
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use primer::cluster::Cluster;
 use tokio::time::Instant;
@@ -82,11 +85,21 @@ impl Sys {
         values
             .extend(snapshot.cluster.iter().map(|(name, count)| (format!("broker/cluster/{name}"), count.to_string())));
         values.extend(self.loads(&snapshot, batch.now_ms));
+        self.remove_ended(hub, batch, &values);
         for (topic, value) in values {
             if self.published.get(&topic) != Some(&value) {
                 pipeline::publish_text(hub, batch, &format!("$SYS/{topic}"), value.as_bytes(), true);
                 self.published.insert(topic, value);
             }
+        }
+    }
+
+    /// Removes the topics of the queues and sessions that have no `values` any more.
+    fn remove_ended(&mut self, hub: &Hub, batch: &mut Batch, values: &[(String, String)]) {
+        let present: BTreeSet<&String> = values.iter().map(|(topic, _)| topic).collect();
+        let has_ended = |topic: &String, _: &mut String| queues::is_own(topic) && !present.contains(topic);
+        for (topic, _) in self.published.extract_if(.., has_ended) {
+            pipeline::publish_text(hub, batch, &format!("$SYS/{topic}"), b"", true);
         }
     }
 
