@@ -107,6 +107,10 @@ impl Writer {
             if matches!(error, SegmentError::DiskFull) {
                 self.drop_dead();
             }
+            if matches!(error, SegmentError::Failed(_)) {
+                self.shared.report_error(self.active_number, &error);
+                self.is_doubtful = true;
+            }
             if self.look_at_syncs() {
                 return self.rotate(prepared);
             }
@@ -158,17 +162,9 @@ impl Writer {
         let newest = self.shared.segments.read().keys().next_back().copied().unwrap_or(0);
         let tail = Arc::clone(&self.journal.tail);
         let tail = tail.read();
-        let about = About {
-            salt: self.opener.salt,
-            number: newest.max(self.active_number) + 1,
-            base: tail.first_key_value().map_or(prepared.first, |(first, _)| *first),
-            parts: snapshot.len() as u32,
-            incarnation: self.incarnation,
-            next_queue: self.shared.next_queue().max(self.state.next_id()),
-            damaged: self.suspects.values().sum(),
-        };
-        let number = about.number;
-        let base = about.base;
+        let number = newest.max(self.active_number) + 1;
+        let base = tail.first_key_value().map_or(prepared.first, |(first, _)| *first);
+        let about = self.about(number, base, &snapshot);
         if self.retry_at.is_none()
             && let Err(error) = self.active().and_then(Segment::confirm_last_commit)
         {
@@ -187,6 +183,7 @@ impl Writer {
         // The previous segment is reopened with the small cache of a read-only segment.
         self.shared.report_broken(std::mem::replace(&mut self.active_number, number));
         self.reopen_at = None;
+        self.mirror.follow_rotation(self.now);
         self.unlearn_room();
         self.active_bytes = snapshot.iter().map(|body| row_cost(body.len())).sum();
         self.begun_bytes = self.active_bytes;
@@ -198,6 +195,19 @@ impl Writer {
         // After a failure, the next change tries again.
         let _ = self.list(&[]);
         Ok(())
+    }
+
+    /// Returns the description of a file that begins with this snapshot.
+    pub(crate) fn about(&self, number: u64, base: u64, snapshot: &[Vec<u8>]) -> About {
+        About {
+            salt: self.opener.salt,
+            number,
+            base,
+            parts: snapshot.len() as u32,
+            incarnation: self.incarnation,
+            next_queue: self.shared.next_queue().max(self.state.next_id()),
+            damaged: self.suspects.values().sum(),
+        }
     }
 
     /// Starts the next segment without a commit of the owner.

@@ -5,7 +5,7 @@ use std::{ops::ControlFlow, time::Instant};
 use crate::{
     limits::{CLEAN_BYTES, CLEAN_ROWS},
     message::Body,
-    record::{self, Kind},
+    record::{self, HEADER_BYTES, Kind},
     segment::{Part, Segment, SegmentError},
     state::StoreState,
 };
@@ -41,9 +41,20 @@ pub(crate) struct Moving {
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) moving: Vec<Moving>,
+    /// Sequence numbers of live records that lack rows. They cannot be moved.
+    pub(crate) incomplete: Vec<u64>,
     /// Number of damaged rows. They cannot be moved.
     pub(crate) damaged: u64,
     pub(crate) next: Option<Cleaning>,
+}
+
+impl Moving {
+    /// Returns false if the record has fewer chunks than its head counts.
+    fn is_whole(&self) -> bool {
+        let head = self.rows.first().map(|(_, row)| row).filter(|row| Kind::of(row) == Some(Kind::Head));
+        let count = head.and_then(|row| row.get(HEADER_BYTES..)?.first_chunk::<2>());
+        count.is_none_or(|count| usize::from(u16::from_le_bytes(*count)) < self.rows.len())
+    }
 }
 
 impl Cleaning {
@@ -97,7 +108,8 @@ impl Cleaning {
             None if self.part == Part::Kept => Some(Self { part: Part::Stream, from: 0, ..*self }),
             None => None,
         };
-        Ok(Step { moving, damaged, next })
+        let incomplete = moving.extract_if(.., |record| !record.is_whole()).map(|record| record.sequence).collect();
+        Ok(Step { moving, incomplete, damaged, next })
     }
 
     /// Leaves the last record to the next step if more of its rows may follow. Returns the sequence number at which the

@@ -209,6 +209,11 @@ impl Prepared {
         messages.chain(self.deltas.iter().map(|(sequence, row)| (*sequence, row.as_slice())))
     }
 
+    /// Returns the rows with changes of state.
+    pub(crate) fn delta_rows(&self) -> impl Iterator<Item = &[u8]> {
+        self.deltas.iter().map(|(_, row)| row.as_slice()).filter(|row| Kind::of(row).is_some_and(Kind::is_delta))
+    }
+
     /// Completes a written commit: updates the tickets, the ledger and the state.
     pub(crate) fn finish(&self, ledger: &mut Ledger, state: &mut StoreState) {
         for message in &self.messages {

@@ -73,7 +73,7 @@ impl Writer {
 
     /// Returns true if the segment was created under a larger budget.
     pub(crate) fn is_oversized(&self, segment: &Segment) -> bool {
-        segment.len() > self.opener.bound(segment.about.parts)
+        !segment.is_salvaged() && segment.len() > self.opener.bound(segment.about.parts)
     }
 
     pub(crate) fn has_oversized(&self) -> bool {
@@ -146,7 +146,10 @@ impl Writer {
             let removed = self.shared.segments.write().remove(number);
             removed.into_iter().for_each(|segment| self.hand_to_images(&segment));
             self.shared.broken.lock().remove(number);
+            self.shared.symptoms.lock().remove(number);
+            self.repair.take_if(|(searched, _)| searched == number);
             self.suspects.remove(number);
+            self.clean_failures.remove(number);
             self.ledger.remove_segment(*number);
             match self.opener.disk.remove(&name_of(*number)) {
                 Ok(()) => tracing::debug!(number, "a segment is gone"),
@@ -352,16 +355,27 @@ impl Writer {
             Err(error) => {
                 tracing::warn!(%error, number, "a segment cannot be read to be cleaned");
                 *self.clean_failures.entry(number).or_default() += 1;
-                self.shared.report_broken(number);
+                self.shared.report_error(number, &error);
                 return;
             }
         };
+        let is_salvaged = segment.is_salvaged();
         drop(segment);
         if step.damaged > 0 && !self.suspects.contains_key(&number) {
-            tracing::error!(number, rows = step.damaged, "damaged rows in a segment that is cleaned");
-            Stats::add(&self.shared.stats.damaged, step.damaged);
+            self.shared.report_error(number, &SegmentError::damaged_row());
+            self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+            return;
+        }
+        for sequence in step.incomplete {
+            self.shared.lost.lock().get_or_insert_default().insert(sequence, sequence);
+            self.shared.call();
         }
         match self.move_here(&step.moving) {
+            Ok(()) if step.next.is_none() && is_salvaged => {
+                // The file stays until the owner has released the lost records.
+                self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+                self.tend();
+            }
             Ok(()) if step.next.is_none() => {
                 self.drop_segments(&[number]);
                 self.tend();

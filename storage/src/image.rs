@@ -302,7 +302,10 @@ impl Cursor {
             }
             match hold.segment(shared, self.number).map_err(OpenError::Disk)?.map(|segment| self.read(&segment)) {
                 Some(Ok(())) => return Ok(()),
-                Some(Err(error)) => why = error.to_string(),
+                Some(Err(error)) => {
+                    shared.report_error(self.number, &error);
+                    why = error.to_string();
+                }
                 None => {}
             }
             std::thread::park_timeout(REREAD_PAUSE);

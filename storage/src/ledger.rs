@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::cost::record_cost;
+use crate::{cost::record_cost, intervals::Intervals};
 
 /// Number and bytes of the live records in a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -153,6 +153,26 @@ impl Ledger {
         }
         let is_in = |segment: &Segment| (segment.first_sequence..segment.end_sequence).contains(&sequence);
         self.segments.iter().rev().find(|(_, segment)| is_in(segment)).map(|(number, _)| *number)
+    }
+
+    /// Adds the sequence numbers to `missing` that belong in a segment, and are not among those `found` in its file.
+    pub(crate) fn add_missing(&self, number: u64, mut found: Intervals, missing: &mut Intervals) {
+        for (sequence, place) in &self.moved {
+            if *place == number && !found.contains(*sequence) {
+                missing.insert(*sequence, *sequence);
+            }
+        }
+        let range = self.range(number);
+        let moved_away = self.moved.keys().filter(|sequence| range.contains(sequence));
+        moved_away.for_each(|sequence| found.insert(*sequence, *sequence));
+        found.insert(range.end, range.end);
+        let mut next = range.start;
+        for (first, last) in found.overlapping(range.start, range.end) {
+            if next < first {
+                missing.insert(next, first - 1);
+            }
+            next = last.saturating_add(1);
+        }
     }
 
     fn count(&mut self, sequence: u64, len: u32) {

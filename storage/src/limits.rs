@@ -57,8 +57,40 @@ pub const RESERVE_BYTES: u64 = 512 << 10;
 /// Bytes of the reserve that changes may take in one segment, and also the bytes that cleaning may move there.
 pub(crate) const RESERVE_SHARE_BYTES: u64 = 64 << 10;
 
-/// Bytes of the budget for other files than segments: the journal, the reserve, the manifest, and the store's identity.
-pub const BESIDE_BYTES: u64 = JOURNAL_BYTES + RESERVE_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
+/// Bytes of the budget for other files than segments: the journal, the reserve, the second copy of a small state, the
+/// manifest, and the store's identity.
+pub const BESIDE_BYTES: u64 = JOURNAL_BYTES + RESERVE_BYTES + 2 * MIRROR_DELTAS_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
+
+/// Bytes of deltas in the second copy of the state after which it begins anew, unless its snapshot is longer.
+pub(crate) const MIRROR_DELTAS_BYTES: u64 = 192 << 10;
+
+/// Bytes of deltas that are worth a write to the second copy, whatever they change.
+pub(crate) const MIRROR_BATCH_BYTES: usize = 64 << 10;
+
+/// Delay of the second copy of a new entry. The changes of one command share a write.
+pub(crate) const MIRROR_DELAY: Duration = Duration::from_secs(1);
+
+/// Number of such writes after a quiet time, and the interval of further ones. Entries that change all day, such as
+/// the steps of QoS 2, thus cost a flash card 288 small writes.
+pub(crate) const MIRROR_BURST: u32 = 16;
+pub(crate) const MIRROR_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Errors of the disk in one segment after which the file is searched for bad pages. A card fails single reads.
+pub(crate) const READ_ERRORS_MAX: u32 = 3;
+
+/// Divisor of a file's pages. If more than this share is unreadable, the disk has failed as a whole, and may return.
+pub(crate) const UNREADABLE_SHARE: u64 = 4;
+
+/// Length after which the index of a damaged file begins another entry. A read takes all rows of an entry.
+pub(crate) const RUN_BYTES_MAX: u32 = 16 << 10;
+
+/// Bytes that the scrub reads at once, and its pause after them: a hundredth of what an SD card can read.
+pub(crate) const SCRUB_BYTES: usize = 256 << 10;
+pub(crate) const SCRUB_PAUSE: Duration = Duration::from_secs(1);
+
+/// Rest after a round of the scrub, at least and as a multiple of the round. One GiB is thus read twice a day.
+pub(crate) const SCRUB_REST_MIN: Duration = Duration::from_secs(60);
+pub(crate) const SCRUB_REST_FACTOR: u32 = 10;
 
 /// Longest pause between two attempts to create the reserve again. If the disk has some free space but not
 /// enough, each attempt fills it.
@@ -134,6 +166,9 @@ pub const READ_CACHE_BYTES: usize = 1 << 20;
 /// Sequence numbers that are skipped when a store opens. A lost commit may have used some of them, and with a second
 /// use salvage could mistake one record for another.
 pub const SEQUENCE_GAP: u64 = 1 << 22;
+
+/// Queue numbers that are skipped after a loss. The messages of a queue whose definition is lost must not reach a new one.
+pub(crate) const QUEUE_GAP: u32 = 1 << 16;
 
 /// Maximum number of salts that salvage tries if the right one is unknown. Payloads may contain any number of salts.
 pub const SALTS_TRIED_MAX: usize = 8;

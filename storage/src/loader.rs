@@ -149,13 +149,14 @@ pub(crate) enum Source<'s> {
 impl Source<'_> {
     /// Passes the sound rows under the keys to `take`, each with the index of its key.
     fn get_each(&self, keys: &[u64], mut take: impl FnMut(usize, Row<'_>)) -> Result<(), SegmentError> {
-        let mut check = |seal: Seal, index: usize, bytes: Option<&[u8]>| {
-            bytes.and_then(|bytes| seal.read(bytes, keys[index])).into_iter().for_each(|row| take(index, row));
+        let mut check = |seal: Seal, index: usize, bytes: &[u8]| {
+            seal.read(bytes, keys[index]).into_iter().for_each(|row| take(index, row));
         };
         match self {
             Self::Segment(segment, part) => segment.get_each(*part, keys, |at, bytes| check(segment.seal, at, bytes)),
             Self::Tail(rows, seal) => {
-                (0..keys.len()).for_each(|at| check(*seal, at, rows.get(&keys[at]).map(Vec::as_slice)));
+                let found = keys.iter().enumerate().filter_map(|(at, key)| Some((at, rows.get(key)?)));
+                found.for_each(|(at, bytes)| check(*seal, at, bytes));
                 Ok(())
             }
         }
@@ -213,8 +214,8 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
     let mut has_erred = shared.is_any_broken();
     let mut look = |segment: &Segment, part, loaded: &mut [Loaded<M>], which: &[usize]| {
         if let Err(error) = read_from(&Source::Segment(segment, part), loaded, which, decode) {
-            tracing::warn!(%error, segment = segment.about.number, "messages could not be read");
-            shared.report_broken(segment.about.number);
+            tracing::debug!(%error, segment = segment.about.number, "messages could not be read");
+            shared.report_error(segment.about.number, &error);
             has_erred = true;
         }
     };
@@ -236,7 +237,24 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
         }
         look(segment, Part::Kept, loaded, &missing);
     }
-    has_erred
+    if has_erred {
+        return true;
+    }
+    // A damaged page of the tree can hide sound rows without an error. Only a search of the file tells.
+    for (at, index) in at_home.into_iter().filter(|(_, index)| loaded[*index].message.is_none()) {
+        let home = at.and_then(|at| segments.get(at)).filter(|home| should_have(home, loaded[index].want.sequence));
+        if let Some(home) = home {
+            shared.report_error(home.about.number, &SegmentError::damaged_row());
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns true if a record was written to the stream of a segment that is not known to be damaged. The record of a
+/// segment that is gone comes after the last row of the segment before that one.
+fn should_have(segment: &Segment, sequence: u64) -> bool {
+    !segment.is_salvaged() && segment.last().is_ok_and(|last| last.is_some_and(|(last, _)| sequence <= last))
 }
 
 fn read_from<M>(

@@ -64,15 +64,22 @@ impl Manifest {
             Err(error) => return Err(error),
         };
         let mut listed = Listed::default();
+        let mut is_known = true;
         let is_there = file.len()? >= ROSTER_BYTES;
         for place in (0..PLACES).filter(|_| is_there) {
             let mut bytes = [0; PLACE_BYTES];
-            file.read(place * PLACE_BYTES as u64, &mut bytes)?;
+            if file.read(place * PLACE_BYTES as u64, &mut bytes).is_err() {
+                is_known = false;
+                continue;
+            }
             if let Some(found) = decode(&bytes, salt).filter(|found| found.turn > listed.turn) {
                 listed = found;
             }
         }
         file.close()?;
+        if !is_known {
+            listed.numbers.clear(); // the other slot may be the older one, and list a segment that was removed since
+        }
         Ok((Self { turn: listed.turn, is_there }, listed))
     }
 

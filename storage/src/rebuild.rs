@@ -6,27 +6,26 @@ use crate::{
     journal::RowMap,
     record::{Kind, Row, Seal},
     recover::Report,
+    salvage::Salvaged,
     segment::{About, Segment},
     show::scan_stream,
-    sources::Refused,
     state::StoreState,
 };
 
+/// `found` has the rows of files that did not open, and those of the second copy.
 pub(crate) fn rebuild(
     opened: &BTreeMap<u64, Arc<Segment>>,
-    refused: &[Refused],
+    found: &[&Salvaged],
     tail: &RowMap,
     seal: Seal,
     report: &mut Report,
 ) -> StoreState {
-    let (base, snapshot) = newest_snapshot(opened, refused, report);
+    let (base, snapshot) = newest_snapshot(opened, found, report);
     let mut replay = Replay::default();
     report.damaged += u64::from(!replay.state.apply_all(&snapshot));
-    let salvaged: BTreeMap<u64, &[u8]> = refused
-        .iter()
-        .flat_map(|file| file.found.rows.range(base..))
-        .map(|(sequence, row)| (*sequence, row.as_slice()))
-        .collect();
+    let others = found.iter().map(|file| &file.rows).chain([tail]);
+    let salvaged: BTreeMap<u64, &[u8]> =
+        others.flat_map(|rows| rows.range(base..)).map(|(sequence, row)| (*sequence, row.as_slice())).collect();
     let mut salvaged = salvaged.into_iter().peekable();
     let is_wanted = |segment: &&Arc<Segment>| matches!(segment.last(), Ok(Some((last, _))) if last >= base);
     for segment in opened.values().filter(is_wanted) {
@@ -43,28 +42,28 @@ pub(crate) fn rebuild(
             report.damaged += 1;
         }
     }
-    for (sequence, row) in salvaged.chain(tail.iter().map(|(sequence, row)| (*sequence, row.as_slice()))) {
+    for (sequence, row) in salvaged {
         replay.take(seal.read(row, sequence));
     }
     report.damaged += replay.undecoded;
     replay.state
 }
 
-/// Returns the first sequence number of the newest segment with a complete snapshot, and the snapshot.
-fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused], report: &mut Report) -> (u64, Vec<u8>) {
+/// Returns the newest complete snapshot, and the sequence number from which deltas follow it.
+fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, found: &[&Salvaged], report: &mut Report) -> (u64, Vec<u8>) {
     enum From<'a> {
         Opened(&'a Segment),
-        Refused(&'a Refused),
+        Salvaged(&'a Salvaged),
     }
     let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
-    let of_refused = refused.iter().filter_map(|file| Some((file.about()?, From::Refused(file))));
-    let mut all: Vec<(&About, From<'_>)> = of_opened.chain(of_refused).collect();
+    let of_found = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
+    let mut all: Vec<(&About, From<'_>)> = of_opened.chain(of_found).collect();
     // Two segments have the same base if no checkpoint came between them. The later one has the newer snapshot.
     all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
     for (about, from) in all {
         let snapshot = match from {
             From::Opened(segment) => segment.snapshot().ok().flatten(),
-            From::Refused(file) => file.found.snapshot(),
+            From::Salvaged(file) => file.snapshot(),
         };
         match snapshot {
             Some(parts) => return (about.base, parts.concat()),

@@ -3,7 +3,7 @@
 //! 1. Unfinished segments are removed. No data depends on them.
 //! 2. Every segment is opened and verified; see `sources`.
 //! 3. The state is rebuilt from the newest complete snapshot and all later deltas, of which the journal has the last;
-//!    see `rebuild` and `journal`.
+//!    see `rebuild` and `journal`. After damage, the second copy fills the gaps; see `mirror`.
 //! 4. Salvaged records are written to a fresh segment. Only then are files that did not open renamed: if a crash comes
 //!    first, the next recovery still finds them in place.
 //! 5. The owner visits every message that a queue still holds; see `show`.
@@ -18,12 +18,14 @@ use crate::{
     identity::{self, Identity},
     journal::{self, Replayed, RowMap},
     ledger::Ledger,
-    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, SEQUENCE_GAP},
+    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, QUEUE_GAP, SEQUENCE_GAP},
     manifest::{self, Manifest},
+    mirror,
     options::Options,
     rebuild::rebuild,
     record::{HEADER_BYTES, Kind},
     reserve,
+    salvage::Salvaged,
     segment::{self, About, Opener, Part, Rows, Segment, none},
     show::{Show, kept_records},
     sources::{self, Refused, Sources},
@@ -138,6 +140,8 @@ pub(crate) struct Recovered {
     pub(crate) state: StoreState,
     pub(crate) ledger: Ledger,
     pub(crate) next_sequence: u64,
+    /// Sequence number of the last row that was found.
+    pub(crate) last_sequence: u64,
     pub(crate) next_queue: u32,
     pub(crate) report: Report,
     pub(crate) manifest: Manifest,
@@ -171,6 +175,7 @@ pub(crate) fn recover(
         if let Some((number, segment)) = recovered.segments.last_key_value() {
             recovered.ledger.add_segment(*number, segment.about.base);
         }
+        recovered.ledger.checkpointed(recovered.next_sequence);
         recovered.report.segments = recovered.segments.len() as u64;
     }
     recovered.list();
@@ -202,14 +207,23 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     let mut report = Report { missing: missing(&listed.numbers, &names), left_aside, ..Report::default() };
     let last = last_of(&opened, &refused);
     let tail = read_journal(&opener, last, &mut refused, &mut report)?;
-    let state = rebuild(&opened, &refused, &tail, opener.seal(), &mut report);
-    let abouts = || opened.values().map(|segment| &segment.about).chain(refused.iter().filter_map(Refused::about));
     report.was_unclean = last.is_some_and(|(_, kind)| kind != Some(Kind::Clean));
     let last = tail.keys().next_back().copied().or(last.map(|(last, _)| last));
-    let needs_fresh = opened.is_empty() || !refused.is_empty() || !report.missing.is_empty();
-    let has_lost = !refused.is_empty() || !report.missing.is_empty();
+    let mirror = mirror::read(&opener);
+    let is_file_damaged = !refused.is_empty() || !report.missing.is_empty();
+    // The last commits of the journal look like unfinished ones if they are damaged. The second copy knows better.
+    let lacks_commits = mirror.last_sequence() > last.unwrap_or(0);
+    report.damaged += u64::from(lacks_commits && !is_file_damaged);
+    let has_lost = is_file_damaged || report.damaged > 0;
+    let useful_mirror = Some(&mirror).filter(|mirror| has_lost && !is_superseded(mirror, &opened, &refused));
+    let found: Vec<&Salvaged> = refused.iter().map(|file| &file.found).chain(useful_mirror).collect();
+    let state = rebuild(&opened, &found, &tail, opener.seal(), &mut report);
+    let last = last.max(lacks_commits.then(|| mirror.last_sequence()));
+    let needs_fresh = opened.is_empty() || has_lost;
+    let abouts = || opened.values().map(|segment| &segment.about).chain(found.iter().flat_map(|file| &file.about));
     report.incarnation = abouts().map(|about| about.incarnation).max().unwrap_or(0) + u64::from(has_lost);
     let next_queue = abouts().map(|about| about.next_queue).max().unwrap_or(0).max(state.next_id());
+    let next_queue = next_queue.saturating_add(if has_lost { QUEUE_GAP } else { 0 });
     // The sequence numbers of a missing segment are skipped as well, in case the file turns up again.
     let used = if report.missing.is_empty() { 0 } else { listed.next_sequence + SEQUENCE_GAP };
     let known_damaged = opened.values().next_back().map_or(0, |segment| segment.about.damaged);
@@ -220,6 +234,7 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
         state,
         ledger: Ledger::default(),
         next_sequence: last.map_or(1, |last| (last + 1).max(used) + SEQUENCE_GAP),
+        last_sequence: last.unwrap_or(0),
         next_queue,
         report,
         manifest,
@@ -233,6 +248,16 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     recovered.set_aside(refused)?;
     recovered.report.segments = recovered.segments.len() as u64;
     Ok(Gathered { recovered, is_fresh: needs_fresh, known_damaged })
+}
+
+/// Returns true if a later segment than that of the second copy has a whole snapshot. Such a snapshot may have changes
+/// that the deltas of the copy would undo.
+fn is_superseded(mirror: &Salvaged, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> bool {
+    let Some(own) = &mirror.about else { return false };
+    let is_later = |about: &About| about.number > own.number;
+    let is_later_and_whole =
+        |file: &Refused| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
+    opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(is_later_and_whole)
 }
 
 /// Returns the journal's rows after the `last` row of the segments, and reports losses. Older rows join the salvaged
@@ -352,7 +377,15 @@ impl Recovered {
             next_queue: self.next_queue,
             damaged: self.suspects.values().sum(),
         };
-        let rows = || Rows { stream: none(), kept: none() };
+        // The segment takes the place of the journal, whose deltas may be older than changes in the snapshot.
+        let mut tail = std::mem::take(&mut self.tail);
+        if !tail.is_empty() {
+            tail.retain(|_, row| matches!(Kind::of(row), Some(Kind::Message | Kind::Head | Kind::Chunk)));
+            tail.insert(self.next_sequence, self.opener.seal().row(Kind::Commit, self.next_sequence, &[]));
+            self.next_sequence += 1;
+        }
+        let rows = || Rows { stream: tail.iter().map(|(sequence, row)| (*sequence, row.as_slice())), kept: none() };
+        let tail_bytes: u64 = tail.values().map(|row| row_cost(row.len())).sum();
         let snapshot_bytes: u64 = snapshot.iter().map(|body| row_cost(body.len())).sum();
         // A record can be longer than a segment if the budget was larger when the record was written. redb needs as
         // much space again for a commit.
@@ -366,7 +399,7 @@ impl Recovered {
         }
         self.opener.len_max = len_max;
         let segment = made.map_err(unwritable)?;
-        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes);
+        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + tail_bytes);
         let mut rest = records;
         while !rest.is_empty() {
             let (taken, cost) = next_records(rest);
@@ -414,7 +447,7 @@ impl Recovered {
         let mut is_there = false;
         let read = home.map(|segment| {
             segment.get_each(Part::Stream, &[sequence], |_, row| {
-                is_there = row.is_some_and(|row| segment.seal.read(row, sequence).is_some());
+                is_there = segment.seal.read(row, sequence).is_some();
             })
         });
         is_there && read.is_some_and(|read| read.is_ok())

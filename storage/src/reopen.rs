@@ -23,6 +23,7 @@ const READER_PAUSE: Duration = Duration::from_millis(1);
 impl Writer {
     pub(crate) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
+        self.mirror.renew(self.now);
         // The next checkpoint may be far off, and the journal needs no free space. If the sync fails too, that
         // checkpoint makes up for it.
         let _ = self.journal.sync();
@@ -88,14 +89,19 @@ impl Writer {
         self.open_anew(self.active_number)
     }
 
-    /// Reopens a segment. Schedules another attempt if the segment does not open.
-    fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
+    /// Closes a segment until it is reopened or repaired.
+    pub(crate) fn close_segment(&self, number: u64) {
         // Mark the segment as broken first: a concurrent reader must not treat its messages as lost.
         self.shared.broken.lock().insert(number);
         let old = self.shared.segments.write().remove(&number);
         if let Some(old) = old {
             close(old);
         }
+    }
+
+    /// Reopens a segment. Schedules another attempt if the segment does not open.
+    fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
+        self.close_segment(number);
         let is_active = number == self.active_number;
         let cache_bytes = if is_active { ACTIVE_CACHE_BYTES } else { READ_CACHE_BYTES };
         let mut result = Ok(());
@@ -109,8 +115,16 @@ impl Writer {
                     self.shared.broken.lock().remove(&number);
                     return Ok(());
                 }
+                Err(error @ SegmentError::Failed(_)) => {
+                    self.shared.report_error(number, &error);
+                    self.reopen_at = Some(self.now + RETRY_PAUSE);
+                    return Err(error);
+                }
                 Err(error) => result = Err(error),
             }
+        }
+        if self.retry_at.is_none() {
+            self.shared.symptoms.lock().entry(number).or_default().read_errors += 1;
         }
         // redb writes to a file when it opens the file. Until that works, the messages can at least be read.
         if let Ok(segment) = self.opener.open_to_read(number) {
@@ -120,11 +134,20 @@ impl Writer {
         result
     }
 
-    /// Reopens the segments that returned errors.
+    /// Reopens the segments that returned errors, or begins to repair them.
     pub(crate) fn reopen_broken(&mut self) {
         self.reopen_at = Some(self.now + RETRY_PAUSE);
         let numbers: Vec<u64> = self.shared.broken.lock().iter().copied().collect();
         for number in numbers {
+            // A backup may still read a segment that the store has removed.
+            if !self.ledger.segments().any(|known| known == number) {
+                self.shared.symptoms.lock().remove(&number);
+                self.shared.broken.lock().remove(&number);
+                continue;
+            }
+            if self.try_repair(number) {
+                continue;
+            }
             if number == self.active_number {
                 self.active = None;
             }

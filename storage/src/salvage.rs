@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    ops::Range,
 };
 
 use redb::StorageBackend;
@@ -123,48 +124,62 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
 /// Calls `try_row` at every place where a row may begin. `try_row` returns the length of the row, or `None`. Returns
 /// the number of pages that could not be read.
 fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<u64> {
-    let longest = HEADER_BYTES + BODY_BYTES_MAX;
     let len = file.len()?;
     let mut at = 0;
-    let mut unreadable_pages = 0;
+    let mut unreadable = Vec::new();
     while at < len {
-        let size = usize::try_from(len - at).unwrap_or(usize::MAX).min(WINDOW + longest);
-        let mut window = vec![0; size];
-        unreadable_pages += read_what_can_be(file, at, &mut window);
-        // A row that begins in the overlap is read with the next window, where it is complete. If a row reaches into
-        // the overlap, the next window begins after the row, and the body is not scanned.
-        let begins = size.min(WINDOW);
-        let mut offset = 0;
-        while offset < begins {
-            let Some(step) = window[offset..begins].iter().position(|byte| *byte == MAGIC[0]) else {
-                offset = begins;
-                break;
-            };
-            offset += step;
-            offset += try_row(&window[offset..]).unwrap_or(1);
-        }
-        at += offset as u64;
+        at = walk_window(file, at..len, &mut unreadable, |_, bytes| try_row(bytes));
     }
-    Ok(unreadable_pages)
+    Ok(unreadable.len() as u64)
 }
 
-/// Reads a window of the file. Fills unreadable pages with zeros, and returns their number.
-fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8]) -> u64 {
+/// Like [`walk`], for the first window of the `rest` of a file. `try_row` also gets the offset in the file. Adds the
+/// offsets of unreadable pages to a list, and returns the offset of the next window.
+pub(crate) fn walk_window(
+    file: &dyn StorageBackend,
+    rest: Range<u64>,
+    unreadable: &mut Vec<u64>,
+    mut try_row: impl FnMut(u64, &[u8]) -> Option<usize>,
+) -> u64 {
+    let longest = HEADER_BYTES + BODY_BYTES_MAX;
+    let at = rest.start;
+    let size = usize::try_from(rest.end.saturating_sub(at)).unwrap_or(usize::MAX).min(WINDOW + longest);
+    let mut window = vec![0; size];
+    read_what_can_be(file, at, &mut window, unreadable);
+    // A row that begins in the overlap is read with the next window, where it is complete. If a row reaches into
+    // the overlap, the next window begins after the row, and the body is not scanned.
+    let begins = size.min(WINDOW);
+    let mut offset = 0;
+    while offset < begins {
+        let Some(step) = window[offset..begins].iter().position(|byte| *byte == MAGIC[0]) else {
+            offset = begins;
+            break;
+        };
+        offset += step;
+        offset += try_row(at + offset as u64, &window[offset..]).unwrap_or(1);
+    }
+    at + offset as u64
+}
+
+/// Reads a window of the file. Fills unreadable pages with zeros, and lists each of them once.
+pub(crate) fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8], unreadable: &mut Vec<u64>) {
     if file.read(at, window).is_ok() {
-        return 0;
+        return;
     }
     let mut from = 0;
-    let mut unreadable = 0;
     while from < window.len() {
         // Pages are aligned to the file, not to the window, which may begin anywhere.
-        let inside = ((at + from as u64) % PAGE as u64) as usize;
-        let to = (from + PAGE - inside).min(window.len());
+        let offset = at + from as u64;
+        let inside = offset % PAGE as u64;
+        let to = (from + PAGE - inside as usize).min(window.len());
         let page = &mut window[from..to];
-        if file.read(at + from as u64, page).is_err() {
+        if file.read(offset, page).is_err() {
             page.fill(0);
-            unreadable += 1;
+            // Windows overlap.
+            if unreadable.last().is_none_or(|last| *last < offset - inside) {
+                unreadable.push(offset - inside);
+            }
         }
         from = to;
     }
-    unreadable
 }

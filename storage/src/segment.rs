@@ -10,13 +10,13 @@ mod error;
 
 use std::{
     io,
-    ops::ControlFlow,
+    ops::{ControlFlow, Range},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 
-pub(crate) use self::error::{FORMAT, SegmentError, of_io};
+pub(crate) use self::error::{FORMAT, SegmentError, Symptoms, of_io};
 use self::error::{Failure, guarded};
 use crate::{
     backend::{Counting, FileSize},
@@ -24,6 +24,7 @@ use crate::{
     disk::Disk,
     limits::{BODY_BYTES_MAX, PICTURE_SHARE, segment_bytes},
     record::{self, Kind, Seal},
+    row_index::RowIndex,
     stats::Stats,
     varint::{self, VarintReader},
 };
@@ -152,8 +153,10 @@ pub(crate) struct Opener {
 pub(crate) struct Segment {
     pub(crate) about: About,
     pub(crate) seal: Seal,
-    /// The redb database; `None` only during the drop.
+    /// The redb database; `None` for a damaged file, and during the drop.
     database: Option<Database>,
+    /// Sound rows of a damaged file, which is read without redb and takes no commits.
+    index: Option<RowIndex>,
     size: Arc<FileSize>,
 }
 
@@ -237,7 +240,7 @@ impl Opener {
         // An interrupted attempt may have left this file.
         let _ = self.disk.remove(&unfinished);
         let made = self.database(&unfinished, Access::Create, cache_bytes, about.parts).and_then(|(database, size)| {
-            let segment = Segment { about, seal: self.seal(), database: Some(database), size };
+            let segment = Segment { about, seal: self.seal(), database: Some(database), index: None, size };
             segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
             Ok(segment)
@@ -283,7 +286,7 @@ impl Opener {
                 let seal = Seal::new(about.salt);
                 size.bound.store(self.bound(about.parts), Relaxed);
                 size.is_frozen.store(size.is_read_only.load(Relaxed), Relaxed);
-                Ok(Segment { about, seal, database: Some(database), size })
+                Ok(Segment { about, seal, database: Some(database), index: None, size })
             }
             Ok(None) => Err(SegmentError::Failed("what it says of itself makes no sense".to_owned())),
             Err(found) => Err(SegmentError::UnknownFormat { found }),
@@ -292,6 +295,26 @@ impl Opener {
 }
 
 impl Segment {
+    /// Returns the segment for the sound rows of a damaged file.
+    pub(crate) fn of_index(about: About, index: RowIndex) -> Self {
+        let size = Arc::new(FileSize::default());
+        size.len.store(index.file_len(), Relaxed);
+        Self { seal: Seal::new(about.salt), about, database: None, index: Some(index), size }
+    }
+
+    /// Returns true if the file is damaged, and has only the rows that a search has found.
+    pub(crate) const fn is_salvaged(&self) -> bool {
+        self.index.is_some()
+    }
+
+    /// Returns the keys from `from` on that a table can have. Cleaning moves only records that are older than the base.
+    fn keys(&self, part: Part, from: u64) -> Range<u64> {
+        match part {
+            Part::Stream => from.max(self.about.base)..u64::MAX,
+            Part::Kept => from..self.about.base,
+        }
+    }
+
     fn database(&self) -> Result<&Database, Failure> {
         self.database.as_ref().ok_or_else(|| Failure(SegmentError::Failed("it is closed".to_owned())))
     }
@@ -354,6 +377,14 @@ impl Segment {
         mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
     ) -> Result<Option<u64>, SegmentError> {
         assert!(rows_max > 0, "a scan passes at least one row");
+        if let Some(index) = &self.index {
+            let mut seen = 0;
+            let scanned = index.scan(self.keys(part, from), |key, row| {
+                seen += 1;
+                if seen > rows_max { ControlFlow::Break(()) } else { take(key, row) }
+            });
+            return scanned.map_err(|error| of_io(&error));
+        }
         guarded(|| {
             let transaction = self.database()?.begin_read()?;
             let table = transaction.open_table(part.table())?;
@@ -367,13 +398,23 @@ impl Segment {
         })
     }
 
-    /// Reads rows by key from one table, in one short transaction.
+    /// Reads rows by key from one table, in one short transaction. `take` gets each row with the index of its key.
     pub(crate) fn get_each(
         &self,
         part: Part,
         keys: &[u64],
-        mut take: impl FnMut(usize, Option<&[u8]>),
+        mut take: impl FnMut(usize, &[u8]),
     ) -> Result<(), SegmentError> {
+        if let Some(index) = &self.index {
+            for (at, key) in keys.iter().enumerate().filter(|(_, key)| self.keys(part, 0).contains(key)) {
+                let scanned = index.scan(*key..key + 1, |_, row| {
+                    take(at, row);
+                    ControlFlow::Break(())
+                });
+                scanned.map_err(|error| of_io(&error))?;
+            }
+            return Ok(());
+        }
         guarded(|| {
             let transaction = self.database()?.begin_read()?;
             let table = transaction.open_table(part.table())?;
@@ -387,8 +428,9 @@ impl Segment {
                     if found.is_none() {
                         found = rows.next().transpose()?;
                     }
-                    let row = found.take_if(|(other, _)| other.value() == *key);
-                    take(index, row.as_ref().map(|(_, row)| row.value()));
+                    if let Some((_, row)) = found.take_if(|(other, _)| other.value() == *key) {
+                        take(index, row.value());
+                    }
                     index += 1;
                 }
             }
@@ -479,7 +521,8 @@ fn put_rows<'r>(
     Ok(())
 }
 
-fn snapshot_body(part: u32, changes: &[u8]) -> Vec<u8> {
+/// Returns the body of a snapshot row.
+pub(crate) fn snapshot_body(part: u32, changes: &[u8]) -> Vec<u8> {
     let mut body = Vec::with_capacity(changes.len() + 5);
     varint::put(&mut body, u64::from(part));
     body.extend_from_slice(changes);

@@ -222,8 +222,7 @@ impl<'s> Show<'s> {
     fn kept(&mut self, sequence: u64, segment: &Segment) {
         let mut head = None;
         let read = segment.get_each(Part::Kept, &[sequence], |_, bytes| {
-            let row = bytes.and_then(|bytes| segment.seal.read(bytes, sequence));
-            head = row.map(|row| (row.kind, row.body.to_vec()));
+            head = segment.seal.read(bytes, sequence).map(|row| (row.kind, row.body.to_vec()));
         });
         let number = segment.about.number;
         match (read, head) {

@@ -8,7 +8,7 @@ use crate::{
     recover::OpenError,
     reserve,
     salvage::{self, Salvaged},
-    segment::{self, About, Opener, Segment, SegmentError},
+    segment::{self, Opener, Segment, SegmentError},
 };
 
 /// All segment files of the store.
@@ -22,13 +22,6 @@ pub(crate) struct Refused {
     pub(crate) name: String,
     pub(crate) why: String,
     pub(crate) found: Salvaged,
-}
-
-impl Refused {
-    /// Returns the description of the segment, if salvage has found it.
-    pub(crate) const fn about(&self) -> Option<&About> {
-        self.found.about.as_ref()
-    }
 }
 
 pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {

@@ -71,6 +71,7 @@ pub(crate) struct Stats {
     pub(crate) messages: AtomicU64,
     pub(crate) skipped: AtomicU64,
     pub(crate) damaged: AtomicU64,
+    pub(crate) damaged_files: AtomicU64,
     pub(crate) commits: AtomicU64,
     pub(crate) failed_commits: AtomicU64,
     pub(crate) failed_syncs: AtomicU64,
@@ -163,6 +164,7 @@ impl Stats {
             messages: get(&self.messages),
             skipped: get(&self.skipped),
             damaged: get(&self.damaged),
+            damaged_files: get(&self.damaged_files),
             syncs: get(&self.syncs),
             commits: get(&self.commits),
             failed_commits: get(&self.failed_commits),
@@ -201,6 +203,8 @@ pub struct Figures {
     pub skipped: u64,
     /// Records that were found to be damaged during a read.
     pub damaged: u64,
+    /// Files that were found to be damaged while the store was running.
+    pub damaged_files: u64,
     /// Calls of fsync.
     pub syncs: u64,
     /// Commits that wrote something, with or without a sync.

@@ -27,7 +27,7 @@ use crate::{
     pending::{Pending, Urgency},
     recover::{self, OpenError, Report, Stored},
     room::Room,
-    segment::Segment,
+    segment::{Segment, Symptoms},
     state::StoreState,
     stats::{Cause, Figures, Stats},
     steps,
@@ -106,6 +106,10 @@ pub(crate) struct Shared {
     pub(crate) segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
     /// Segments that returned errors and must be reopened.
     pub(crate) broken: Mutex<BTreeSet<u64>>,
+    /// Signs of damage, by segment. Locked before `broken`.
+    pub(crate) symptoms: Mutex<BTreeMap<u64, Symptoms>>,
+    /// Sequence numbers that were lost to damage, until the owner takes them.
+    pub(crate) lost: Mutex<Option<Intervals>>,
     pub(crate) health: AtomicU8,
     /// Latest eviction request to the owner.
     pub(crate) room: Mutex<Arc<Room>>,
@@ -155,6 +159,8 @@ impl Shared {
             waiters: Mutex::default(),
             segments: RwLock::default(),
             broken: Mutex::default(),
+            symptoms: Mutex::default(),
+            lost: Mutex::default(),
             health: AtomicU8::new(Health::Well as u8),
             companion: OnceLock::new(),
             room: Mutex::default(),
@@ -555,7 +561,7 @@ impl Store {
         }
     }
 
-    /// Sets the waker for eviction requests, failed commits and changes of the store's health.
+    /// Sets the waker for eviction requests, failed commits, damage, and changes of the store's health.
     pub fn on_alarm(&self, waker: Waker) {
         *self.shared.alarm.lock() = Some(waker);
     }

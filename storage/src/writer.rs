@@ -1,5 +1,5 @@
 //! The writer: a step function that commits drafts and keeps the store in order. The module `checkpoint` brings the
-//! commits to the disk, `disk_space` manages the space, and `reopen` recovers after failures.
+//! commits to the disk, `disk_space` manages the space, `reopen` recovers after failures, and `repair` after damage.
 
 use std::{
     collections::BTreeMap,
@@ -19,11 +19,14 @@ use crate::{
     ledger::Ledger,
     limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT},
     manifest::Manifest,
+    mirror::{Mirror, Need},
     pending::{Pending, Plan},
     record::Seal,
     recover::Recovered,
     reserve::Reserve,
     riders::Riders,
+    row_index::Search,
+    scrub::Scrub,
     segment::{Opener, Segment, SegmentError},
     state::StoreState,
     stats::{Cause, Stats},
@@ -50,7 +53,11 @@ pub struct Writer {
     pub(crate) next_sequence: u64,
     pub(crate) incarnation: u64,
     pub(crate) manifest: Manifest,
+    pub(crate) mirror: Mirror,
     pub(crate) reserve: Reserve,
+    /// Segment that is being searched for sound rows, and that no reader can use meanwhile.
+    pub(crate) repair: Option<(u64, Search)>,
+    pub(crate) scrub: Scrub,
     pub(crate) cleaning: Option<Cleaning>,
     pub(crate) spared: Option<Spared>,
     /// Images that are being read.
@@ -126,7 +133,10 @@ enum Work {
     Errands(Vec<Errand>),
     Idle,
     Clean,
+    Mirror,
     Reopen,
+    Repair,
+    Scrub,
     Retry,
     Tend,
     Stop,
@@ -151,19 +161,7 @@ impl Writer {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
     pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered, now: Instant) -> Self {
-        let Recovered {
-            opener,
-            segments,
-            state,
-            ledger,
-            next_sequence,
-            report,
-            manifest,
-            active_bytes,
-            suspects,
-            tail,
-            ..
-        } = recovered;
+        let Recovered { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
         let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
         let active_number = active.about.number;
         *shared.segments.write() = segments;
@@ -182,17 +180,20 @@ impl Writer {
             active_number,
             state,
             ledger,
-            next_sequence,
-            incarnation: report.incarnation,
+            next_sequence: recovered.next_sequence,
+            incarnation: recovered.report.incarnation,
             manifest,
+            mirror: Mirror::new(recovered.last_sequence, now),
             reserve,
+            repair: None,
+            scrub: Scrub::new(now),
             cleaning: None,
             spared: None,
             images: Vec::new(),
             suspects,
             clean_failures: BTreeMap::new(),
             too_large_to_clean: None,
-            active_bytes,
+            active_bytes: recovered.active_bytes,
             begun_bytes: 0,
             large_commit: 0,
             learned_room: u64::MAX,
@@ -245,7 +246,10 @@ impl Writer {
             Work::Errands(errands) => errands.into_iter().for_each(|Errand(run)| run(self)),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
+            Work::Mirror => self.write_mirror(),
             Work::Reopen => self.reopen_broken(),
+            Work::Repair => self.continue_repair(),
+            Work::Scrub => self.scrub(),
             Work::Retry => self.come_back(),
             Work::Tend => self.tend(),
             Work::Wait(until) => return Step::Wait(until),
@@ -279,6 +283,8 @@ impl Writer {
             (self.spared.map(|spared| spared.until).filter(|_| is_well), Work::Tend),
             (shared.is_any_broken().then(|| self.reopen_at.unwrap_or(now)), Work::Reopen),
             (self.journal.sync_at.filter(|_| is_well), Work::Sync),
+            (self.mirror.due_at.filter(|_| is_well && self.may_write_mirror()), Work::Mirror),
+            (is_well.then_some(self.scrub.due_at), Work::Scrub),
         ];
         let mut until = self.making_room_until.into_iter().chain(self.wear_meter.deadline(now)).min();
         let mut wait_for = |at: Instant| until = Some(until.map_or(at, |until| until.min(at)));
@@ -298,6 +304,7 @@ impl Writer {
                 return Work::Commit(Group { drafts, last, must_sync: matches!(plan, Plan::Sync(_)) });
             }
             None if pending.is_closed => return Work::Stop,
+            None if self.repair.is_some() => return Work::Repair,
             None if !is_well => {}
             None if self.cleaning.is_some() => return Work::Clean,
             None if !(self.has_unconfirmed_commit || self.is_busy) => {}
@@ -350,6 +357,7 @@ impl Writer {
         self.shared.end(self.shared.done.load(Ordering::Acquire) + 1..=last, is_durable);
         drop(spent); // slow, so it runs after the waiting tasks were woken
         self.is_busy = true;
+        self.continue_repair();
         self.tend();
         for _ in 0..CLEAN_STEPS {
             let is_urgent = self.cleaning.is_some() && (self.is_pressed() || self.has_oversized());
@@ -371,6 +379,7 @@ impl Writer {
     /// if all drafts are written.
     fn commit(&mut self, mut drafts: Vec<Draft>, must_sync: bool) -> (Prepared, bool) {
         let is_refused = self.refuse(&mut drafts);
+        let need = Need::of(&drafts, &self.state);
         let is_wanted = must_sync || drafts.iter().any(Draft::is_wanted);
         if !is_wanted {
             drafts.iter_mut().for_each(|draft| self.riders.add(draft));
@@ -392,6 +401,7 @@ impl Writer {
         match self.write(&mut prepared, must_sync) {
             Ok(()) => {
                 prepared.finish(&mut self.ledger, &mut self.state);
+                self.mirror.add(&prepared, need, self.now);
                 Stats::add(&self.shared.stats.commits, u64::from(has_rows));
                 Stats::add(&self.shared.stats.messages, messages);
                 Stats::add(&self.shared.stats.payload_bytes, prepared.payload_bytes);
@@ -428,7 +438,18 @@ impl Writer {
     }
 
     pub(crate) fn active(&self) -> Result<&Segment, SegmentError> {
-        self.active.as_deref().ok_or_else(|| SegmentError::Failed("the segment is not open".to_owned()))
+        self.active.as_deref().ok_or_else(|| SegmentError::Io("the segment is not open".to_owned()))
+    }
+
+    /// Returns true if the state in memory is durable, and the disk has room for a copy of it.
+    const fn may_write_mirror(&self) -> bool {
+        self.journal.sync_at.is_none() && !self.is_ahead && !self.reserve.lacks_room()
+    }
+
+    fn write_mirror(&mut self) {
+        assert!(self.may_write_mirror(), "the copy is never ahead of the other files");
+        let about = self.about(self.active_number, self.next_sequence, &[]);
+        self.mirror.write(&self.opener, &self.state, &about, self.now);
     }
 
     /// Uses an idle moment for the commit that confirms the last one.
@@ -451,6 +472,10 @@ impl Writer {
         }
         let mut last = Prepared::new(vec![self.riders.take()], self.next_sequence, self.seal, &mut self.state);
         let said = self.checkpoint(&mut last);
+        if said.is_ok() && self.may_write_mirror() {
+            self.mirror.add(&last, Need::WithOthers, self.now);
+            self.write_mirror();
+        }
         if let Err(error) = said.and_then(|()| self.active()?.confirm_last_commit()) {
             let is_synced = self.journal.sync().is_ok();
             tracing::warn!(%error, is_synced, "the store was not closed cleanly");

@@ -4,6 +4,7 @@
 
 mod crash;
 mod damage;
+mod each_page;
 mod faults;
 mod full_disk;
 mod golden;

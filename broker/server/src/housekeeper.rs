@@ -71,6 +71,7 @@ async fn run(hub: Arc<Hub>) {
         wake_silent(&hub, batch.now_ms);
         expire_retained(&hub, &mut batch);
         make_room(&hub, &mut answered).await;
+        handle_damage(&hub).await;
         tell_alarm(&hub, &mut alarm);
         let now = Instant::now();
         if now >= next_relief && relief::is_urgent(&hub) {
@@ -140,6 +141,16 @@ async fn make_room(hub: &Hub, answered: &mut u64) {
         *answered = room.number;
         let freed = relief::make_room(hub, &room).await;
         journal.store().evicted(room.number, freed);
+    }
+}
+
+/// Lets queues and sessions give up the messages that the store has lost, so that they are fetched from other nodes.
+async fn handle_damage(hub: &Hub) {
+    let Some(lost) = hub.plane.journal().and_then(|journal| journal.store().take_lost()) else { return };
+    hub.plane.node.backend().lose(&lost);
+    for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
+        sessions.iter().for_each(|session| session.lock().lose_all(hub, &lost));
+        tokio::task::yield_now().await;
     }
 }
 

@@ -183,6 +183,11 @@ impl<'n> Backend<'n> {
         self.node.inner.registry.names_left()
     }
 
+    /// Removes the messages that the store [has lost](journal::Store::take_lost) from all queues.
+    pub fn lose(self, lost: &journal::Intervals) {
+        queue::timers::lose(&self.node.inner, lost);
+    }
+
     /// Evicts messages because the store's budget is used up: the oldest messages of the largest holders. Returns the
     /// approximate number of freed bytes.
     pub fn make_room(self, room: &Room, others: Vec<Box<dyn Holder>>) -> u64 {

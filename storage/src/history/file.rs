@@ -13,6 +13,7 @@ use std::io;
 use redb::StorageBackend;
 
 use super::Block;
+use crate::salvage::read_what_can_be;
 
 const MAGIC: &[u8; 4] = b"PLG\x01";
 const HEADER_BYTES: usize = 72;
@@ -21,7 +22,7 @@ pub(super) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Header {
-    position: u64,
+    pub(super) position: u64,
     pub(super) first: u64,
     pub(super) end: u64,
     pub(super) first_unix_ms: u64,
@@ -92,20 +93,29 @@ pub(super) fn index(log: u64, position: u64, blocks: &[Header]) -> Vec<u8> {
 pub(super) fn read_index(log: u64, file: &dyn StorageBackend) -> io::Result<Option<Vec<Header>>> {
     let len = file.len()?;
     let Some(at) = len.checked_sub(HEADER_BYTES as u64) else { return Ok(None) };
-    let last = Header::decode(log, &read(file, at, HEADER_BYTES as u64)?);
+    let last = Header::decode(log, &read_or_zeros(file, at, HEADER_BYTES as u64, &mut Vec::new()));
     let Some(last) = last.filter(|last| last.end == 0 && last.next_position() == len) else { return Ok(None) };
-    Ok(read(file, last.position, last.len)?.chunks(HEADER_BYTES).map(|bytes| Header::decode(log, bytes)).collect())
+    Ok(read_or_zeros(file, last.position, last.len, &mut Vec::new())
+        .chunks(HEADER_BYTES)
+        .map(|bytes| Header::decode(log, bytes))
+        .collect())
 }
 
 /// Finds the blocks of a file without an index. Also returns true if the file has nothing else.
-pub(super) fn scan(log: u64, file: &dyn StorageBackend) -> io::Result<(Vec<Header>, bool)> {
+/// Lists the positions that the disk cannot read.
+pub(super) fn scan(log: u64, file: &dyn StorageBackend, unreadable: &mut Vec<u64>) -> io::Result<(Vec<Header>, bool)> {
     const SEARCH_BYTES: u64 = 64 << 10;
     let len = file.len()?;
     let mut at = 0;
     let mut blocks = Vec::new();
     let mut is_clean = true;
     while at + HEADER_BYTES as u64 <= len {
-        let bytes = read(file, at, if is_clean { HEADER_BYTES as u64 } else { SEARCH_BYTES.min(len - at) })?;
+        let bytes = read_or_zeros(
+            file,
+            at,
+            if is_clean { HEADER_BYTES as u64 } else { SEARCH_BYTES.min(len - at) },
+            unreadable,
+        );
         let header_at = |(at, bytes)| {
             Header::decode(log, bytes).filter(|header| header.position == at && header.first < header.end)
         };
@@ -115,13 +125,22 @@ pub(super) fn scan(log: u64, file: &dyn StorageBackend) -> io::Result<(Vec<Heade
             continue;
         };
         at = header.next_position();
-        if at.saturating_add(UNSYNCED_BYTES_MAX) < len || header.read_body(file)?.is_some() {
+        if at.saturating_add(UNSYNCED_BYTES_MAX) < len
+            || header.read_body(file).inspect_err(|_| unreadable.push(header.position)).is_ok_and(|body| body.is_some())
+        {
             blocks.push(header);
         } else {
             is_clean = false;
         }
     }
     Ok((blocks, is_clean && at == len))
+}
+
+/// Reads bytes, with zeros in the place of unreadable pages. Such a page then costs only its blocks.
+fn read_or_zeros(file: &dyn StorageBackend, position: u64, len: u64, unreadable: &mut Vec<u64>) -> Vec<u8> {
+    let mut bytes = vec![0; len as usize];
+    read_what_can_be(file, position, &mut bytes, unreadable);
+    bytes
 }
 
 pub(super) fn read(file: &dyn StorageBackend, position: u64, len: u64) -> io::Result<Vec<u8>> {

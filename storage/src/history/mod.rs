@@ -44,10 +44,12 @@ pub struct History {
 struct HistoryFile {
     len: u64,
     blocks: Vec<Header>,
-    /// Offset behind the last block that the file has had; 0 if no block could be read.
+    /// Offset behind the last block that the file has had. 0 if that is not known, which keeps retention away.
     end: u64,
     /// True if blocks may be appended.
     is_open: bool,
+    /// True if the start has found bytes that are no sound block. They are damaged, or their write was interrupted.
+    has_unsound_parts: bool,
 }
 
 /// Returns the log and the number of a file of a history.
@@ -155,7 +157,9 @@ impl History {
     /// # Errors
     /// Fails if the disk does. The call may be repeated.
     pub fn truncate(&mut self, offset: u64) -> io::Result<()> {
-        let longer = self.files.iter().filter(|(_, file)| file.end > offset);
+        let is_longer =
+            |file: &HistoryFile| file.end > offset || file.blocks.last().is_some_and(|block| block.end > offset);
+        let longer = self.files.iter().filter(|(_, file)| is_longer(file));
         for number in longer.map(|(number, _)| *number).collect::<Vec<_>>() {
             let name = self.name(number);
             let known = self.files.entry(number).or_default();
@@ -253,6 +257,25 @@ impl History {
         self.damaged
     }
 
+    /// Returns the offset from which a log that has no other copy can lack records only by damage.
+    ///
+    /// Retention deletes the oldest files before the store knows of it. Records before the oldest block are therefore
+    /// missing by right, unless the beginning of a file is unsound.
+    #[must_use]
+    pub fn complete_from(&self) -> u64 {
+        let begins_unsound =
+            |file: &HistoryFile| file.has_unsound_parts && file.blocks.first().is_none_or(|block| block.position > 0);
+        if self.files.values().any(begins_unsound) {
+            return 0;
+        }
+        self.held().iter().next().map_or(u64::MAX, |(first, _)| first)
+    }
+
+    /// Counts damage that the owner has found: records that the files should have are missing.
+    pub const fn count_damage(&mut self) {
+        self.damaged += 1;
+    }
+
     fn name(&self, number: u64) -> String {
         format!("log-{:016x}-{number:08}.log", self.log)
     }
@@ -280,17 +303,30 @@ impl History {
         self.disk.open(name, false).or_else(|error| self.disk.open_to_read(name).map_err(|_| error))
     }
 
-    fn open_file(&self, number: u64) -> io::Result<HistoryFile> {
+    fn open_file(&mut self, number: u64) -> io::Result<HistoryFile> {
         let file = self.open_to_read(&self.name(number))?;
-        let (blocks, is_open) = match file::read_index(self.log, &*file)? {
-            Some(blocks) => (blocks, false),
-            None => {
-                // A process that was killed may have left blocks that are not durable yet.
-                let is_synced = file.sync_data().and_then(|()| self.disk.sync()).is_ok();
-                file::scan(self.log, &*file).map(|(blocks, is_clean)| (blocks, is_clean && is_synced))?
-            }
-        };
-        Ok(HistoryFile { len: file.len()?, end: blocks.last().map_or(0, |block| block.end), blocks, is_open })
+        let mut found = HistoryFile { len: file.len()?, ..HistoryFile::default() };
+        let mut unreadable = Vec::new();
+        if let Some(blocks) = file::read_index(self.log, &*file)? {
+            found.blocks = blocks;
+        } else {
+            // A process that was killed may have left blocks that are not durable yet.
+            let is_synced = file.sync_data().and_then(|()| self.disk.sync()).is_ok();
+            let (blocks, is_clean) = file::scan(self.log, &*file, &mut unreadable)?;
+            found.blocks = blocks;
+            found.is_open = is_clean && is_synced;
+            found.has_unsound_parts = !is_clean;
+        }
+        if unreadable.is_empty() {
+            found.end = found.blocks.last().map_or(0, |block| block.end);
+        } else {
+            tracing::error!(
+                "Cannot read parts of {}, so that their records are missing. Check the disk",
+                self.name(number)
+            );
+            self.damaged += 1;
+        }
+        Ok(found)
     }
 
     fn close(&mut self, number: u64) -> io::Result<()> {

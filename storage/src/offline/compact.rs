@@ -220,10 +220,9 @@ impl Copy<'_> {
         let Some(segment) = self.recovered.segments.get(&segment) else { return Ok(0) };
         let keys: Vec<u64> =
             places.iter().flat_map(|place| place.sequence..place.sequence + u64::from(place.rows)).collect();
-        let mut rows: Vec<Option<Vec<u8>>> = Vec::with_capacity(keys.len());
+        let mut rows: Vec<Option<Vec<u8>>> = vec![None; keys.len()];
         segment.get_each(part, &keys, |index, bytes| {
-            let sound = bytes.filter(|bytes| segment.seal.read(bytes, keys[index]).is_some());
-            rows.push(sound.map(<[u8]>::to_vec));
+            rows[index] = segment.seal.read(bytes, keys[index]).map(|_| bytes.to_vec());
         })?;
         let mut rows = keys.into_iter().zip(rows);
         let mut taken = 0;

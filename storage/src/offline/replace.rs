@@ -20,7 +20,7 @@ use crate::{
     folder::Folder,
     identity, journal,
     limits::ACTIVE_CACHE_BYTES,
-    manifest,
+    manifest, mirror,
     options::Options,
     recover::OpenError,
     reserve,
@@ -147,7 +147,7 @@ fn each_file(directory: &Path, mut act: impl FnMut(&str, &Path) -> io::Result<()
         let is_ours = |name: &&str| {
             number_of(name).is_some()
                 || is_unfinished(name)
-                || [identity::NAME, journal::NAME, manifest::NAME, reserve::NAME].contains(name)
+                || [identity::NAME, journal::NAME, manifest::NAME, mirror::NAME, reserve::NAME].contains(name)
         };
         if let Some(name) = name.to_str().filter(is_ours) {
             act(name, &entry.path())?;

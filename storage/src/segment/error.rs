@@ -5,6 +5,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use crate::limits::READ_ERRORS_MAX;
+
 /// Format that this build writes, and the newest format that it reads.
 pub(crate) const FORMAT: u8 = 2;
 
@@ -26,9 +28,32 @@ pub(crate) enum SegmentError {
     /// A read, write or sync has failed. That says nothing about the content of the file.
     #[error("{0}")]
     Io(String),
-    /// Any other failure: damage, panics.
+    /// The file is damaged. A panic of redb counts as damage.
     #[error("{0}")]
     Failed(String),
+}
+
+impl SegmentError {
+    /// Returns the error for a row that is damaged, or missing where it was written.
+    pub(crate) fn damaged_row() -> Self {
+        Self::Failed("a row is damaged".to_owned())
+    }
+}
+
+/// Signs of damage in a segment.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Symptoms {
+    /// True if the file has other bytes than were written.
+    pub(crate) is_corrupt: bool,
+    /// Number of times that the segment was reopened after an error of the disk.
+    pub(crate) read_errors: u32,
+}
+
+impl Symptoms {
+    /// Returns true if it would not help to reopen the segment once more.
+    pub(crate) const fn need_repair(self) -> bool {
+        self.is_corrupt || self.read_errors >= READ_ERRORS_MAX
+    }
 }
 
 /// A redb error, converted to a [`SegmentError`].
@@ -38,7 +63,9 @@ impl<E: Into<redb::Error>> From<E> for Failure {
     fn from(error: E) -> Self {
         Self(match error.into() {
             redb::Error::Io(error) => of_io(&error),
-            earlier @ redb::Error::PreviousIo => SegmentError::Io(earlier.to_string()),
+            passing @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
+                SegmentError::Io(passing.to_string())
+            }
             redb::Error::Corrupted(detail) => {
                 SegmentError::Failed(format!("its pages are not as they were written (redb: {detail})"))
             }
@@ -51,6 +78,8 @@ pub(crate) fn of_io(error: &io::Error) -> SegmentError {
     match error.kind() {
         io::ErrorKind::StorageFull if error.raw_os_error().is_none() => SegmentError::Bound,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SegmentError::DiskFull,
+        // A damaged header, or a page number beyond the end of the file.
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => SegmentError::Failed(error.to_string()),
         _ => SegmentError::Io(error.to_string()),
     }
 }

@@ -144,6 +144,8 @@ struct Inner {
     capacity: Option<usize>,
     /// Number of handles by open file. A removed file keeps its pages until its last handle is dropped.
     handles: BTreeMap<usize, usize>,
+    /// File and number of a page that cannot be read until it is written again.
+    bad_page: Option<(usize, u64)>,
     /// Salt of a new store; `None` for another one each time.
     salt: Option<u64>,
 }
@@ -195,6 +197,11 @@ impl SimDisk {
     /// Drops all but the first entries of the log, so that a power cut comes before the others.
     pub fn forget_after(&self, entries: usize) {
         self.0.lock().log.as_mut().expect("a recorded disk").truncate(entries);
+    }
+
+    pub fn set_bad_page(&self, name: &str, page: u64) {
+        let mut inner = self.0.lock();
+        inner.bad_page = Some((inner.folder.names[name], page));
     }
 
     pub fn set_salt(&self, salt: u64) {
@@ -283,6 +290,11 @@ impl Inner {
     fn room_for(&self, file: usize, offset: u64, len: usize) -> usize {
         let Some(capacity) = self.capacity else { return len };
         self.folder.files[file].fitting(offset, len, capacity.saturating_sub(self.used_pages()))
+    }
+
+    fn touches_bad_page(&self, file: usize, offset: u64, len: usize) -> bool {
+        let pages = offset / 4096..(offset + len as u64).div_ceil(4096);
+        self.bad_page.is_some_and(|(bad_file, page)| bad_file == file && pages.contains(&page))
     }
 
     fn used_pages(&self) -> usize {
@@ -397,6 +409,9 @@ impl StorageBackend for SimFile {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut inner = self.disk.0.lock();
         inner.pass(What::Read)?;
+        if inner.touches_bad_page(self.file, offset, out.len()) {
+            return Err(Error::Eio.make());
+        }
         inner.folder.files[self.file].read(offset, out)
     }
 
@@ -429,6 +444,9 @@ impl StorageBackend for SimFile {
         let mut inner = self.disk.0.lock();
         inner.pass(What::Write)?;
         let file = self.file;
+        if inner.touches_bad_page(file, offset, data.len()) {
+            inner.bad_page = None;
+        }
         let (data, rest) = data.split_at(inner.room_for(file, offset, data.len()));
         inner.folder.files[file].write(offset, data);
         inner.note(|| Op::Write { file, offset, data: data.into() });

@@ -4,6 +4,7 @@
 //! modules stop the broker at a known moment and test one aspect each.
 
 mod clock;
+mod damage;
 mod delayed;
 mod directory;
 mod disk_full;

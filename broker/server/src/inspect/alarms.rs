@@ -9,7 +9,7 @@ use primer::{
     cluster::{Cluster, Peer},
     frontend::{Call, name::DEAD},
     info::QueueInfo,
-    log::LogInfo,
+    log::{LogInfo, ReplicaInfo},
 };
 use primer_core::{queue::name::OF_RULES, readable::span};
 use serde_json::Map;
@@ -128,7 +128,11 @@ fn trouble_of_node(peer: &Peer) -> Option<Finding> {
     Some(Finding::new(Warning, "clock", text, "set the time on both machines"))
 }
 
-fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {
+fn of_log(log: &LogInfo) -> Vec<Finding> {
+    let damage = match &log.replicas[..] {
+        [ReplicaInfo { missing: Some(records @ 1..), .. }] => &format!("has lost {records} records to damaged files"),
+        _ => "has damaged blocks at this node",
+    };
     let all = [
         (
             log.is_blocked,
@@ -151,12 +155,15 @@ fn of_log(log: &LogInfo) -> impl Iterator<Item = Finding> {
             "had two histories, because this node has run on an old image of its disk",
             "both are kept, and the log of this node names the offsets that have changed",
         ),
-        (log.damaged > 0, Warning, "log_damaged", "has damaged blocks at this node", "check the disk"),
+        (log.damaged > 0, Warning, "log_damaged", damage, "check the disk"),
     ];
-    all.into_iter().filter(|one| one.0).map(|(_, severity, name, text, advice)| Finding {
-        log: Some(log.name.clone()),
-        ..Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
-    })
+    all.into_iter()
+        .filter(|one| one.0)
+        .map(|(_, severity, name, text, advice)| Finding {
+            log: Some(log.name.clone()),
+            ..Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
+        })
+        .collect()
 }
 
 fn of_disk(hub: &Hub) -> Option<Finding> {

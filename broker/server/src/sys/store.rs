@@ -9,6 +9,9 @@ use primer_core::commit::Refused;
 use super::snapshot::Snapshot;
 use crate::hub::Hub;
 
+/// Number of queues that an alarm about damage names.
+const LOSSES_NAMED_MAX: usize = 5;
+
 /// Returns the values by topic below `$SYS/`; none for a broker in memory.
 pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
     let Some(figures) = snapshot.store else { return Vec::new() };
@@ -72,12 +75,15 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     for file in report.iter().flat_map(|report| &report.missing) {
         alarms.push(format!("{file} is missing; what was in it is lost"));
     }
-    let damaged = report.map_or(0, |report| report.damaged) + journal.store().figures().damaged;
-    if damaged > 0 {
-        alarms.push(format!("{damaged} records are damaged"));
-    }
-    // No growing figure in the texts: the log gets a line for each alarm that differs from the last alarm.
     let figures = journal.store().figures();
+    let is_damaged = figures.damaged_files + figures.damaged + report.map_or(0, |report| report.damaged) > 0;
+    if is_damaged {
+        alarms.push("the disk has damaged files of the store, whose sound records are saved: replace it".to_owned());
+    }
+    if is_damaged || report.is_some_and(|report| report.files_damaged() > 0) {
+        alarms.extend(losses(hub));
+    }
+    // No growing figure in the further texts: the log gets a line for each alarm that differs from the last alarm.
     let budget = primer_core::quantity::size_text(daily_budget(hub));
     if is_over_budget(hub, &figures) {
         alarms.push(format!("more was written today than the daily write budget of {budget}"));
@@ -88,6 +94,23 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
         ));
     }
     (!alarms.is_empty()).then(|| alarms.join("; "))
+}
+
+/// Returns the queues that damage has cost messages, those with the most first.
+fn losses(hub: &Hub) -> Option<String> {
+    let mut queues = hub.plane.node.infos();
+    queues.retain(|queue| queue.counts.lost > 0);
+    queues.sort_by_key(|queue| std::cmp::Reverse(queue.counts.lost));
+    let mut parts: Vec<String> = queues
+        .iter()
+        .take(LOSSES_NAMED_MAX)
+        .map(|queue| format!("{} of the queue {}", queue.counts.lost, queue.name))
+        .collect();
+    let named: u64 = queues.iter().take(LOSSES_NAMED_MAX).map(|queue| queue.counts.lost).sum();
+    let others = hub.plane.drops.get(Reason::Damaged).saturating_sub(named);
+    parts.extend((others > 0).then(|| format!("{others} of sessions and others")));
+    let what = if hub.plane.node.cluster().is_some() { "lost at this node, unless others have copies" } else { "lost" };
+    (!parts.is_empty()).then(|| format!("messages {what}: {}", parts.join(", ")))
 }
 
 /// Returns the place of the store, and a remedy.

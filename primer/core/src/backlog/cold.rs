@@ -162,7 +162,12 @@ impl<T: Item> Backlog<T> {
     /// Returns the next stored messages if the next lease requires loading.
     pub fn to_load(&self) -> impl Iterator<Item = &Stub> {
         let is_next = self.ready_len() == 0;
-        self.cold.iter().filter(move |_| is_next).flat_map(|cold| cold.stored.iter())
+        self.stubs().take_while(move |_| is_next)
+    }
+
+    /// Returns the messages whose content is only in the store.
+    pub fn stubs(&self) -> impl Iterator<Item = &Stub> {
+        self.cold.iter().flat_map(|cold| cold.stored.iter())
     }
 
     /// Takes the loaded content of a message. Ignores a message that is leased or gone.

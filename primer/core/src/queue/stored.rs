@@ -55,6 +55,18 @@ impl<T: Content> Queue<T> {
         }
     }
 
+    /// Removes the stored messages for whose reference `is_lost` returns true.
+    pub fn lose_all(&mut self, is_lost: impl Fn(u64) -> bool) {
+        for position in self.positions(|entry| matches!(entry.place, Slot::Stored(reference) if is_lost(reference))) {
+            self.end(position, Fate::Lost);
+        }
+    }
+
+    /// Counts messages that a start has not found.
+    pub const fn count_lost(&mut self, messages: u64) {
+        self.counts.lost += messages;
+    }
+
     /// Keeps the first [`READY_HOT_MAX`] messages in memory and releases the memory of the stored messages behind them.
     /// Leased messages are released as well, and loaded again if they are returned. Of large messages, about
     /// [`READY_HOT_BYTES`] stay.

@@ -51,6 +51,8 @@ pub struct StoredLog {
     /// Epoch of the last chain in which the node was a replica; 0 if it never was one.
     pub epoch: u64,
     first: u64,
+    /// True if the log belongs to a node that has never been in a cluster.
+    is_only_copy: bool,
     recent: Vec<Row>,
     history: History,
 }
@@ -82,6 +84,7 @@ impl FoundBatches {
                 is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
                 epoch: replica.checkpoint.epoch,
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
+                is_only_copy: !restored.standing.voter.decided.rank.is_shared,
                 recent: encoded::rows(replica.batches.iter()).collect(),
                 history: History::open(Arc::clone(disk), layout.id, &names),
             }
@@ -98,6 +101,7 @@ impl StoredLog {
     pub fn visit(&mut self, visit: &mut dyn FnMut(&Record)) -> io::Result<u64> {
         let mut offset = self.first;
         let mut missing = 0;
+        let complete_from = if self.is_only_copy { self.history.complete_from() } else { u64::MAX };
         while offset < self.header.next_offset {
             let recent = self.recent.get(self.recent.partition_point(|row| row.0 < offset)).cloned();
             let rows: Vec<_> = match self.history.read(offset)? {
@@ -114,7 +118,11 @@ impl StoredLog {
                     .filter(|first| *first > offset)
                     .min();
                 let next = later.unwrap_or(self.header.next_offset);
-                missing += (next - offset).min(next % primer_mesh::log::limits::FORCED_OFFSET_STEP);
+                let in_hole = (next - offset).min(next % primer_mesh::log::limits::FORCED_OFFSET_STEP);
+                if in_hole > 0 && offset >= complete_from {
+                    self.history.count_damage();
+                }
+                missing += in_hole;
                 next
             });
             // The files of a running node are newer than the image of its store.
@@ -124,7 +132,7 @@ impl StoredLog {
         Ok(missing)
     }
 
-    /// Returns true if [`visit`](Self::visit) has met a damaged block.
+    /// Returns true if [`visit`](Self::visit) has met a damaged block, or a hole that only damage explains.
     #[must_use]
     pub const fn is_damaged(&self) -> bool {
         self.history.damaged() > 0

@@ -47,6 +47,8 @@ struct Chores {
     oldest: Option<u64>,
     scrubber: Scrubber,
     has_failed: bool,
+    /// True once the files of the start were compared with the store.
+    has_looked_for_holes: bool,
     /// Work that waits for other nodes.
     announcing: Option<OwnedTask>,
     repairing: Option<OwnedTask>,
@@ -182,6 +184,27 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<Row>) -> 
         .map(|bytes| node.backend().journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
 }
 
+/// Reports the records that the files of a lone node should have, and lack. A start cannot tell damage in an open file
+/// from an interrupted write, but the store still has the records of such a write. In a cluster, the repair fetches them.
+async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
+    let from = log.with_files(|files| Ok(files.complete_from())).await?;
+    let status = log.state.lock().status();
+    let missing = status.missing_of(from..status.end);
+    if missing == 0 {
+        return Ok(());
+    }
+    tracing::error!(
+        "The log {:?} has lost {missing} records from offset {} on: a file is damaged or missing. Check the disk",
+        log.name(),
+        status.next_missing(from)
+    );
+    log.with_files(|files| {
+        files.count_damage();
+        Ok(())
+    })
+    .await
+}
+
 /// Raises the trim point of all replicas.
 pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Result<(), LogError> {
     logs.put(log, Entry::of(TRIM, &offset), None).await.map(drop)
@@ -197,6 +220,10 @@ impl Chores {
                 *self = Self { reconciling, ..Self::default() };
             }
             return;
+        }
+        if !std::mem::replace(&mut self.has_looked_for_holes, true) && node.cluster().is_none() {
+            // The next step reports the errors of the disk.
+            let _ = report_holes(log).await;
         }
         let done = self
             .move_records(node, log, move_bytes)

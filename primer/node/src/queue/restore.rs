@@ -172,6 +172,11 @@ fn restore_one(
             });
         }
         state.machine.skip_to(Position(next));
+        if inner.journal().is_some_and(|journal| journal.is_damaged) {
+            let missing = count_missing(known, &messages);
+            state.machine.count_lost(missing);
+            inner.drops.add(Reason::Damaged, missing);
+        }
         for (key, value) in known.entries.iter() {
             if let Some((&record::ID, id)) = key.split_first()
                 && let Some((until_unix_ms, position)) = record::read_id(value)
@@ -195,6 +200,13 @@ fn restore_one(
         state.found_replica = found_replica(known, &messages, |position| state.machine.get(position).is_none());
         shared_queue.make_known(inner, state);
     });
+}
+
+/// Returns the number of messages that a queue holds and the store lacks. Those behind the last message leave no trace.
+fn count_missing(known: &QueueState, messages: &[Found]) -> u64 {
+    let Some(last) = messages.last().map(|last| last.stub.position.0) else { return 0 };
+    let gone: u64 = known.gone().overlapping(0, last).map(|(first, end)| end.min(last) + 1 - first).sum();
+    (last + 1).saturating_sub(known.floor() + gone + messages.len() as u64)
 }
 
 /// Sorts messages by position. Of two records for one position, which a damaged store can have, the first one stays.

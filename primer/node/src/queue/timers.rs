@@ -14,7 +14,12 @@ use tokio::{
 };
 
 use super::shared_queue::QueueKey;
-use crate::{clock::Clock, inner::Inner, journal::Journal, room};
+use crate::{
+    clock::Clock,
+    inner::Inner,
+    journal::{Intervals, Journal},
+    room,
+};
 
 /// Time between two looks at all queues.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -84,6 +89,7 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
             inner.journal().into_iter().for_each(Journal::look_at_clock);
             count_missed_time(&inner, &mut counted_ms);
             make_room(&inner, &mut answered);
+            handle_damage(&inner);
             next_look = Instant::now() + CLOCK_INTERVAL;
         }
         if Instant::now() >= next_sweep {
@@ -152,5 +158,20 @@ fn make_room(inner: &Arc<Inner>, answered: &mut u64) {
         let freed = room::make_room(&asked, room::queues(inner));
         journal.store().evicted(asked.number, freed);
         *answered = asked.number;
+    }
+}
+
+/// Lets the queues give up the messages that the store has lost. A frontend does this instead, as with evictions.
+fn handle_damage(inner: &Arc<Inner>) {
+    let journal = inner.journal().filter(|_| inner.frontend().is_none());
+    if let Some(lost) = journal.and_then(|journal| journal.store().take_lost()) {
+        lose(inner, &lost);
+    }
+}
+
+/// Removes the messages with these sequence numbers from all queues. A replica fetches them from other nodes.
+pub(crate) fn lose(inner: &Arc<Inner>, lost: &Intervals) {
+    for shared_queue in inner.registry.all() {
+        shared_queue.with(inner, |state, _| state.machine.lose_all(|sequence| lost.contains(sequence)));
     }
 }

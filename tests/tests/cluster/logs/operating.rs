@@ -112,14 +112,43 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
         .printed(1, &[&format!("{skipped} records cannot")]);
     let before = files(&broker);
     let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
-    // The journal belongs to the store: after a slow run it has a row that still names the log.
-    all.filter(|path| path.extension().is_some_and(|end| end == "redb") || path.ends_with("JOURNAL"))
-        .for_each(|path| std::fs::write(path, "junk").expect("written"));
+    // The journal and the second copy of the state belong to the store, and name the log.
+    all.filter(|path| {
+        path.extension().is_some_and(|end| end == "redb") || path.ends_with("JOURNAL") || path.ends_with("STATE")
+    })
+    .for_each(|path| std::fs::write(path, "junk").expect("written"));
     broker.start_again();
     let _line = broker.wait_for_line("continues from its files");
     log(&broker, "create other");
     log(&broker, "rm other");
     assert_eq!(files(&broker), before);
+}
+
+/// Regression: a start took such damage for an interrupted write, and nothing told of the records.
+#[test]
+#[ignore = "slow"]
+fn damage_in_the_open_file_of_a_log_is_reported() {
+    for is_at_the_end in [false, true] {
+        let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
+        log(&broker, "create l");
+        publish_numbers(&broker, "$log/l", 0..100_000);
+        eventually("records are in a file", || !files(&broker).is_empty());
+        broker.terminate();
+        broker.wait(primer_harness::TIMEOUT).expect("the broker stops");
+        let path = files(&broker).pop().expect("a file");
+        let mut bytes = std::fs::read(&path).expect("a file");
+        let at = if is_at_the_end { bytes.len() - 1 } else { 0 };
+        bytes[at] ^= 1;
+        std::fs::write(path, bytes).expect("written");
+
+        let data = broker.dir().join("data").display().to_string();
+        run(&["store", "check", "--data", &data], b"").printed(1, &["records cannot be read"]);
+        broker.start_again();
+        let _line = broker.wait_for_line("a file is damaged or missing");
+        let status =
+            || String::from_utf8_lossy(&crate::cluster::fixture::primer(&broker, &["status"]).stdout).into_owned();
+        eventually("an alarm is raised", || status().contains("records to damaged files"));
+    }
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use primer::{
     frontend::Journal,
-    journal::{Change, CommitId, Draft, Loaded, Promptness, QueueId, Store, Want, Whereabouts},
+    journal::{Change, CommitId, Draft, Intervals, Loaded, Promptness, QueueId, Store, Want, Whereabouts},
 };
 use primer_core::{
     backlog::{Item as _, Left, Position, Stub},
@@ -323,6 +323,21 @@ impl SessionState {
         let commit = durable.submit(journal);
         durable.hold(commit, answer);
         Ok(delivered.is_some())
+    }
+
+    /// Gives up the waiting messages whose records the store has lost.
+    pub(crate) fn lose_all(&mut self, hub: &Hub, lost: &Intervals) {
+        let stubs = self.queue.stubs().filter(|stub| lost.contains(stub.reference));
+        let positions: Vec<Position> = stubs.map(|stub| stub.position).collect();
+        if positions.is_empty() {
+            return;
+        }
+        for position in positions {
+            self.lose(hub, position);
+            let was_there = self.queue.lose(position);
+            self.count_damaged(was_there);
+        }
+        self.count_dropped(hub);
     }
 
     fn count_damaged(&mut self, was_there: bool) {

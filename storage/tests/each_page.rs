@@ -1,0 +1,353 @@
+//! The rule for damage, tried on each page of each file: a bad page costs only the messages that it held.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, mpsc::sync_channel},
+    task::Waker,
+    time::{Duration, Instant},
+};
+
+use crate::sim::{
+    Error, Fault, Folder, SimDisk, What,
+    drive::{Driver, Found, Model, identify, open, small},
+};
+use primer_storage::{Change, Draft, Opened, Step, Store, Want, Whereabouts};
+
+const PAGE: u64 = 4096;
+const MESSAGE_BYTES: usize = 400;
+
+/// Messages of that length in one page, with one that begins in the page before it.
+const MESSAGES_OF_A_PAGE: usize = PAGE as usize / MESSAGE_BYTES + 1;
+
+#[derive(Debug, Clone, Copy)]
+enum Harm {
+    Zeros,
+    FlippedBit,
+    ReadError,
+}
+
+/// Running store whose writer and loader the test steps, with the places of the messages that its start has found.
+struct Running {
+    opened: Opened,
+    now: Instant,
+    messages: Vec<(Want, u32)>,
+}
+
+/// Creates a store whose first segment is gone. Its state is in a snapshot, in deltas of the segment, and in the journal.
+fn aged_store() -> Driver {
+    let disk = SimDisk::new();
+    let mut driver = Driver::without_threads(&disk, &small());
+    let queues: Vec<u32> = (0..30).map(|_| driver.define()).collect();
+    queues.iter().for_each(|queue| driver.put(*queue, b"in the snapshot", &[7; 300]));
+    for position in (0..100).take_while(|_| disk.snapshot().segments() == ["0000000001.redb"]) {
+        driver.message(&queues[..1], 50_000);
+        assert!(driver.submit());
+        driver.gone(queues[0], position);
+    }
+    for round in 0..3_u8 {
+        let queue = driver.define();
+        driver.put(queue, b"in a delta", &[round; 300]);
+        (0..70).for_each(|_| drop(driver.message(&[queue], MESSAGE_BYTES)));
+        assert!(driver.submit());
+    }
+    driver.pass_ms(3_000);
+    for round in 0..3_u8 {
+        let queue = driver.define();
+        driver.put(queue, b"in the journal", &[round; 300]);
+        driver.message(&[queue], MESSAGE_BYTES);
+        assert!(driver.submit());
+    }
+    driver.pass_ms(3_000);
+    assert_eq!(driver.disk.snapshot().segments(), ["0000000002.redb"]);
+    driver
+}
+
+/// Returns each page that has data, and not only the filling of the journal or the reserve.
+fn pages_of(folder: &mut Folder) -> Vec<(String, u64)> {
+    let mut pages = Vec::new();
+    for name in folder.names.keys().filter(|name| *name != "RESERVE").cloned().collect::<Vec<_>>() {
+        let bytes = folder.file(&name).bytes();
+        let has_data = |page: &[u8]| match &*name {
+            "JOURNAL" => page.starts_with(b"Pr"),
+            _ => page.iter().any(|byte| *byte != 0),
+        };
+        let with_data = (0..).zip(bytes.chunks(PAGE as usize)).filter(|(_, page)| has_data(page));
+        pages.extend(with_data.map(|(page, _)| (name.clone(), page)));
+    }
+    pages
+}
+
+fn damage(disk: &SimDisk, name: &str, page: u64, harm: Harm) {
+    match harm {
+        Harm::Zeros => disk.edit(|folder| {
+            let file = folder.file(name);
+            let len = PAGE.min(file.len() - page * PAGE);
+            file.write(page * PAGE, &vec![0; len as usize]);
+        }),
+        Harm::FlippedBit => disk.edit(|folder| {
+            let file = folder.file(name);
+            let bits = PAGE.min(file.len() - page * PAGE) * 8;
+            file.flip(page * PAGE * 8 + page * 997 % bits);
+        }),
+        Harm::ReadError => disk.set_bad_page(name, page),
+    }
+}
+
+/// Checks that the state is whole, and that no message is wrong. Returns the number of lost messages.
+fn count_lost(found: &Found, model: &Model, says: &str) -> usize {
+    let mut left = model.clone();
+    for (id, queue) in &mut left.queues {
+        queue.messages.retain(|position, _| found.messages.contains_key(&(*id, *position)));
+    }
+    assert_eq!(found.differs(&left), None, "{says}");
+    let count = |model: &Model| model.queues.values().map(|queue| queue.messages.len()).sum::<usize>();
+    count(model) - count(&left)
+}
+
+impl Running {
+    fn start(disk: &SimDisk) -> Self {
+        let now = Instant::now();
+        let mut messages = Vec::new();
+        let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, &mut |_, stored| {
+            messages
+                .push((Want { sequence: stored.sequence, queue: stored.queue, position: stored.position }, stored.len));
+        });
+        Self { opened: opened.expect("a sound store"), now, messages }
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            let Opened { writer, loader, .. } = &mut self.opened;
+            let mut is_busy = || {
+                let steps = [writer.step(self.now, Waker::noop()), loader.step(self.now, Waker::noop())];
+                steps.iter().any(|step| matches!(step, Step::Again))
+            };
+            assert!((0..10_000).any(|_| !is_busy()), "the store never waits");
+            self.now += Duration::from_millis(100);
+        }
+    }
+
+    /// Commits a draft that is too large for the journal, and changes nothing. Returns true if it is durable.
+    fn checkpoint(&mut self) -> bool {
+        let mut draft = Draft::default();
+        let queue = self.opened.store.new_queue();
+        draft.change(Change::Define { queue, name: vec![1; 30_000].into() });
+        draft.change(Change::Drop(queue));
+        let commit = self.opened.store.submit(draft);
+        self.pass(Duration::from_secs(2));
+        self.opened.store.outcome(commit) == Some(true)
+    }
+
+    /// Reads all messages as a queue does, and returns those that are lost.
+    fn read_all(&mut self, model: &Model, says: &str) -> Vec<(Want, u32)> {
+        for _ in 0..5 {
+            let (answer, answered) = sync_channel(1);
+            let wants = self.messages.iter().map(|(want, _)| *want).collect();
+            self.opened.store.load(wants, move |loaded| answer.send(loaded).expect("the test waits"));
+            self.pass(Duration::from_secs(4));
+            let loaded = answered.try_recv().expect("an answer");
+            if loaded.iter().any(|one| one.is_unreadable) {
+                continue;
+            }
+            for (want, message) in loaded.iter().filter_map(|one| Some((one.want, one.message.as_ref()?))) {
+                let expected = model.queues[&want.queue.0].messages[&want.position];
+                assert_eq!(identify(&message.content), Ok(expected), "{says}");
+            }
+            let lost = self.messages.iter().zip(loaded).filter(|(_, one)| one.message.is_none());
+            return lost.map(|(message, _)| *message).collect();
+        }
+        panic!("{says}: the messages stay unreadable");
+    }
+
+    fn release(&mut self, messages: &[(Want, u32)]) {
+        let mut draft = Draft::default();
+        for (Want { sequence, queue, position }, len) in messages.iter().copied() {
+            draft.change(Change::Gone { queue, position, floor: 0, at: Whereabouts::At { sequence, len } });
+        }
+        self.opened.store.submit(draft);
+        self.pass(Duration::from_secs(3));
+    }
+}
+
+fn try_each_page_of_a_stopped_store(harm: Harm) {
+    let driver = aged_store();
+    let mut folder = driver.disk.snapshot();
+    for (name, page) in pages_of(&mut folder) {
+        let says = format!("{harm:?} in page {page} of {name}");
+        let disk = SimDisk::of(folder.clone());
+        damage(&disk, &name, page, harm);
+        let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
+        let lost = count_lost(&found, driver.model(), &says);
+        assert!(lost <= MESSAGES_OF_A_PAGE, "{says}: {lost} are lost");
+        assert!(lost == 0 || found.report.incarnation == 1, "{says}: nothing is said of {lost}: {:?}", found.report);
+        let killed = SimDisk::of(disk.snapshot());
+        drop(store);
+        let (_store, again) = open(&killed, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
+        assert_eq!(count_lost(&again, driver.model(), &says), lost, "{says}, at the next start");
+    }
+}
+
+fn try_each_page_of_a_running_store(harm: Harm) {
+    let driver = aged_store();
+    let mut folder = driver.disk.snapshot();
+    let mut pages_with_losses = 0;
+    for (name, page) in pages_of(&mut folder).into_iter().filter(|(name, _)| name.ends_with(".redb")) {
+        let says = format!("{harm:?} in page {page} of {name}");
+        let disk = SimDisk::of(folder.clone());
+        let mut running = Running::start(&disk);
+        running.pass(Duration::from_secs(2));
+        damage(&disk, &name, page, harm);
+        // All of this store is in redb's cache, which a failed write empties.
+        disk.set_fault(Some(Fault { what: What::Write, after: 0, times: 1, error: Error::Eio }));
+        running.checkpoint();
+
+        let lost = running.read_all(driver.model(), &says);
+        assert!(lost.len() <= MESSAGES_OF_A_PAGE, "{says}: {} are lost", lost.len());
+        assert!(lost.is_empty() || running.opened.store.figures().damaged_files == 1, "{says}: nothing is said");
+        assert!(running.checkpoint(), "{says}: the store takes no writes");
+        pages_with_losses += usize::from(!lost.is_empty());
+        let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
+        assert!(count_lost(&found, driver.model(), &says) <= lost.len(), "{says}");
+    }
+    assert!(pages_with_losses > 15, "the damage has not reached the reader");
+}
+
+/// Regression: one bit in the snapshot cost nearly all queues and entries.
+#[test]
+fn a_page_of_zeros_in_a_stopped_store_costs_only_its_messages() {
+    try_each_page_of_a_stopped_store(Harm::Zeros);
+}
+
+/// Regression: the readers of the segment got errors until the next start.
+#[test]
+fn a_page_of_zeros_in_a_running_store_costs_only_its_messages() {
+    try_each_page_of_a_running_store(Harm::Zeros);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flipped_bit_or_a_read_error_costs_only_the_messages_of_its_page() {
+    for harm in [Harm::FlippedBit, Harm::ReadError] {
+        try_each_page_of_a_stopped_store(harm);
+        try_each_page_of_a_running_store(harm);
+    }
+}
+
+#[test]
+fn a_missing_file_costs_no_queue_and_no_entry() {
+    let driver = aged_store();
+    let folder = driver.disk.snapshot();
+    for name in folder.names.keys() {
+        let mut rest = folder.clone();
+        rest.lose(name);
+        let (_store, found) = open(&SimDisk::of(rest), &small()).expect("it opens");
+        let lost = count_lost(&found, driver.model(), name);
+        assert_eq!(lost > 0, name == "JOURNAL" || name.ends_with(".redb"), "{name}: {lost} are lost");
+    }
+}
+
+/// Creates a store with a backlog in several segments.
+fn long_backlog() -> Driver {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+    let queue = driver.define();
+    for _ in 0..10 {
+        (0..1_000).for_each(|_| drop(driver.message(&[queue], 900)));
+        assert!(driver.submit());
+    }
+    driver
+}
+
+#[test]
+fn the_scrub_finds_damage_that_nobody_reads_and_names_the_lost_records() {
+    let driver = long_backlog();
+    let disk = SimDisk::of(driver.disk.snapshot());
+    let mut running = Running::start(&disk);
+    let name = disk.snapshot().segments().remove(0);
+    damage(&disk, &name, 200, Harm::Zeros);
+    running.pass(Duration::from_secs(120));
+
+    let sequences = running.opened.store.take_lost().expect("the damage is found");
+    let is_named = |(want, _): &(Want, u32)| sequences.contains(want.sequence);
+    let named: Vec<_> = running.messages.iter().copied().filter(is_named).collect();
+    assert_eq!(named.len(), 4);
+    assert_eq!(running.read_all(driver.model(), "after the scrub"), named);
+
+    // A start has to see the damage for as long as the owner counts on a lost record.
+    assert!(disk.snapshot().segments().contains(&name));
+    running.release(&named);
+    assert!(!disk.snapshot().segments().contains(&name));
+    let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
+    assert_eq!((found.report.files_damaged(), found.messages.len()), (0, 10_000 - named.len()));
+    found.assert_order();
+}
+
+#[test]
+fn a_disk_that_reads_nothing_for_a_while_loses_nothing() {
+    let driver = long_backlog();
+    for after in [0, 3, 10, 30] {
+        let disk = SimDisk::of(driver.disk.snapshot());
+        let mut running = Running::start(&disk);
+        disk.set_fault(Some(Fault { what: What::Read, after, times: u64::MAX, error: Error::Eio }));
+        running.pass(Duration::from_secs(90));
+        disk.set_fault(None);
+        assert_eq!(running.read_all(driver.model(), "after the outage"), []);
+        assert_eq!(running.opened.store.figures().damaged_files, 0);
+    }
+}
+
+/// Regression: a folder that was not mounted counted as the loss of each segment.
+#[test]
+fn a_folder_that_is_away_for_a_while_loses_nothing() {
+    let driver = long_backlog();
+    let disk = SimDisk::of(driver.disk.snapshot());
+    let mut running = Running::start(&disk);
+    let mut names = BTreeMap::new();
+    disk.edit(|folder| names = std::mem::take(&mut folder.names));
+    disk.set_fault(Some(Fault { what: What::Read, after: 0, times: 1, error: Error::Eio }));
+    running.pass(Duration::from_secs(90));
+    disk.edit(|folder| folder.names = names);
+    assert_eq!(running.read_all(driver.model(), "after the return"), []);
+}
+
+/// Regression: cleaning moved the rest of such a record, and nobody learned of the loss.
+#[test]
+fn a_long_message_that_lacks_a_page_is_named_as_lost() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+    let queue = driver.define();
+    for _ in 0..20 {
+        driver.message(&[queue], 400_000);
+        assert!(driver.submit());
+    }
+    let disk = SimDisk::of(driver.disk.snapshot());
+    let mut running = Running::start(&disk);
+    damage(&disk, "0000000001.redb", 200, Harm::Zeros);
+    running.pass(Duration::from_secs(120));
+    let lost = running.opened.store.take_lost().expect("the damage is found");
+    assert_eq!(running.messages.iter().filter(|(want, _)| lost.contains(want.sequence)).count(), 1);
+}
+
+/// Regression: after damage, a delta in the second copy undid a later change that only a snapshot had.
+#[test]
+fn an_outdated_second_copy_undoes_nothing() {
+    let disk = SimDisk::new();
+    let mut driver = Driver::without_threads(&disk, &small());
+    let queue = driver.define();
+    assert!(driver.submit());
+    driver.pass_ms(2_000);
+    driver.put(queue, b"key", b"old");
+    assert!(driver.submit());
+    driver.pass_ms(2_000);
+    let outdated = disk.snapshot().file("STATE").bytes();
+
+    disk.set_fault(Some(Fault { what: What::Sync, after: 0, times: u64::MAX, error: Error::Eio }));
+    driver.put(queue, b"key", b"new");
+    assert!(!driver.submit());
+    disk.set_fault(None);
+    driver.pass_ms(2_000);
+    let mut folder = disk.snapshot();
+    folder.put("STATE", &outdated);
+    folder.lose("JOURNAL");
+    let (_store, found) = open(&SimDisk::of(folder), &small()).expect("it opens");
+    assert_eq!(found.differs(driver.model()), None);
+}
