@@ -7,6 +7,7 @@ use primer::{
     frontend::{CommandError, Empty, Router, stored},
     tls,
 };
+use primer_core::queue::name::OUTBOX;
 
 use super::{
     Invitation, Secret,
@@ -107,9 +108,10 @@ async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, Co
     heal_reports::of_cluster(&hub, node.as_deref()).await
 }
 
-/// Returns the number of messages that are never copied.
+/// Returns the number of messages that are never copied. The outbox of a log is local too, but a drain empties it.
 fn only_here(hub: &Hub) -> usize {
-    let local = hub.plane.node.infos().into_iter().filter(|queue| queue.definition.local);
+    let infos = hub.plane.node.infos().into_iter();
+    let local = infos.filter(|queue| queue.definition.local && !queue.name.starts_with(OUTBOX));
     hub.plane.delayed.len() + local.map(|queue| queue.messages).sum::<usize>()
 }
 

@@ -366,6 +366,8 @@ fn a_node_with_an_outbox_is_not_ready_to_go() {
     await_ready(&nodes[other]);
     publish_numbers(&nodes[other], "t", 0..100);
     against(&nodes[other], "cluster ready").failed(1, &["records of logs"]);
+    // Regression: the outbox counted as a local queue, so `leave` refused to wait for it, and advised a purge.
+    against(&nodes[other], "cluster ready --json").printed(1, &[r#""only_here":0"#]);
     nodes[head].start_again();
     json(&nodes[other], &["cluster", "leave"]);
     assert_eq!(records(&nodes[head]), numbered(0..100));
