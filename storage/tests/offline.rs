@@ -1,5 +1,4 @@
-//! Tools for a store that is not in use: compaction keeps live data and frees the rest, inspection and check change no
-//! file, and a replacement is atomic.
+//! Tools for a store that is not in use: inspection and check change no file, and a replacement is atomic.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -14,7 +13,7 @@ use primer_scratch::ScratchDir;
 use primer_storage::{
     Change, CommitId, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket, Whereabouts,
     draft::Destinations,
-    offline::{Building, Reading, check, compact},
+    offline::{Building, Reading, check},
 };
 
 /// Content of the messages in a store, by queue and position.
@@ -100,39 +99,6 @@ fn fill(path: &Path, messages: u64) -> Found {
 fn bytes(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     entries.map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
-}
-
-#[test]
-#[ignore = "slow"]
-fn compaction_keeps_what_is_wanted() {
-    let place = ScratchDir::new("offline");
-    let kept = fill(&place, 6_000);
-    let (_, before, ..) = open(&place, &small());
-    let done = compact(&place, &Options { budget_bytes: 64 << 20, ..Options::default() }).unwrap();
-    assert!(done.after.files > 1 && done.after.bytes < 20 << 20, "{done:?}");
-    assert_eq!(done.records, 600);
-    let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
-    assert!(checked.is_sound(), "{checked:?}");
-    let (store, after, report, found) = open(&place, &small());
-    assert!(!report.was_unclean && report.set_aside.is_empty() && report.damaged == 0, "{report:?}");
-    assert!(found == kept, "{} messages of {}", found.len(), kept.len());
-    assert_eq!(after, before, "the state is another");
-    assert!(after.queues().any(|(_, queue)| queue.leases.get(&30) == Some(&77)));
-    // The compacted store stays usable: remove one message and add another.
-    let mut draft = Draft::default();
-    let first = *kept.keys().next().unwrap();
-    let queue = QueueId(first.0);
-    draft.change(Change::Gone { queue, position: first.1, floor: 0, at: Whereabouts::Nowhere });
-    put(&mut draft, &[(queue, 1 << 40)], b"new");
-    wait(&store, store.submit(draft));
-    store.close();
-    drop(store);
-    let again = compact(&place, &small()).unwrap();
-    assert_eq!(again.records, 601, "one is gone from one of its queues, and one is new: {again:?}");
-    assert!(again.after.bytes <= again.before.bytes, "{again:?}");
-    let (.., found) = open(&place, &small());
-    assert_eq!(found.len(), kept.len());
-    assert_eq!(found.get(&(first.0, 1 << 40)).map(Vec::as_slice), Some(&b"new"[..]));
 }
 
 #[test]

@@ -75,7 +75,7 @@ enum Command {
     Dump(dump::Dump),
     /// Restore a data directory from a backup or a dump. The broker must be stopped.
     Restore(dump::Restore),
-    /// Check, inspect or compact a data directory. The broker must be stopped.
+    /// Check or inspect a data directory. The broker must be stopped.
     #[command(subcommand)]
     Store(store::Store),
     /// Show on one screen whether a running broker and its cluster are well. Exits with 3 if there is an alarm.

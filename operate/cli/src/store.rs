@@ -1,4 +1,4 @@
-//! `primer store check | stats | compact`.
+//! `primer store check | stats`.
 
 use std::{
     path::PathBuf,
@@ -11,8 +11,6 @@ use clap::{Args, Subcommand, ValueEnum};
 use primer_broker::journal::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
-
-use crate::data::{budget, budget_bytes, leave_to_owner};
 
 /// Exit code of a check that could not be completed.
 const NOT_CHECKED: u8 = 2;
@@ -33,15 +31,6 @@ pub(crate) enum Store {
         /// Sort order of queues and tables; for tables, `messages` means entries.
         #[arg(long, value_enum, default_value_t = By::Bytes)]
         by: By,
-    },
-    /// Rewrite the live messages into new files and delete the old files. Needs free space for a second copy of the
-    /// live messages. After a crash, either the old or the new files remain.
-    Compact {
-        #[command(flatten)]
-        place: StoreArgs,
-        /// Maximum size of the data directory, as for `primer serve`; determines the size of its files.
-        #[arg(long, value_parser = budget, env = "PRIMER_DISK_LIMIT")]
-        disk_limit: Option<u64>,
     },
 }
 
@@ -75,7 +64,6 @@ pub(crate) fn run(what: Store) -> anyhow::Result<ExitCode> {
             }
         }),
         Store::Stats { place, top, by } => stats(&place, top, by),
-        Store::Compact { place, disk_limit } => compact(&place, disk_limit),
     }
 }
 
@@ -198,42 +186,4 @@ fn more(groups: u64, oldest_unix_ms: Option<u64>) -> String {
     let oldest = oldest_unix_ms.map(|unix_ms| now.saturating_sub(Duration::from_millis(unix_ms)).as_secs());
     let oldest = oldest.map_or_else(String::new, |seconds| format!(", the oldest {seconds} s old"));
     format!("  {groups} groups{oldest}")
-}
-
-fn compact(place: &StoreArgs, disk_limit: Option<u64>) -> anyhow::Result<ExitCode> {
-    let StoreArgs { directory, json } = place;
-    primer_dump::look_for(directory)?;
-    let budget_bytes = disk_limit.unwrap_or_else(|| budget_bytes(directory));
-    let options = journal::Options { budget_bytes, ..journal::Options::default() };
-    let done = journal::compact(directory, &options);
-    // The new files are in place, so a failure to count is no failure of the command.
-    let row_records = done.as_ref().ok().and_then(|_| primer_dump::count_row_records(directory).ok());
-    leave_to_owner(directory);
-    let done = done?;
-    let row_records = row_records.unwrap_or(0);
-    let messages = done.records.saturating_sub(row_records);
-    let before = done.before;
-    let after = done.after;
-    if *json {
-        let sizes = |sizes: journal::Sizes| json!({ "files": sizes.files, "bytes": sizes.bytes });
-        let done = json!({
-            "before": sizes(before), "after": sizes(after), "messages": messages, "live_bytes": done.live_bytes,
-            "files_damaged": done.report.files_damaged(), "records_damaged": done.report.damaged,
-        });
-        println!("{done}");
-    } else {
-        println!("before  {} files, {} bytes", before.files, before.bytes);
-        println!(
-            "after   {} files, {} bytes; {messages} messages and {row_records} rows of {} bytes",
-            after.files, after.bytes, done.live_bytes
-        );
-    }
-    for aside in &done.report.set_aside {
-        eprintln!(
-            "primer: {} was damaged ({}) and is set aside; {} records were recovered",
-            aside.file, aside.why, aside.rows
-        );
-    }
-    done.report.missing.iter().for_each(|file| eprintln!("primer: {file} is missing; what was in it is lost"));
-    Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,7 @@
 //! Conversion of keyed tables between a store and the lines of a dump, one line for each row. A dump has neither the
 //! deletions nor the stamps of a cluster.
 
-use std::{collections::HashSet, path::Path};
+use std::collections::HashSet;
 
 use primer::{
     frontend::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
@@ -77,18 +77,6 @@ pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(
         }
     }
     left_out
-}
-
-/// Returns the number of live records in a data directory that belong to keyed tables, and so are no messages.
-///
-/// # Errors
-/// Returns an error if the store cannot be read.
-pub fn count_row_records(directory: &Path) -> Result<u64, DumpError> {
-    let mut reading = super::open(directory)?;
-    let mut records = 0;
-    let is_keyed = |state: &StoreState, id| state.queue(id).is_some_and(|one| read_keyed_name(&one.name).is_some());
-    let visited = reading.visit(&mut |state, stored| records += u64::from(is_keyed(state, stored.queue)));
-    visited.map(|()| records).map_err(|source| DumpError::Open { directory: directory.to_owned(), source })
 }
 
 #[cfg(test)]

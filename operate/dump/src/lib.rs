@@ -39,7 +39,6 @@ pub use self::{
     csv_export::CsvExport,
     dump::{Dumped, Redact, Secrets, dump, look_for, open},
     foreign::RetainedDump,
-    keyed::count_row_records,
     pack::{Packed, unpack},
     peruse::{Perused, PerusedPlace, peruse},
     restore::{Restore, Restored, Source, restore},

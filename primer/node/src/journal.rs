@@ -19,7 +19,7 @@ pub use primer_storage::{
     draft::Destinations,
     folder::FolderError,
     limits::BUDGET_BYTES_MIN,
-    offline::{Building, Checked, CompactError, Compacted, FileCheck, FileFigures, Reading, Sizes, check, compact},
+    offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
 };
 
 use crate::{

@@ -1,9 +1,8 @@
-//! Tools for a store that is not in use: inspection, check, compaction and replacement.
+//! Tools for a store that is not in use: inspection, check and replacement.
 //!
 //! Inspection and check do not change any file. A [`View`] keeps the writes of redb and of the recovery in memory.
 
 mod check;
-mod compact;
 mod reading;
 mod replace;
 mod view;
@@ -11,7 +10,6 @@ mod view;
 pub(crate) use self::view::Overlay;
 pub use self::{
     check::{Checked, FileCheck, check},
-    compact::{CompactError, Compacted, Sizes, compact},
     reading::{FileFigures, Reading},
     replace::Building,
     view::View,

@@ -147,13 +147,12 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
         vec!["restore", "--merge", "--data", &other, &file],
         vec!["store", "check", "--data", &other],
         vec!["store", "stats", "--data", &other],
-        vec!["store", "compact", "--data", &other],
     ] {
         primer(&args).failed_with(&["in use by another process", &other]);
     }
     Client::v5(broker.addr(), "alive").ping();
     stop(broker);
-    for args in [vec!["dump"], vec!["store", "check"], vec!["store", "stats"], vec!["store", "compact"]] {
+    for args in [vec!["dump"], vec!["store", "check"], vec!["store", "stats"]] {
         let nowhere = place.arg("nowhere");
         primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store in", &nowhere]);
         assert!(!place.file("nowhere").exists(), "looking made a directory");

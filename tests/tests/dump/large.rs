@@ -115,11 +115,10 @@ fn memory_does_not_follow_the_payloads() {
         ("dump", vec!["dump", "--data", &data, &second]),
         ("check", vec!["store", "check", "--data", &data]),
         ("stats", vec!["store", "stats", "--data", &data]),
-        ("compact", vec!["store", "compact", "--data", &data]),
     ] {
         let (took, peak_kib) = measured(&args);
         println!("{what:8} {:6.2} s  {:6} KiB of memory at most", took.as_secs_f64(), peak_kib);
-        // Only the index of the compaction and the ledger of the recovery grow with the number of messages.
+        // Only the ledger of the recovery grows with the number of messages.
         let allowed_kib = 64 * 1024 + messages / 8;
         assert!(peak_kib > 0, "the memory of {what} was not measured");
         assert!(peak_kib < allowed_kib, "{what} took {peak_kib} KiB of memory, more than {allowed_kib}");

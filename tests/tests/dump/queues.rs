@@ -174,8 +174,6 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
         assert_eq!(*one, other);
     }
     assert_eq!(content(&dump.stdout).len(), content(&again.stdout).len());
-    primer(&["store", "compact", "--data", &second]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&again.stdout));
     let lines = lines(&dump.stdout);
     let end = &lines.last().expect("a last line")["end"];
     assert_eq!((&end["queues"], &end["left_out"]), (&json!(8), &json!(0)), "{end}");

@@ -59,7 +59,6 @@ fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
     assert_eq!([&end["rows"], &end["messages"], &end["left_out"]], [rows(&dump), 0, 0], "{end}");
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     assert_eq!(primer(&["store", "check", "--json", "--data", &second]).good().json()["messages"], 0);
-    assert_eq!(primer(&["store", "compact", "--json", "--data", &second]).good().json()["messages"], 0);
     assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(visit(&broker, secret, true), [2, 3, 4]);

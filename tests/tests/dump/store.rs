@@ -1,8 +1,8 @@
-//! Tests of `primer store`: `check` locates damage, `stats` has correct figures, and `compact` removes old messages.
+//! Tests of `primer store`: `check` locates damage, and `stats` has correct figures.
 
 use std::{fs, process::Command};
 
-use primer_harness::{Client, Launch, ScratchDir, program};
+use primer_harness::{Client, ScratchDir, program};
 
 use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
 
@@ -94,56 +94,9 @@ fn stats_tell_what_was_put_in() {
     assert!(text.contains("session s") && text.contains("incarnation 0"), "{text}");
 }
 
-/// Compaction removes consumed messages and keeps all others. A second compaction gains nothing.
-#[test]
-#[ignore = "slow"]
-fn compacting_gives_back_what_was_consumed() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
-    let launch = || Launch::new().args(&["--data", &data, "--disk-limit", "1G", "--drain-timeout", "0"]).start();
-    let broker = launch();
-    for id in ["fast", "slow"] {
-        let mut subscriber = durable(&broker, id);
-        subscriber.subscribe(&format!("{id}/#"), 1);
-        subscriber.disconnect();
-    }
-    let mut publisher = Client::v5(broker.addr(), "publisher");
-    for n in 0..1_500 {
-        publisher.publish("fast/t", vec![n as u8; 20_000], 1);
-        if n % 100 == 0 {
-            publisher.publish("slow/t", format!("kept {n}"), 1);
-        }
-    }
-    publisher.publish("slow/t", vec![7; 200_000], 1);
-    let mut fast = durable(&broker, "fast");
-    fast.recv_publishes(1_500);
-    fast.ping();
-    fast.disconnect();
-    stop(broker);
-    let before = primer(&["dump", "--data", &data]).good();
-    let done = primer(&["store", "compact", "--json", "--data", &data]).good().json();
-    let bytes = |when: &str| done[when]["bytes"].as_u64().expect("a number");
-    println!("compacted: {done}");
-    assert!(bytes("before") > 30_000_000 && bytes("after") < 2_000_000, "{done}");
-    assert_eq!(done["messages"], 16);
-    let on_disk = files(&place.file("data"));
-    let on_disk = on_disk.iter().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "redb"));
-    let on_disk: usize = on_disk.map(|(_, content)| content.len()).sum();
-    assert_eq!(on_disk as u64, bytes("after"), "nothing else is left");
-    primer(&["store", "check", "--data", &data]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&before.stdout));
-    let again = primer(&["store", "compact", "--json", "--data", &data]).good().json();
-    assert_eq!(again["after"], done["after"]);
-    let broker = serve(&data);
-    let mut slow = durable(&broker, "slow");
-    let texts: Vec<usize> = slow.recv_publishes(16).iter().map(|message| message.payload.len()).collect();
-    assert_eq!((texts[0], texts[15]), ("kept 0".len(), 200_000));
-    stop(broker);
-}
-
 /// A store that was never closed, and an empty store.
 #[test]
-fn what_was_killed_is_looked_at_and_compacted_as_well() {
+fn what_was_killed_is_looked_at_as_well() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let mut broker = serve(&data);
@@ -161,10 +114,7 @@ fn what_was_killed_is_looked_at_and_compacted_as_well() {
     primer(&["store", "check", "--data", &data]).good();
     assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).good().json()["was_closed"], false);
     assert!(before == files(&place.file("data")), "looking changes nothing, recovery or not");
-    primer(&["store", "compact", "--data", &data]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&dump.stdout));
     let empty = place.arg("empty");
     stop(serve(&empty));
-    primer(&["store", "compact", "--data", &empty]).good();
     assert!(content(&primer(&["dump", "--data", &empty]).good().stdout).is_empty());
 }

@@ -83,8 +83,6 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     primer(&["store", "check", "--data", &second]).good();
     assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
-    primer(&["store", "compact", "--data", &second]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(counted(&broker, 2, "out"), ["4", "5"]);
     stop(broker);

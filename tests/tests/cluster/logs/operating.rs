@@ -169,7 +169,6 @@ fn a_dump_has_records_groups_producers_and_positions() {
     let [from, file, to] =
         [old.dir().join("data"), old.dir().join("dump"), new.dir().join("data")].map(|path| path.display().to_string());
     run(&["store", "check", "--data", &from], b"").text();
-    run(&["store", "compact", "--data", &from], b"").text();
     run(&["dump", "--data", &from, &file], b"").text();
     run(&["restore", "--merge", "--data", &to, &file], b"").text();
     let before = files(&new);
