@@ -15,8 +15,8 @@ use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 use tokio::time::Instant;
 
 use crate::{
-    definition::{Overflow, Size, Time},
-    limits::{LIVE_BYTES, OUTBOX_BYTES, PARTS_MAX, REFUSAL_PAUSE, STUB_BYTES},
+    definition::{Overflow, Time},
+    limits::{LIVE_BYTES, PARTS_MAX, REFUSAL_PAUSE},
     plan::{LIVE, Plan, RETAINED},
 };
 
@@ -100,14 +100,14 @@ pub(crate) fn prepare(
 fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) -> Definition {
     let bridge = &plan.definition;
     let options = broker.options();
-    let memory = options.node.memory_bytes_max;
-    let disk = options.data.as_ref().filter(|_| lane != Some(LIVE)).map(|data| data.store.budget_bytes);
-    let bytes = plan.of_lane(lane).find_map(|one| one.bytes_max).or(bridge.bytes_max).unwrap_or(Size(OUTBOX_BYTES));
+    let has_disk = options.data.is_some() && lane != Some(LIVE);
+    let room = if has_disk { u64::MAX } else { options.node.memory_bytes_max as u64 / 4 };
+    let bytes = plan.of_lane(lane).find_map(|one| one.bytes_max).or(bridge.bytes_max);
     let messages = plan.of_lane(lane).find_map(|one| one.messages_max).or(bridge.messages_max);
     let overflow = plan.of_lane(lane).find_map(|one| one.overflow).unwrap_or(bridge.overflow);
     let queued = Definition {
-        bytes_max: bytes.0.min(disk.unwrap_or(memory as u64) / 4),
-        messages_max: messages.unwrap_or(memory / 4 / STUB_BYTES),
+        bytes_max: bytes.map_or(room, |bytes| bytes.0.min(room)),
+        messages_max: messages.unwrap_or(usize::MAX),
         retry_delay: Some(Duration::ZERO), // the connection has a back-off of its own
         overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
         ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),

@@ -11,10 +11,6 @@ pub(crate) const MAPPINGS_MAX: usize = 1_000;
 /// Maximum number of addresses, of lanes, and of connections of a bridge.
 pub(crate) const PARTS_MAX: usize = 16;
 
-/// Default size of a lane, which three days of a busy gateway fit into.
-pub(crate) const OUTBOX_BYTES: u64 = 1 << 30;
-/// Memory for a message that waits on the disk, rounded up.
-pub(crate) const STUB_BYTES: usize = 64;
 /// Time before an unused lane is deleted. Publishers and other nodes may still be filling the lane.
 pub(crate) const LANE_GRACE: Duration = Duration::from_secs(2);
 /// Size of the lane for QoS 0, which only evens out bursts.

@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use primer::{Full, frontend::name::DEAD};
+use primer::{
+    Full, Keeping,
+    frontend::{Journal, name::DEAD},
+    info::QueueInfo,
+};
 use primer_broker::{
     access::Action,
     bridging::Bridging,
@@ -136,13 +140,10 @@ impl Report {
         status.in_rate += rates.pushed;
         status.out_rate += rates.acknowledged;
         let growth = rates.pushed - rates.acknowledged;
-        let messages = info.messages as u64;
-        let each = info.bytes / messages.max(1);
         if growth > 0.001 && info.messages > status.in_flight {
-            let capacity = (info.definition.bytes_max / each.max(1)).min(info.definition.messages_max as u64);
-            let has_dropped = info.definition.overflow == Full::DropOldest && info.counts.trimmed > 0;
-            let room = if has_dropped && messages >= capacity / 10 * 9 { 0 } else { capacity.saturating_sub(messages) };
-            status.full_ms = status.full_ms.into_iter().chain([(room as f64 / growth * 1e3) as u64]).min();
+            let journal = lane.queue.node().backend().journal().filter(|_| info.definition.sync != Keeping::Memory);
+            let disk_ms = journal.and_then(|journal| disk_lasts_ms(journal, &info));
+            status.full_ms = [status.full_ms, room_lasts_ms(&info, growth), disk_ms].into_iter().flatten().min();
         }
         let paused = info.is_paused.then(|| format!("the outbox is paused: `primer queue resume {}`", info.name));
         status.problems.extend(paused);
@@ -151,7 +152,7 @@ impl Report {
             priority: lane.priority,
             messages: info.messages,
             bytes: info.bytes,
-            bytes_max: info.definition.bytes_max,
+            bytes_max: info.definition.bytes_limit(),
             dropped: info.counts.trimmed + info.counts.evicted + info.counts.refused,
             expired: info.counts.expired,
             dead_letters: dead.map_or(0, |dead| dead.info().messages),
@@ -244,6 +245,23 @@ fn denials(supervisor: &Supervisor) -> Vec<String> {
     reads.chain(writes).filter_map(denial).take(10).collect()
 }
 
+/// Returns the time until a lane that grows by so many messages a second is at a high watermark of its own.
+fn room_lasts_ms(lane: &QueueInfo, growth: f64) -> Option<u64> {
+    let messages = lane.messages as u64;
+    let each = (lane.bytes / messages.max(1)).max(1);
+    let by_bytes = lane.definition.bytes_limit().map(|bytes| bytes / each);
+    let capacity = by_bytes.into_iter().chain(lane.definition.messages_limit()).min()?;
+    let has_dropped = lane.definition.overflow == Full::DropOldest && lane.counts.trimmed > 0;
+    let room = if has_dropped && messages >= capacity / 10 * 9 { 0 } else { capacity.saturating_sub(messages) };
+    Some((room as f64 / growth * 1e3) as u64)
+}
+
+/// Returns the time until the disk has no room for a growing lane.
+fn disk_lasts_ms(journal: &Journal, lane: &QueueInfo) -> Option<u64> {
+    let is_refused = lane.counts.refused > 0 && journal.is_above(75);
+    if lane.has_trimmed || is_refused { Some(0) } else { journal.full_in_ms() }
+}
+
 /// Returns the alarms of a bridge.
 pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let BridgeStatus { name, backlog, .. } = status;
@@ -279,7 +297,7 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
             _ => (Severity::Warning, format!("is full in {}", span(ms))),
         };
         let text = format!("the outbox of the bridge {name} {when}");
-        alarm(severity, "bridge_full", text, "raise bytes_max, or send less".to_owned())
+        alarm(severity, "bridge_full", text, "raise --disk-limit or the limits of its lanes, or send less".to_owned())
     });
     let problems = status.problems.iter().map(|text| {
         alarm(

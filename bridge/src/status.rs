@@ -100,8 +100,8 @@ pub struct LaneStatus {
     pub messages: usize,
     /// Bytes of the messages.
     pub bytes: u64,
-    /// High watermark in bytes.
-    pub bytes_max: u64,
+    /// High watermark in bytes; `None` if only the disk bounds the lane.
+    pub bytes_max: Option<u64>,
     /// Number of messages that the full lane or the full disk has dropped or refused.
     pub dropped: u64,
     /// Number of messages dropped at the end of the time to live.

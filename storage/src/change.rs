@@ -13,7 +13,7 @@
 //! 8 reset                          drops all queues; the following changes rebuild the state
 //! ```
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use crate::{
     ticket::Ticket,
@@ -42,6 +42,46 @@ pub enum Whereabouts {
     Nowhere,
 }
 
+impl Whereabouts {
+    /// Returns the length of the record, if it is written.
+    pub(crate) fn len(&self) -> Option<u32> {
+        match self {
+            Self::At { len, .. } => Some(*len),
+            Self::With(ticket) | Self::Released(ticket) => ticket.written().map(|(_, len)| len),
+            Self::Nowhere => None,
+        }
+    }
+}
+
+/// Positions that a queue no longer holds.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) queue: QueueId,
+    pub(crate) positions: Range<u64>,
+    /// Location of a single message.
+    pub(crate) at: Whereabouts,
+}
+
+impl Ended {
+    pub(crate) const fn one(queue: QueueId, position: u64, at: Whereabouts) -> Self {
+        Self { queue, positions: position..position.saturating_add(1), at }
+    }
+
+    pub(crate) const fn all(queue: QueueId, positions: Range<u64>) -> Self {
+        Self { queue, positions, at: Whereabouts::Nowhere }
+    }
+
+    /// Returns the changes for positions in ascending order: one for each run.
+    pub(crate) fn written(ended: &[Self]) -> impl Iterator<Item = Written<'static>> {
+        let runs = ended.chunk_by(|a, b| a.queue == b.queue && a.positions.end == b.positions.start);
+        runs.filter_map(|run| {
+            let first = run.first()?.positions.start;
+            let last = run.last()?;
+            Some(Written::Gone { queue: last.queue, first, count: last.positions.end - first })
+        })
+    }
+}
+
 /// A change of state, as submitted.
 #[derive(Debug, Clone)]
 pub enum Change {
@@ -52,7 +92,7 @@ pub enum Change {
         /// Name of the queue, chosen by the owner.
         name: Box<[u8]>,
     },
-    /// Drops a queue. Its messages are released one by one with [`Change::Release`].
+    /// Drops a queue with its messages.
     Drop(QueueId),
     /// Sets an entry of a queue.
     Put {
@@ -91,8 +131,15 @@ pub enum Change {
         /// Location of the message.
         at: Whereabouts,
     },
-    /// Releases one destination of a message after its queue was dropped. Nothing is written for a release.
-    Release(Whereabouts),
+    /// Removes written messages at consecutive positions from a queue.
+    AllGone {
+        /// Queue of the messages.
+        queue: QueueId,
+        /// Positions of the messages in the queue.
+        positions: Range<u64>,
+        /// Position below which all messages are removed as well.
+        floor: u64,
+    },
     /// Leases the message at a position to a consumer.
     Lease {
         /// Queue of the message.
@@ -171,7 +218,7 @@ impl Change {
             Self::Define { name, .. } => name.len(),
             Self::Put { key, value, .. } | Self::PutLater { key, value, .. } => key.len() + value.len(),
             Self::Remove { key, .. } => key.len(),
-            Self::Drop(_) | Self::Gone { .. } | Self::Release(_) | Self::Lease { .. } => 0,
+            Self::Drop(_) | Self::Gone { .. } | Self::AllGone { .. } | Self::Lease { .. } => 0,
         };
         own + 16
     }

@@ -4,23 +4,22 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
+    block::Weight,
     commit::Prepared,
     cost::row_cost,
     draft::Patience,
     journal::RowMap,
-    ledger::Ledger,
     limits::{ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, JOURNAL_COMMIT_BYTES_MAX, SEGMENTS_RESERVED},
-    record::Kind,
-    segment::{About, Rows, Segment, SegmentError, none},
+    message::is_wanted,
+    record::{Kind, Numbered},
+    segment::{About, Rows, Segment, SegmentError},
+    state::StoreState,
     stats::Cause,
     writer::Writer,
 };
 
 /// Attempts to write one commit.
 const ATTEMPTS: usize = 3;
-
-/// A row with its sequence number.
-type Numbered<'r> = (u64, &'r [u8]);
 
 impl Writer {
     /// Writes a commit. With `must_sync`, the commit and all earlier ones are then durable.
@@ -95,7 +94,11 @@ impl Writer {
         }
         self.end_checkpoint(prepared);
         let mut attempts = 0;
-        while let Err(error) = self.append(prepared) {
+        let weight = loop {
+            let error = match self.append(prepared) {
+                Ok(weight) => break weight,
+                Err(error) => error,
+            };
             attempts += 1;
             if matches!(error, SegmentError::Bound) {
                 self.learn_room();
@@ -117,13 +120,14 @@ impl Writer {
             self.reopen()?;
             // A commit may have become durable although it returned an error.
             if self.active()?.last()?.is_some_and(|(last, _)| last + 1 >= prepared.next) {
-                break;
+                let at_most = self.journal_cost() + prepared.cost;
+                break Weight { row_bytes: at_most, file_bytes: at_most };
             }
             if attempts == ATTEMPTS {
                 return Err(error);
             }
-        }
-        self.on_checkpoint(prepared);
+        };
+        self.on_checkpoint(prepared, weight);
         Ok(())
     }
 
@@ -141,13 +145,14 @@ impl Writer {
         }
     }
 
-    fn append(&self, prepared: &Prepared) -> Result<(), SegmentError> {
+    fn append(&self, prepared: &Prepared) -> Result<Weight, SegmentError> {
         let active = self.active()?;
         let tail = self.journal.tail.read();
         // A checkpoint that has failed may be in the file nevertheless.
         let present = if tail.is_empty() { None } else { active.last()?.map(|(last, _)| last) };
-        let needed = needed(&tail, &self.ledger, true).filter(|(sequence, _)| Some(*sequence) > present);
-        active.append(Rows { stream: needed.chain(prepared.rows()), kept: none() })
+        let needed = needed(&tail, &self.state, true).filter(|(sequence, _)| Some(*sequence) > present);
+        let stream: Vec<_> = needed.chain(prepared.rows()).collect();
+        active.append(Rows { stream: &stream, kept: &[] })
     }
 
     /// Starts the next segment with a snapshot of the state and a checkpoint, in one atomic commit.
@@ -173,10 +178,11 @@ impl Writer {
         self.end_checkpoint(prepared);
         // A start applies the deltas to the snapshot once more. They would undo the changes of a later commit that has
         // failed, which only the snapshot has.
-        let stream = needed(&tail, &self.ledger, !self.is_ahead).chain(prepared.rows());
-        let made = self.opener.make(about, &snapshot, Rows { stream, kept: none() }, ACTIVE_CACHE_BYTES);
+        let stream: Vec<_> = needed(&tail, &self.state, !self.is_ahead).chain(prepared.rows()).collect();
+        let made = self.opener.make(about, &snapshot, Rows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
         self.is_superseded |= matches!(made, Err(SegmentError::Unsure(_)));
-        let segment = Arc::new(made?);
+        let (segment, weight) = made?;
+        let segment = Arc::new(segment);
         self.ledger.add_segment(number, base);
         self.shared.segments.write().insert(number, Arc::clone(&segment));
         self.active = Some(segment);
@@ -190,7 +196,7 @@ impl Writer {
         self.is_superseded = false;
         self.is_doubtful = false;
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
-        self.on_checkpoint(prepared);
+        self.on_checkpoint(prepared, weight);
         tracing::debug!(number, base, "a segment begins");
         // After a failure, the next change tries again.
         let _ = self.list(&[]);
@@ -218,8 +224,9 @@ impl Writer {
         rotated
     }
 
-    fn on_checkpoint(&mut self, prepared: &Prepared) {
-        self.active_bytes = self.stream_bytes() + prepared.cost;
+    fn on_checkpoint(&mut self, prepared: &Prepared, weight: Weight) {
+        self.active_bytes += weight.file_bytes;
+        self.ledger.weigh(self.active_number, weight);
         self.ledger.checkpointed(prepared.next);
         self.journal.checkpointed(prepared.next);
         *self.shared.tail.lock() = Arc::clone(&self.journal.tail);
@@ -227,13 +234,13 @@ impl Writer {
         self.has_unconfirmed_commit = true;
     }
 
-    /// Returns the size of a checkpoint in a segment, in bytes.
-    const fn journal_cost(&self) -> u64 {
+    /// Returns the most bytes that a checkpoint takes in a segment.
+    fn journal_cost(&self) -> u64 {
         self.ledger.journaled_cost() + self.journal.deltas_cost
     }
 
     /// Returns the size of the active segment's rows after a checkpoint, in bytes.
-    pub(crate) const fn stream_bytes(&self) -> u64 {
+    pub(crate) fn stream_bytes(&self) -> u64 {
         self.active_bytes + self.journal_cost()
     }
 
@@ -264,15 +271,15 @@ impl Writer {
 /// Returns the rows of the journal for a checkpoint. Messages already released never reach a segment.
 pub(crate) fn needed<'r>(
     tail: &'r RowMap,
-    ledger: &'r Ledger,
+    state: &'r StoreState,
     with_deltas: bool,
 ) -> impl Iterator<Item = Numbered<'r>> {
     // The chunks of a record follow its head.
     let mut is_live = false;
     let rows = tail.iter().map(|(sequence, row)| (*sequence, row.as_slice()));
-    rows.filter(move |(sequence, row)| match Kind::of(row) {
+    rows.filter(move |(_, row)| match Kind::of(row) {
         Some(Kind::Message | Kind::Head) => {
-            is_live = ledger.is_journaled(*sequence);
+            is_live = is_wanted(row, state);
             is_live
         }
         Some(Kind::Chunk) => is_live,

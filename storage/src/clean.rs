@@ -4,8 +4,8 @@ use std::{ops::ControlFlow, time::Instant};
 
 use crate::{
     limits::{CLEAN_BYTES, CLEAN_ROWS},
-    message::Body,
-    record::{self, HEADER_BYTES, Kind},
+    message::{chunk_count, is_wanted},
+    record::Kind,
     segment::{Part, Segment, SegmentError},
     state::StoreState,
 };
@@ -41,8 +41,6 @@ pub(crate) struct Moving {
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) moving: Vec<Moving>,
-    /// Sequence numbers of live records that lack rows. They cannot be moved.
-    pub(crate) incomplete: Vec<u64>,
     /// Number of damaged rows. They cannot be moved.
     pub(crate) damaged: u64,
     pub(crate) next: Option<Cleaning>,
@@ -51,9 +49,7 @@ pub(crate) struct Step {
 impl Moving {
     /// Returns false if the record has fewer chunks than its head counts.
     fn is_whole(&self) -> bool {
-        let head = self.rows.first().map(|(_, row)| row).filter(|row| Kind::of(row) == Some(Kind::Head));
-        let count = head.and_then(|row| row.get(HEADER_BYTES..)?.first_chunk::<2>());
-        count.is_none_or(|count| usize::from(u16::from_le_bytes(*count)) < self.rows.len())
+        self.rows.first().is_some_and(|(_, head)| usize::from(chunk_count(head)) < self.rows.len())
     }
 }
 
@@ -62,20 +58,19 @@ impl Cleaning {
         Self { number, part: Part::Kept, from: 0 }
     }
 
-    /// Returns the next live records, and the progress after them or `None` at the end. `stands_here` returns false for
-    /// a record that was already moved.
-    pub(crate) fn next(
-        &self,
-        segment: &Segment,
-        state: &StoreState,
-        stands_here: impl Fn(u64) -> bool,
-    ) -> Result<Step, SegmentError> {
+    /// Returns the next live records, and the progress after them or `None` at the end.
+    pub(crate) fn next(&self, segment: &Segment, state: &StoreState) -> Result<Step, SegmentError> {
         let mut moving: Vec<Moving> = Vec::new();
         let mut damaged: u64 = 0;
         let mut bytes = 0;
         // The rows of a record are adjacent: chunks belong to the head before them.
         let mut takes_chunks = false;
-        let go_on_at = segment.scan(self.part, self.from, CLEAN_ROWS, |sequence, bytes_of_row| {
+        let mut rows = 0;
+        let scanned = segment.scan(self.part, self.from..u64::MAX, |sequence, bytes_of_row| {
+            rows += 1;
+            if rows > CLEAN_ROWS {
+                return ControlFlow::Break(());
+            }
             let Some(row) = segment.seal.read(bytes_of_row, sequence) else {
                 damaged += 1;
                 takes_chunks = false;
@@ -94,7 +89,7 @@ impl Cleaning {
                 takes_chunks = false;
                 return ControlFlow::Break(());
             }
-            takes_chunks = stands_here(sequence) && is_wanted(&row, state);
+            takes_chunks = is_wanted(bytes_of_row, state);
             if takes_chunks {
                 bytes += len;
                 let rows = vec![(sequence, bytes_of_row.to_vec())];
@@ -102,14 +97,14 @@ impl Cleaning {
             }
             ControlFlow::Continue(())
         })?;
-        let next = match go_on_at {
+        let next = match scanned.next {
             // If the scan has stopped within a record, the next step starts at the head of this record.
             Some(from) => Some(Self { from: self.whole(&mut moving, takes_chunks, from), ..*self }),
             None if self.part == Part::Kept => Some(Self { part: Part::Stream, from: 0, ..*self }),
             None => None,
         };
-        let incomplete = moving.extract_if(.., |record| !record.is_whole()).map(|record| record.sequence).collect();
-        Ok(Step { moving, incomplete, damaged, next })
+        moving.retain(Moving::is_whole);
+        Ok(Step { moving, damaged, next })
     }
 
     /// Leaves the last record to the next step if more of its rows may follow. Returns the sequence number at which the
@@ -117,18 +112,5 @@ impl Cleaning {
     fn whole(&self, moving: &mut Vec<Moving>, takes_chunks: bool, from: u64) -> u64 {
         let is_open = takes_chunks && moving.last().is_some_and(|last| last.sequence > self.from);
         if is_open && let Some(last) = moving.pop() { last.sequence } else { from }
-    }
-}
-
-/// Returns true if any queue still holds the message. Also true for a head whose destinations cannot be decoded.
-pub(crate) fn is_wanted(row: &record::Row<'_>, state: &StoreState) -> bool {
-    let body = match row.kind {
-        Kind::Message => row.body,
-        Kind::Head => row.body.get(2..).unwrap_or_default(),
-        _ => return false,
-    };
-    match Body::decode(body) {
-        Some(body) => body.destinations.iter().any(|one| state.holds(one.queue, one.position)),
-        None => row.kind == Kind::Head,
     }
 }

@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    change::{Change, QueueId, Whereabouts, Written},
+    change::{Change, Ended, QueueId, Whereabouts, Written},
     cost::row_cost,
     draft::{self, Draft},
     ledger::Ledger,
     limits::BODY_BYTES_MAX,
+    message,
     moves::{Gathered, Moves},
-    record::{Kind, Seal},
+    record::{Kind, Numbered, Seal},
     state::{Bodies, StoreState},
     ticket::Ticket,
 };
@@ -20,7 +21,7 @@ struct Placed {
     ticket: Arc<Ticket>,
     sequence: u64,
     len: u32,
-    destinations: u32,
+    rows: u32,
 }
 
 /// The rows of one commit.
@@ -32,7 +33,10 @@ pub(crate) struct Prepared {
     /// Rows after the messages: deltas, and the end of the commit.
     deltas: Vec<(u64, Vec<u8>)>,
     messages: Vec<Placed>,
-    released: Vec<Whereabouts>,
+    /// Positions that the changes remove.
+    ended: Vec<Ended>,
+    /// Tickets of removed messages that their owners have not released.
+    unreleased: Vec<Arc<Ticket>>,
     moves: Moves,
     pub(crate) skipped: u64,
     /// True if a draft has [asked](Draft::sync_soon) for an early sync.
@@ -109,8 +113,7 @@ impl Prepared {
         let mut begin = 0;
         for entry in &draft.entries {
             let start = std::mem::replace(&mut begin, entry.end);
-            let destinations = entry.ticket.take();
-            if destinations == 0 {
+            if entry.ticket.take() == 0 {
                 self.skipped += 1;
                 continue;
             }
@@ -125,7 +128,7 @@ impl Prepared {
             }
             self.payload_bytes += u64::from(entry.payload);
             let len = u32::try_from(entry.end - start).unwrap_or(u32::MAX);
-            self.messages.push(Placed { ticket: Arc::clone(&entry.ticket), sequence, len, destinations });
+            self.messages.push(Placed { ticket: Arc::clone(&entry.ticket), sequence, len, rows: entry.rows });
         }
         assert_eq!(begin, draft.memory.len(), "each byte of a draft belongs to a message");
         places
@@ -135,20 +138,32 @@ impl Prepared {
     fn condense(&mut self, changes: Vec<Change>, state: &mut StoreState) -> Bodies {
         let mut bodies = Bodies::default();
         let mut floors: BTreeMap<QueueId, u64> = BTreeMap::new();
-        let mut gone: Vec<(QueueId, u64)> = Vec::new();
+        let mut gone: Vec<Ended> = Vec::new();
         let mut leases: BTreeMap<(QueueId, u64), u16> = BTreeMap::new();
         for change in &changes {
             let written = match change {
                 Change::Define { queue, name } => Written::Define { queue: *queue, name },
-                Change::Drop(queue) => Written::Drop { queue: *queue },
+                Change::Drop(queue) => {
+                    self.ended.push(Ended::all(*queue, 0..u64::MAX));
+                    Written::Drop { queue: *queue }
+                }
                 Change::Put { queue, key, value } | Change::PutLater { queue, key, value } => {
                     Written::Put { queue: *queue, key, value }
                 }
                 Change::Remove { queue, key } => Written::Remove { queue: *queue, key },
-                Change::Gone { queue, position, floor, .. } => {
-                    gone.push((*queue, *position));
-                    let known = floors.entry(*queue).or_default();
-                    *known = (*known).max(*floor);
+                Change::Gone { queue, position, floor, at } => {
+                    if let Whereabouts::With(ticket) = at {
+                        self.unreleased.extend(ticket.written().is_none().then(|| Arc::clone(ticket)));
+                    }
+                    raise(&mut floors, *queue, *floor);
+                    if position >= floor {
+                        gone.push(Ended::one(*queue, *position, at.clone()));
+                    }
+                    continue;
+                }
+                Change::AllGone { queue, positions, floor } => {
+                    raise(&mut floors, *queue, *floor);
+                    gone.push(Ended::all(*queue, positions.clone()));
                     continue;
                 }
                 Change::Lease { .. } if !change.is_wanted() => continue,
@@ -156,7 +171,6 @@ impl Prepared {
                     leases.insert((*queue, *position), *tag);
                     continue;
                 }
-                Change::Release(_) => continue,
             };
             state.apply(&written);
             bodies.add(&written);
@@ -169,24 +183,19 @@ impl Prepared {
         for (queue, position) in floors {
             if state.queue(queue).is_some_and(|known| known.floor() < position) {
                 write(state, Written::Floor { queue, position });
+                self.ended.push(Ended::all(queue, 0..position));
             }
         }
-        gone.retain(|(queue, position)| state.holds(*queue, *position));
-        gone.sort_unstable();
-        gone.dedup();
-        for run in gone.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1) {
-            let [(queue, first), ..] = run else { continue };
-            write(state, Written::Gone { queue: *queue, first: *first, count: run.len() as u64 });
-        }
+        gone.retain(|one| state.queue(one.queue).is_some_and(|queue| queue.holds_any(&one.positions)));
+        gone.sort_by_key(|one| (one.queue, one.positions.start));
+        gone.dedup_by_key(|one| (one.queue, one.positions.clone()));
+        Ended::written(&gone).for_each(|written| write(state, written));
+        self.ended.append(&mut gone);
         for ((queue, position), tag) in leases {
             if state.holds(queue, position) {
                 write(state, Written::Lease { queue, position, tag });
             }
         }
-        self.released.extend(changes.into_iter().filter_map(|change| match change {
-            Change::Gone { at, .. } | Change::Release(at) => Some(at),
-            _ => None,
-        }));
         bodies
     }
 
@@ -201,7 +210,7 @@ impl Prepared {
     }
 
     /// Returns the rows in ascending order of their sequence numbers.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Numbered<'_>> {
         assert_eq!(self.drafts.len(), self.places.len(), "each draft has a list of its rows");
         let messages = self.drafts.iter().zip(&self.places).flat_map(|(draft, places)| {
             places.iter().map(|(sequence, from, to)| (*sequence, draft.memory.get(*from..*to).unwrap_or_default()))
@@ -214,38 +223,47 @@ impl Prepared {
         self.deltas.iter().map(|(_, row)| row.as_slice()).filter(|row| Kind::of(row).is_some_and(Kind::is_delta))
     }
 
-    /// Completes a written commit: updates the tickets, the ledger and the state.
-    pub(crate) fn finish(&self, ledger: &mut Ledger, state: &mut StoreState) {
+    /// Completes a commit that was written to the segment `active` or to the journal: updates the tickets, the ledger
+    /// and the state.
+    pub(crate) fn finish(&self, active: u64, ledger: &mut Ledger, state: &mut StoreState) {
+        self.release(ledger);
+        let mut rows = self.rows().map(|(_, row)| row);
+        let mut held = Vec::new();
         for message in &self.messages {
             message.ticket.set_written(message.sequence, message.len);
-            ledger.write(message.sequence, message.len, message.destinations);
+            let mut its_rows = rows.by_ref().take(message.rows as usize);
+            message::read_places(&mut its_rows, &mut held);
+            its_rows.for_each(drop);
+            held.retain(|(queue, position)| state.holds(*queue, *position));
+            ledger.write(active, message.sequence, message.len, &held);
         }
-        release_all(&self.released, ledger);
         for body in &self.moves.bodies {
             // The body was encoded by this commit, and so is valid.
             let _ = state.apply_all(body);
         }
-        release_all(&self.moves.released, ledger);
+        for Ended { queue, positions, at } in &self.moves.ended {
+            ledger.remove(*queue, positions.clone(), at.len());
+            if let Whereabouts::With(ticket) = at {
+                ticket.release_unwritten();
+            }
+        }
     }
 
-    /// Withdraws the messages of a failed commit. Releases of earlier messages still count.
+    /// Withdraws the messages of a failed commit. Its changes still count.
     pub(crate) fn withdraw(&self, ledger: &mut Ledger) {
         self.messages.iter().for_each(|message| message.ticket.withdraw());
-        release_all(&self.released, ledger);
+        self.release(ledger);
+    }
+
+    fn release(&self, ledger: &mut Ledger) {
+        self.ended.iter().for_each(|one| ledger.remove(one.queue, one.positions.clone(), one.at.len()));
+        for ticket in &self.unreleased {
+            ticket.release_unwritten(); // a message of a later group now has one destination less
+        }
     }
 }
 
-/// Releases destinations in the ledger.
-fn release_all(settled: &[Whereabouts], ledger: &mut Ledger) {
-    for at in settled {
-        match at {
-            Whereabouts::At { sequence, len } => ledger.release(*sequence, *len),
-            Whereabouts::With(ticket) => match ticket.written() {
-                Some((sequence, len)) => ledger.release(sequence, len),
-                // The message is in a later group and now has one destination less.
-                None => drop(ticket.release_unwritten()),
-            },
-            Whereabouts::Released(_) | Whereabouts::Nowhere => {}
-        }
-    }
+fn raise(floors: &mut BTreeMap<QueueId, u64>, queue: QueueId, floor: u64) {
+    let known = floors.entry(queue).or_default();
+    *known = floor.max(*known);
 }

@@ -27,6 +27,12 @@ pub(crate) fn record_cost(len: u32) -> u64 {
     full as u64 * row_cost(longest) + if rest > 0 { row_cost(rest) } else { 0 }
 }
 
+/// Returns `value * numerator / denominator`, without an overflow.
+pub(crate) fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let result = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
+    u64::try_from(result).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use redb::{Builder, ReadableTable, TableDefinition, backends::InMemoryBackend};

@@ -7,15 +7,19 @@ use std::{
 };
 
 use crate::{
+    block::Weight,
+    change::QueueId,
     clean::{Cleaning, Moving, Spared},
     cost::row_cost,
     draft::Draft,
     limits::{
-        CLEAN_ATTEMPTS, CLEAN_REST, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES, ROOM_PATIENCE, ROOM_REST,
-        SEGMENTS_RESERVED,
+        CLEAN_ATTEMPTS, CLEAN_REST, DRAIN_PAUSE_MAX, FORECAST_INTERVAL, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
+        ROOM_PATIENCE, ROOM_REST, SEGMENTS_RESERVED,
     },
+    message,
+    record::Numbered,
     room::Room,
-    segment::{Rows, Segment, SegmentError, name_of, none},
+    segment::{Rows, Segment, SegmentError, name_of},
     stats::{Cause, Stats},
     writer::Writer,
 };
@@ -174,6 +178,10 @@ impl Writer {
         self.shared.stats.room_bytes.store(usable, Ordering::Relaxed);
         self.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
         self.shared.stats.live_records.store(live.records, Ordering::Relaxed);
+        let room_bytes = self.ledger.weight().row_bytes_of(usable.saturating_sub(taken));
+        let full_in = self.forecast.update(self.now, live.bytes, room_bytes);
+        *self.shared.stats.full_in.lock() = full_in;
+        self.forecast_at = full_in.map(|_| self.now + FORECAST_INTERVAL);
         if !self.is_pressed() || self.shared.has_evicted() {
             self.set_making_room(None);
         }
@@ -271,11 +279,15 @@ impl Writer {
         oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(room)
     }
 
-    /// Returns the bytes to evict so that a segment can go. Of an oversized segment, that is the excess and one new
-    /// segment more, because moved records do not fill their new segments to the last byte.
+    /// Returns the bytes of records to evict so that a segment can go. Of an oversized segment, that is the excess and
+    /// one new segment more, because moved records do not fill their new segments to the last byte.
     fn bytes_to_evict(&self, segment: &Segment) -> u64 {
-        let cost = self.ledger.cost(segment.about.number);
-        if self.is_oversized(segment) { cost.min(self.oversized_excess() + self.rotate_at()) } else { cost }
+        let bytes = self.ledger.live(segment.about.number).bytes;
+        if !self.is_oversized(segment) {
+            return bytes;
+        }
+        let weight = Weight { row_bytes: bytes, file_bytes: self.ledger.cost(segment.about.number) };
+        bytes.min(weight.row_bytes_of(self.oversized_excess() + self.rotate_at()))
     }
 
     /// Requests the eviction of the messages in the oldest segments.
@@ -286,14 +298,14 @@ impl Writer {
         }
         let first_to_stay = self.missing_slots().min(segments.len() - 1);
         let mut base = segments.values().nth(first_to_stay).map(|segment| segment.about.base);
-        let mut wanted: u64 = segments.keys().take(first_to_stay).map(|number| self.ledger.cost(*number)).sum();
+        let mut wanted: u64 = segments.keys().take(first_to_stay).map(|number| self.ledger.live(*number).bytes).sum();
         if let Some((number, oldest)) = segments.first_key_value().filter(|(_, oldest)| self.is_oversized(oldest)) {
             // The newest messages of an oversized segment stay, as many as there is room for. The estimate
             // assumes records of equal size.
-            let cost = self.ledger.cost(*number).max(1);
+            let bytes = self.ledger.live(*number).bytes.max(1);
             wanted = self.bytes_to_evict(oldest);
             let end = oldest.last().ok().flatten().map_or(self.next_sequence, |(last, _)| last + 1);
-            let stay = u128::from(end - oldest.about.base) * u128::from(cost - wanted) / u128::from(cost);
+            let stay = u128::from(end - oldest.about.base) * u128::from(bytes - wanted) / u128::from(bytes);
             base = Some(end - u64::try_from(stay).unwrap_or(0));
         }
         drop(segments);
@@ -307,7 +319,7 @@ impl Writer {
         let next = segments.values().zip(segments.values().skip(1)).find(|(_, next)| next.about.base > asked);
         let next = next.map(|(segment, next)| (next.about.base, self.bytes_to_evict(segment)));
         drop(segments);
-        next.into_iter().for_each(|(base, cost)| self.ask_for_room(base, cost));
+        next.into_iter().for_each(|(base, bytes)| self.ask_for_room(base, bytes));
     }
 
     /// Requests `wanted` bytes from the owner. Evicting the messages below `below` would free them, but the owner may
@@ -349,8 +361,7 @@ impl Writer {
         let number = cleaning.number;
         let segment = self.shared.segments.read().get(&number).map(Arc::clone);
         let Some(segment) = segment else { return };
-        let ledger = &self.ledger;
-        let step = match cleaning.next(&segment, &self.state, |sequence| ledger.place(sequence) == Some(number)) {
+        let step = match cleaning.next(&segment, &self.state) {
             Ok(step) => step,
             Err(error) => {
                 tracing::warn!(%error, number, "a segment cannot be read to be cleaned");
@@ -366,13 +377,10 @@ impl Writer {
             self.clean_failures.insert(number, CLEAN_ATTEMPTS);
             return;
         }
-        for sequence in step.incomplete {
-            self.shared.lost.lock().get_or_insert_default().insert(sequence, sequence);
-            self.shared.call();
-        }
-        match self.move_here(&step.moving) {
+        match self.move_here(number, &step.moving) {
             Ok(()) if step.next.is_none() && is_salvaged => {
-                // The file stays until the owner has released the lost records.
+                // The file stays until the owner has removed the lost messages.
+                self.shared.report_lost(self.ledger.positions_in(number));
                 self.clean_failures.insert(number, CLEAN_ATTEMPTS);
                 self.tend();
             }
@@ -396,30 +404,42 @@ impl Writer {
         }
     }
 
-    /// Moves records to the active segment.
-    fn move_here(&mut self, moving: &[Moving]) -> Result<(), SegmentError> {
+    /// Moves records from the segment `from` to the active one, unless an earlier attempt has moved them.
+    fn move_here(&mut self, from: u64, records: &[Moving]) -> Result<(), SegmentError> {
+        let mut moving: Vec<(&Moving, Vec<(QueueId, u64)>)> = Vec::new();
+        let mut rows: Vec<Numbered<'_>> = Vec::new();
+        for record in records {
+            let mut held = Vec::new();
+            message::read_places(record.rows.iter().map(|(_, row)| row.as_slice()), &mut held);
+            held.retain(|(queue, position)| self.ledger.is_in(from, *queue, *position));
+            if !held.is_empty() {
+                rows.extend(record.rows.iter().map(|(key, row)| (*key, row.as_slice())));
+                moving.push((record, held));
+            }
+        }
         if moving.is_empty() {
             return Ok(());
         }
-        let rows = || moving.iter().flat_map(|record| record.rows.iter().map(|(key, row)| (*key, row.as_slice())));
-        let cost: u64 = rows().map(|(_, row)| row_cost(row.len())).sum();
+        let cost: u64 = rows.iter().map(|(_, row)| row_cost(row.len())).sum();
+        let rows = Rows { stream: &[], kept: &rows };
         self.shared.stats.set_cause(Cause::Cleaning);
         if self.stream_bytes() + cost > self.rotate_at() {
             self.begin_next()?;
         }
-        match self.active()?.append(Rows { stream: none(), kept: rows() }) {
+        let weight = match self.active()?.append(rows) {
             Err(SegmentError::Bound) => {
                 self.learn_room();
                 self.reopen()?;
                 self.begin_next()?;
-                self.active()?.append(Rows { stream: none(), kept: rows() })?;
+                self.active()?.append(rows)?
             }
             other => other?,
-        }
-        self.active_bytes += cost;
+        };
+        self.active_bytes += weight.file_bytes;
+        self.ledger.weigh(self.active_number, weight);
         self.has_unconfirmed_commit = true;
-        for record in moving {
-            self.ledger.move_to(record.sequence, record.len, self.active_number);
+        for (record, held) in moving {
+            self.ledger.write(self.active_number, record.sequence, record.len, &held);
             Stats::add(&self.shared.stats.cleaned_bytes, u64::from(record.len));
         }
         Ok(())

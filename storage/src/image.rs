@@ -6,9 +6,8 @@
 //! need more room than is free, the image is abandoned.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::BTreeSet,
     io,
-    ops::{ControlFlow, Range},
     sync::{Arc, atomic::Ordering::Relaxed, mpsc::sync_channel},
     time::{Duration, Instant},
 };
@@ -20,12 +19,11 @@ use crate::{
     disk::Disk,
     history,
     image_hold::{Held, ImageHold},
-    journal::RowMap,
-    limits::{IMAGE_READ_BYTES, IMAGE_REREADS, READ_ROWS_MAX, REREAD_PAUSE},
+    limits::{IMAGE_REREADS, REREAD_PAUSE},
     record::Seal,
     recover::{OpenError, Report, Stored},
-    segment::{Part, Segment, SegmentError, name_of},
-    show::Show,
+    segment::{Segment, name_of},
+    show::{Cursor, Files, Show},
     state::StoreState,
     store::{Shared, Store},
     writer::{Errand, Writer},
@@ -46,6 +44,8 @@ pub struct Image {
     state: StoreState,
     report: Report,
     cursors: Vec<Cursor>,
+    /// Number of positions at which queues hold a record.
+    held: u64,
 }
 
 /// Control over an image that another thread reads. Dropping the handle abandons the image.
@@ -55,14 +55,10 @@ pub struct ImageHandle {
     hold: Arc<Hold>,
 }
 
-/// Place in one table of a segment, or in the rows of the journal.
-#[derive(Debug)]
-struct Cursor {
-    number: u64,
-    part: Part,
-    rows: VecDeque<(u64, Vec<u8>)>,
-    /// Sequence numbers that are still to be read from the file.
-    unread: Range<u64>,
+/// Segments of a running store, as an image reads them.
+struct RunningFiles<'i> {
+    shared: &'i Shared,
+    hold: &'i Hold,
 }
 
 impl Store {
@@ -94,36 +90,19 @@ impl Image {
     /// # Errors
     /// Fails if the image was abandoned, or if a file cannot be read.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
-        let Self { shared, hold, seal, state, report, cursors } = self;
+        let Self { shared, hold, seal, state, report, cursors, held } = self;
+        let mut unseen = *held;
         let mut counted = None;
         let mut visit = |state: &StoreState, stored: Stored<'_>| {
             if counted.replace(stored.sequence) != Some(stored.sequence) {
                 hold.read_bytes.fetch_add(stored.len.into(), Relaxed);
             }
+            unseen = unseen.saturating_sub(1);
             visit(state, stored);
         };
-        let mut show = Show::new(state, None, report, &mut visit);
-        // All cursors are merged by sequence number, so that moved records are shown in their old place.
-        let mut next: BTreeSet<(u64, usize)> = cursors.iter().map(|cursor| cursor.unread.start).zip(0..).collect();
-        let mut last = None;
-        while let Some((_, index)) = next.pop_first() {
-            let cursor = &mut cursors[index];
-            let number = cursor.number;
-            match cursor.rows.pop_front() {
-                None => cursor.fill(shared, hold)?,
-                // Cleaning may have copied the row after the image was taken.
-                Some((sequence, _)) if Some(sequence) <= last => {}
-                Some((sequence, bytes)) => {
-                    last = if show.take(number, seal.read(&bytes, sequence)) { Some(sequence) } else { last };
-                }
-            }
-            match cursor.next() {
-                Some(sequence) => next.extend([(sequence, index)]),
-                None if cursors.iter().any(|other| other.number == number && !other.unread.is_empty()) => {}
-                None => hold.release(number),
-            }
-        }
-        show.end();
+        Show::new(state, None, report, &mut visit).all(cursors, &RunningFiles { shared, hold }, *seal)?;
+        // A segment under repair shows only its sound rows.
+        report.damaged = report.damaged.max(unseen);
         Ok(())
     }
 
@@ -179,17 +158,11 @@ impl Drop for ImageHandle {
 
 impl Writer {
     fn take_image(&mut self, pause: Duration) -> Image {
-        let tail: RowMap = self.journal.tail.read().clone();
+        let tail = self.journal.tail.read();
         // A later checkpoint writes only some rows of the journal to the segment.
         let end = tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first);
-        let rows = tail.into_iter().collect();
-        let mut cursors = vec![Cursor { number: self.active_number, part: Part::Stream, rows, unread: end..end }];
-        for number in self.ledger.segments() {
-            let range = self.ledger.range(number);
-            for (part, unread) in [(Part::Kept, 0..end), (Part::Stream, range.start..range.end.min(end))] {
-                cursors.push(Cursor { number, part, rows: VecDeque::new(), unread });
-            }
-        }
+        let cursors = Cursor::all(&self.ledger, &tail, end);
+        drop(tail);
         let state = self.state.clone();
         let paused_until = Some(self.now + pause);
         let held = Held { unread: self.ledger.segments().collect(), paused_until, ..Held::nothing() };
@@ -197,7 +170,15 @@ impl Writer {
         let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
         self.images.push(Arc::clone(&hold));
         let report = Report { incarnation: self.incarnation, ..Report::default() };
-        Image { shared: Arc::clone(&self.shared), hold, seal: self.seal, state, report, cursors }
+        Image {
+            shared: Arc::clone(&self.shared),
+            hold,
+            seal: self.seal,
+            state,
+            report,
+            cursors,
+            held: self.ledger.held(),
+        }
     }
 
     /// Returns the end of the pause that an image has asked for; `None` if the writer may go on.
@@ -258,14 +239,6 @@ impl Hold {
         Ok(())
     }
 
-    fn release(&self, number: u64) {
-        let mut held = self.held.lock();
-        held.unread.remove(&number);
-        let removed = held.removed.remove(&number);
-        drop(held);
-        drop(removed); // closes the file, which the writer must not wait for
-    }
-
     fn abandon(&self, why: &'static str) {
         let mut held = self.held.lock();
         let abandoned = held.abandoned.or(Some(why));
@@ -286,47 +259,31 @@ impl Hold {
     }
 }
 
-impl Cursor {
-    /// Returns a lower bound for the sequence number of the next row; `None` at the end.
-    fn next(&self) -> Option<u64> {
-        self.rows.front().map(|(sequence, _)| *sequence).or(self.unread.clone().next())
-    }
-
-    /// Reads the next rows. Keeps neither a transaction nor the segment, because the writer reopens segments.
-    fn fill(&mut self, shared: &Shared, hold: &Hold) -> Result<(), OpenError> {
-        let file = name_of(self.number);
+impl Files for RunningFiles<'_> {
+    /// Keeps neither a transaction nor the segment, because the writer reopens segments.
+    fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError> {
         let mut why = "it does not open".to_owned();
         for _ in 0..IMAGE_REREADS {
-            if self.unread.is_empty() {
-                return Ok(());
-            }
-            match hold.segment(shared, self.number).map_err(OpenError::Disk)?.map(|segment| self.read(&segment)) {
+            let segment = self.hold.segment(self.shared, cursor.number).map_err(OpenError::Disk)?;
+            match segment.map(|segment| cursor.read(&segment)) {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(error)) => {
-                    shared.report_error(self.number, &error);
+                    self.shared.report_error(cursor.number, &error);
                     why = error.to_string();
                 }
                 None => {}
             }
             std::thread::park_timeout(REREAD_PAUSE);
         }
-        Err(OpenError::Unreadable { file, source: io::Error::other(why) })
+        Err(OpenError::Unreadable { file: name_of(cursor.number), source: io::Error::other(why) })
     }
 
-    fn read(&mut self, segment: &Segment) -> Result<(), SegmentError> {
-        let mut rows = VecDeque::new();
-        let mut bytes = 0;
-        let next = segment.scan(self.part, self.unread.start, READ_ROWS_MAX, |sequence, row| {
-            if sequence >= self.unread.end || bytes >= IMAGE_READ_BYTES {
-                return ControlFlow::Break(());
-            }
-            bytes += row.len();
-            rows.push_back((sequence, row.to_vec()));
-            ControlFlow::Continue(())
-        })?;
-        self.rows = rows;
-        self.unread.start = next.unwrap_or(self.unread.end);
-        Ok(())
+    fn release(&self, number: u64) {
+        let mut held = self.hold.held.lock();
+        held.unread.remove(&number);
+        let removed = held.removed.remove(&number);
+        drop(held);
+        drop(removed); // closes the file, which the writer must not wait for
     }
 }
 

@@ -69,12 +69,11 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
         opened => opened?,
     };
     let len = file.len()?;
-    let found = salvage(&*file, salt)?;
-    file.close()?;
+    let found = salvage(file, salt)?;
     if found.unreadable_pages > 0 && found.unreadable_pages >= len.div_ceil(PAGE_BYTES) {
         return Err(io::Error::other("none of its pages can be read"));
     }
-    let mut older = found.rows;
+    let mut older: RowMap = found.rows(0).collect();
     let has_label = older.remove(&0).is_some();
     let mut tail = older.split_off(&(covered + 1));
     let holes = cut_torn_end(&mut tail, Seal::new(salt), covered);

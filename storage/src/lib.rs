@@ -13,6 +13,7 @@
 
 mod apart;
 mod backend;
+mod block;
 mod change;
 mod checkpoint;
 mod clean;
@@ -23,6 +24,7 @@ mod disk;
 mod disk_space;
 pub mod draft;
 pub mod folder;
+mod forecast;
 pub mod history;
 mod identity;
 mod image;
@@ -46,6 +48,7 @@ mod record;
 mod recover;
 mod reopen;
 mod repair;
+mod rescue;
 mod reserve;
 mod riders;
 mod room;
@@ -71,6 +74,7 @@ pub use self::{
     folder::Folder,
     image::{Image, ImageHandle},
     intervals::Intervals,
+    ledger::Positions,
     loader::{Loaded, LoadedMessage, Loader, Want},
     options::{Options, Sync},
     packed::PackedMap,

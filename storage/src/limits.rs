@@ -10,6 +10,12 @@ pub const BODY_BYTES_MAX: usize = 65_400;
 /// rows take a power of two of pages and leave gaps that no other row fits into.
 pub const PART_BYTES: usize = 4_048;
 
+/// Maximum length of a row in a block. Fewer than four longer rows fit into a page, so a block would save little.
+pub(crate) const PACKED_ROW_BYTES_MAX: usize = 1_011;
+
+/// Maximum length of the rows of one block, however well they compress. Bounds the cost of a read, and of a bad page.
+pub const BLOCK_RAW_BYTES_MAX: usize = 32 << 10;
+
 /// Size of a page, in redb and in the journal.
 pub(crate) const PAGE_BYTES: u64 = 4096;
 
@@ -141,6 +147,10 @@ pub(crate) const WEAR_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// Duration of a large lead before the alarm. An import or a backlog is shorter.
 pub(crate) const WEAR_ALARM_AFTER: Duration = Duration::from_secs(300);
 
+/// Time between two samples for the forecast of the disk space, and their number: five minutes.
+pub(crate) const FORECAST_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const FORECAST_SAMPLES: u32 = 60;
+
 /// Maximum bytes of riders: changes waiting in memory for the next commit.
 pub(crate) const RIDERS_BYTES_MAX: usize = 64 << 10;
 
@@ -182,8 +192,8 @@ pub const REREADS: usize = 30;
 /// Attempts of an image to read from a segment that is being reopened: ten seconds.
 pub(crate) const IMAGE_REREADS: usize = 200;
 
-/// Bytes that an image reads in one transaction, and keeps in memory for each table of a segment.
-pub(crate) const IMAGE_READ_BYTES: usize = 64 << 10;
+/// Bytes that a start or an image reads in one transaction, and keeps in memory for each table of a segment.
+pub(crate) const CURSOR_BYTES: usize = 64 << 10;
 
 /// Bytes that cleaning moves in one commit.
 pub const CLEAN_BYTES: usize = 512 << 10;
@@ -207,8 +217,8 @@ pub(crate) const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of cleaning steps after one group.
 pub const CLEAN_STEPS: usize = 4;
 
-/// Rows read in one transaction. A long read transaction makes the file grow permanently.
-pub const READ_ROWS_MAX: usize = 256;
+/// Messages loaded in one transaction. A long read transaction makes the file grow permanently.
+pub const READ_MESSAGES_MAX: usize = 256;
 
 /// Groups between two trials that test whether a commit delay pays off.
 pub const COMMIT_DELAY_PROBE_EVERY: u32 = 16;

@@ -1,13 +1,20 @@
 //! The loader: a step function that reads messages back, so that an event loop does not wait for the disk.
 
-use std::{collections::VecDeque, sync::Arc, task::Waker, time::Instant};
+use std::{
+    collections::VecDeque,
+    ops::{ControlFlow, Range},
+    sync::Arc,
+    task::Waker,
+    time::Instant,
+};
 
 use crate::{
     change::QueueId,
+    intervals::Intervals,
     journal::{RowMap, Tail},
-    limits::{READ_ROWS_MAX, REREAD_PAUSE, REREADS},
+    limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS},
     message::{self, NEVER_UNIX_MS},
-    record::{Kind, Row, Seal},
+    record::{self, Kind, Row, Seal},
     segment::{Part, Segment, SegmentError},
     stats::Stats,
     steps::Step,
@@ -17,12 +24,20 @@ use crate::{
 /// A request for a stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Want {
-    /// Sequence number of the record.
+    /// Lowest sequence number that the record can have.
     pub sequence: u64,
+    /// Number of further sequence numbers that it can have; 0 if `sequence` is exact.
+    pub slack: u16,
     /// Queue that holds the message.
     pub queue: QueueId,
     /// Position of the message in the queue.
     pub position: u64,
+}
+
+impl Want {
+    fn sequences(&self) -> Range<u64> {
+        self.sequence..self.sequence.saturating_add(u64::from(self.slack) + 1)
+    }
 }
 
 /// Result of a request.
@@ -39,6 +54,10 @@ pub struct Loaded<M = LoadedMessage> {
 /// A message as submitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadedMessage<B = Vec<u8>> {
+    /// Sequence number of the record.
+    pub sequence: u64,
+    /// Length of the record in bytes.
+    pub len: u32,
     /// The note of the destination.
     pub note: B,
     /// Content of the message.
@@ -50,6 +69,8 @@ pub struct LoadedMessage<B = Vec<u8>> {
 impl LoadedMessage<&[u8]> {
     fn copy(&self) -> LoadedMessage {
         LoadedMessage {
+            sequence: self.sequence,
+            len: self.len,
             note: self.note.to_vec(),
             content: self.content.to_vec(),
             expires_unix_ms: self.expires_unix_ms,
@@ -126,7 +147,7 @@ impl Loader {
     /// Reads the messages that are still missing. Returns false if a segment could not be read, and may have some.
     fn read<M>(&self, tail: &Tail, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
         let mut is_complete = true;
-        for (some, first) in loaded.chunks_mut(READ_ROWS_MAX).zip((0..).step_by(READ_ROWS_MAX)) {
+        for (some, first) in loaded.chunks_mut(READ_MESSAGES_MAX).zip((0..).step_by(READ_MESSAGES_MAX)) {
             let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
             // A read from memory cannot fail.
             let _ = read_from(&Source::Tail(&tail.read(), self.seal), some, &missing(some), decode);
@@ -140,26 +161,33 @@ impl Loader {
 }
 
 /// Place from which rows are read.
-pub(crate) enum Source<'s> {
+enum Source<'s> {
     Segment(&'s Segment, Part),
     /// Rows that only the journal has.
     Tail(&'s RowMap, Seal),
 }
 
 impl Source<'_> {
-    /// Passes the sound rows under the keys to `take`, each with the index of its key.
-    fn get_each(&self, keys: &[u64], mut take: impl FnMut(usize, Row<'_>)) -> Result<(), SegmentError> {
-        let mut check = |seal: Seal, index: usize, bytes: &[u8]| {
-            seal.read(bytes, keys[index]).into_iter().for_each(|row| take(index, row));
+    /// Passes the sound rows in ascending ranges to `take`, until `take` breaks.
+    fn scan(
+        &self,
+        ranges: &[Range<u64>],
+        mut take: impl FnMut(Row<'_>) -> ControlFlow<()>,
+    ) -> Result<(), SegmentError> {
+        let mut check = |seal: Seal, key: u64, bytes: &[u8]| match seal.read(bytes, key) {
+            Some(row) => take(row),
+            None => ControlFlow::Continue(()),
         };
         match self {
-            Self::Segment(segment, part) => segment.get_each(*part, keys, |at, bytes| check(segment.seal, at, bytes)),
+            Self::Segment(segment, part) => {
+                segment.scan_ranges(*part, ranges, |key, bytes| check(segment.seal, key, bytes))?;
+            }
             Self::Tail(rows, seal) => {
-                let found = keys.iter().enumerate().filter_map(|(at, key)| Some((at, rows.get(key)?)));
-                found.for_each(|(at, bytes)| check(*seal, at, bytes));
-                Ok(())
+                let mut found = ranges.iter().flat_map(|range| rows.range(range.clone()));
+                let _ = found.try_for_each(|(key, bytes)| check(*seal, *key, bytes));
             }
         }
+        Ok(())
     }
 }
 
@@ -219,16 +247,12 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
             has_erred = true;
         }
     };
-    let home = |sequence: u64| segments.iter().rposition(|segment| segment.about.base <= sequence);
-    let mut at_home: Vec<(Option<usize>, usize)> =
-        which.iter().map(|index| (home(loaded[*index].want.sequence), *index)).collect();
-    at_home.sort_unstable();
-    for same in at_home.chunk_by(|a, b| a.0 == b.0) {
-        let segment = same.first().and_then(|(at, _)| segments.get((*at)?));
-        let which: Vec<usize> = same.iter().map(|(_, index)| *index).collect();
-        if let Some(segment) = segment {
-            look(segment, Part::Stream, loaded, &which);
-        }
+    let streams: Vec<(&Segment, Range<u64>)> = (0..segments.len()).map(|at| stream_at(&segments, at)).collect();
+    for (segment, stream) in &streams {
+        let overlaps = |sequences: Range<u64>| sequences.start < stream.end && stream.start < sequences.end;
+        let may_be_here = |index: &usize| loaded[*index].message.is_none() && overlaps(loaded[*index].want.sequences());
+        let here: Vec<usize> = which.iter().copied().filter(may_be_here).collect();
+        look(segment, Part::Stream, loaded, &here);
     }
     for segment in segments.iter().rev() {
         let missing: Vec<usize> = which.iter().copied().filter(|index| loaded[*index].message.is_none()).collect();
@@ -241,14 +265,21 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
         return true;
     }
     // A damaged page of the tree can hide sound rows without an error. Only a search of the file tells.
-    for (at, index) in at_home.into_iter().filter(|(_, index)| loaded[*index].message.is_none()) {
-        let home = at.and_then(|at| segments.get(at)).filter(|home| should_have(home, loaded[index].want.sequence));
-        if let Some(home) = home {
+    for one in which.iter().map(|index| &loaded[*index]).filter(|one| one.message.is_none()) {
+        let sequences = one.want.sequences();
+        let home = streams.iter().find(|(_, stream)| stream.contains(&sequences.start));
+        if let Some((home, _)) = home.filter(|(home, _)| should_have(home, sequences.end - 1)) {
             shared.report_error(home.about.number, &SegmentError::damaged_row());
             return true;
         }
     }
     false
+}
+
+/// Returns a segment with the sequence numbers from its base to that of the next one.
+fn stream_at(segments: &[Arc<Segment>], at: usize) -> (&Segment, Range<u64>) {
+    let end = segments.get(at + 1).map_or(u64::MAX, |next| next.about.base);
+    (&segments[at], segments[at].about.base..end)
 }
 
 /// Returns true if a record was written to the stream of a segment that is not known to be damaged. The record of a
@@ -257,53 +288,107 @@ fn should_have(segment: &Segment, sequence: u64) -> bool {
     !segment.is_salvaged() && segment.last().is_ok_and(|last| last.is_some_and(|(last, _)| sequence <= last))
 }
 
+/// Requests that one read answers.
+struct Lookup<'l, 'd, M> {
+    loaded: &'l mut [Loaded<M>],
+    decode: &'l mut (dyn FnMut(usize, LoadedMessage<&[u8]>) -> M + 'd),
+    /// Queue, position and index of each request, in ascending order.
+    places: Vec<(QueueId, u64, usize)>,
+    unanswered: usize,
+}
+
+impl<M> Lookup<'_, '_, M> {
+    /// Passes the index and the note of each open request that a record answers to `take`. Returns what
+    /// [`message::split`] does.
+    fn answers<'b>(
+        &self,
+        sequence: u64,
+        body: &'b [u8],
+        mut take: impl FnMut(usize, &'b [u8]),
+    ) -> Option<(u64, &'b [u8])> {
+        message::split(body, |one| {
+            let place = (one.queue, one.position);
+            let first = self.places.partition_point(|(queue, position, _)| (*queue, *position) < place);
+            let same = self.places[first..].iter().take_while(|(queue, position, _)| (*queue, *position) == place);
+            for (_, _, index) in same {
+                let request = &self.loaded[*index];
+                if request.message.is_none() && request.want.sequences().contains(&sequence) {
+                    take(*index, one.note);
+                }
+            }
+        })
+    }
+
+    /// Returns true if the record of a head may answer a request.
+    fn may_need(&self, head: &Row<'_>) -> bool {
+        let mut is_needed = false;
+        let beginning = head.body.get(2..).unwrap_or_default();
+        let has_all_destinations = self.answers(head.sequence, beginning, |_, _| is_needed = true).is_some();
+        is_needed || !has_all_destinations
+    }
+
+    fn take(&mut self, sequence: u64, body: &[u8], rows: u32) {
+        let mut found = Vec::new();
+        let parts = self.answers(sequence, body, |index, note| found.push((index, note)));
+        let Some((expires_unix_ms, content)) = parts else { return };
+        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+        let len = record::record_len(body.len(), rows);
+        for (index, note) in found {
+            let message = (self.decode)(index, LoadedMessage { sequence, len, note, content, expires_unix_ms });
+            self.unanswered -= usize::from(self.loaded[index].message.replace(message).is_none());
+        }
+    }
+}
+
 fn read_from<M>(
     source: &Source<'_>,
     loaded: &mut [Loaded<M>],
     which: &[usize],
     decode: Decode<'_, M>,
 ) -> Result<(), SegmentError> {
-    let keys: Vec<u64> = which.iter().map(|index| loaded[*index].want.sequence).collect();
-    let mut heads: Vec<(usize, Vec<u8>)> = Vec::new();
-    source.get_each(&keys, |at, row| {
-        let index = which[at];
-        let want = loaded[index].want;
+    if which.is_empty() {
+        return Ok(());
+    }
+    let mut sequences = Intervals::default();
+    let mut places = Vec::with_capacity(which.len());
+    for index in which {
+        let want = loaded[*index].want;
+        sequences.insert(want.sequence, want.sequences().end - 1);
+        places.push((want.queue, want.position, *index));
+    }
+    places.sort_unstable();
+    let ranges: Vec<Range<u64>> = sequences.iter().map(|(first, last)| first..last + 1).collect();
+    let mut lookup = Lookup { loaded, decode, places, unanswered: which.len() };
+    let mut heads: Vec<(u64, Vec<u8>)> = Vec::new();
+    source.scan(&ranges, |row| {
         match row.kind {
-            Kind::Message => loaded[index].message = message_of(row.body, &want).map(|one| decode(index, one)),
-            Kind::Head => heads.push((index, row.body.to_vec())),
+            Kind::Message => lookup.take(row.sequence, row.body, 1),
+            Kind::Head if lookup.may_need(&row) => heads.push((row.sequence, row.body.to_vec())),
             _ => {}
         }
+        if lookup.unanswered == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    for (index, head) in heads {
-        let want = loaded[index].want;
-        if let Some(body) = assemble(source, want.sequence, &head)? {
-            loaded[index].message = message_of(&body, &want).map(|one| decode(index, one));
+    for (sequence, head) in heads {
+        if let Some((body, rows)) = assemble(source, sequence, &head)? {
+            lookup.take(sequence, &body, rows);
         }
     }
     Ok(())
 }
 
-/// Returns the whole body of a record with several rows, or `None` if a part is damaged.
-pub(crate) fn assemble(source: &Source<'_>, sequence: u64, head: &[u8]) -> Result<Option<Vec<u8>>, SegmentError> {
+/// Returns the whole body of a record with several rows, and their number; `None` if a part is damaged.
+fn assemble(source: &Source<'_>, sequence: u64, head: &[u8]) -> Result<Option<(Vec<u8>, u32)>, SegmentError> {
     let Some((count, first)) = head.split_first_chunk::<2>() else { return Ok(None) };
-    let count = u64::from(u16::from_le_bytes(*count));
+    let count = u16::from_le_bytes(*count);
     let mut body = first.to_vec();
-    let keys: Vec<u64> = (sequence + 1..=sequence + count).collect();
     let mut chunks = 0;
-    source.get_each(&keys, |_, row| {
+    let keys = sequence + 1..sequence + 1 + u64::from(count);
+    source.scan(&[keys], |row| {
         if row.kind == Kind::Chunk {
             body.extend_from_slice(row.body);
             chunks += 1;
         }
+        ControlFlow::Continue(())
     })?;
-    Ok((chunks == count).then_some(body))
-}
-
-fn message_of<'b>(body: &'b [u8], want: &Want) -> Option<LoadedMessage<&'b [u8]>> {
-    let mut note = None;
-    let (expires_unix_ms, content) = message::split(body, |one| {
-        note = note.or(((one.queue, one.position) == (want.queue, want.position)).then_some(one.note));
-    })?;
-    let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
-    Some(LoadedMessage { note: note?, content, expires_unix_ms })
+    Ok((chunks == count).then_some((body, u32::from(count) + 1)))
 }

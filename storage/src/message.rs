@@ -11,6 +11,8 @@
 
 use crate::{
     change::QueueId,
+    record::{HEADER_BYTES, Kind},
+    state::StoreState,
     varint::{self, VarintReader},
 };
 
@@ -25,14 +27,6 @@ pub(crate) struct Destination<'a> {
     pub(crate) queue: QueueId,
     pub(crate) position: u64,
     pub(crate) note: &'a [u8],
-}
-
-/// A decoded message body.
-#[derive(Debug, Clone)]
-pub(crate) struct Body<'a> {
-    pub(crate) expires_unix_ms: u64,
-    pub(crate) destinations: Vec<Destination<'a>>,
-    pub(crate) content: &'a [u8],
 }
 
 /// Appends one destination to an encoded list.
@@ -66,10 +60,40 @@ pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) 
     Some((expires_unix_ms, reader.rest()))
 }
 
-impl<'a> Body<'a> {
-    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut destinations = Vec::new();
-        let (expires_unix_ms, content) = split(bytes, |one| destinations.push(one))?;
-        Some(Self { expires_unix_ms, destinations, content })
+/// Returns the part of a record's body that a sound row has; `None` unless the row is the first of a record.
+pub(crate) fn beginning(row: &[u8]) -> Option<&[u8]> {
+    match Kind::of(row)? {
+        Kind::Message => row.get(HEADER_BYTES..),
+        Kind::Head => row.get(HEADER_BYTES + 2..),
+        _ => None,
+    }
+}
+
+/// Returns the number of rows that follow a sound row in its record.
+pub(crate) fn chunk_count(row: &[u8]) -> u16 {
+    let count = row.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk).filter(|_| Kind::of(row) == Some(Kind::Head));
+    count.map_or(0, |count| u16::from_le_bytes(*count))
+}
+
+/// Returns true if a sound row begins a record that a queue still holds. Also true for a head whose destinations go on
+/// in the next row.
+pub(crate) fn is_wanted(row: &[u8], state: &StoreState) -> bool {
+    let Some(body) = beginning(row) else { return false };
+    let mut is_held = false;
+    let is_complete = split(body, |one| is_held = is_held || state.holds(one.queue, one.position)).is_some();
+    is_held || (!is_complete && Kind::of(row) == Some(Kind::Head))
+}
+
+/// Replaces `places` with the queues and positions that the sound rows of one record name.
+pub(crate) fn read_places<'r>(mut rows: impl Iterator<Item = &'r [u8]>, places: &mut Vec<(QueueId, u64)>) {
+    let mut read = |body: &[u8]| {
+        places.clear();
+        split(body, |one| places.push((one.queue, one.position))).is_some()
+    };
+    let first = rows.next().and_then(beginning).unwrap_or_default();
+    if !read(first) {
+        let mut body = first.to_vec();
+        rows.for_each(|chunk| body.extend_from_slice(&chunk[HEADER_BYTES..]));
+        read(&body);
     }
 }

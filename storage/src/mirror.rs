@@ -47,7 +47,7 @@ struct Lengths {
 
 /// Returns the sound rows of the file. A file that is missing or cannot be read has none.
 pub(crate) fn read(opener: &Opener) -> Salvaged {
-    opener.disk.open(NAME, false).and_then(|file| salvage(&*file, opener.salt)).unwrap_or_default()
+    opener.disk.open(NAME, false).and_then(|file| salvage(file, opener.salt)).unwrap_or_default()
 }
 
 /// Need of some changes for their second copy, in ascending order.

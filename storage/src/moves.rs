@@ -4,12 +4,12 @@
 //! earlier, or after a failure, does not contain them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
 };
 
 use crate::{
-    change::{Change, Move, QueueId, Whereabouts, Written},
+    change::{Change, Ended, Move, QueueId, Whereabouts, Written},
     draft::Draft,
     state::{Bodies, StoreState},
 };
@@ -19,8 +19,8 @@ use crate::{
 pub(crate) struct Moves {
     /// Encoded changes.
     pub(crate) bodies: Vec<Vec<u8>>,
-    /// Destinations that the moves release.
-    pub(crate) released: Vec<Whereabouts>,
+    /// Positions that the moves remove.
+    pub(crate) ended: Vec<Ended>,
 }
 
 /// Key of an entry, with its queue.
@@ -82,19 +82,11 @@ impl Gathered {
     pub(crate) fn condense(self, state: &StoreState) -> Moves {
         let mut moves = Moves::default();
         let mut bodies = Bodies::default();
-        let mut gone = BTreeSet::new();
-        for (queue, position, at) in self.gone {
-            if state.holds(queue, position) && gone.insert((queue, position)) {
-                moves.released.push(at);
-            }
-        }
-        assert_eq!(moves.released.len(), gone.len(), "each removed position releases one destination");
-        let gone: Vec<(QueueId, u64)> = gone.into_iter().collect();
-        for run in gone.chunk_by(|a, b| a.0 == b.0 && a.1 + 1 == b.1) {
-            if let [(queue, first), ..] = run {
-                bodies.add(&Written::Gone { queue: *queue, first: *first, count: run.len() as u64 });
-            }
-        }
+        let held = self.gone.into_iter().filter(|(queue, position, _)| state.holds(*queue, *position));
+        moves.ended.extend(held.map(|(queue, position, at)| Ended::one(queue, position, at)));
+        moves.ended.sort_by_key(|one| (one.queue, one.positions.start));
+        moves.ended.dedup_by_key(|one| (one.queue, one.positions.start));
+        Ended::written(&moves.ended).for_each(|written| bodies.add(&written));
         for ((queue, key), value) in &self.entries {
             let queue = *queue;
             bodies.add(&match value {
@@ -104,6 +96,7 @@ impl Gathered {
         }
         for queue in self.dropped {
             bodies.add(&Written::Drop { queue });
+            moves.ended.push(Ended::all(queue, 0..u64::MAX));
         }
         moves.bodies = bodies.all;
         moves

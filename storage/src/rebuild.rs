@@ -6,9 +6,8 @@ use crate::{
     journal::RowMap,
     record::{Kind, Row, Seal},
     recover::Report,
-    salvage::Salvaged,
-    segment::{About, Segment},
-    show::scan_stream,
+    salvage::{self, Salvaged},
+    segment::{About, Part, Segment},
     state::StoreState,
 };
 
@@ -23,19 +22,20 @@ pub(crate) fn rebuild(
     let (base, snapshot) = newest_snapshot(opened, found, report);
     let mut replay = Replay::default();
     report.damaged += u64::from(!replay.state.apply_all(&snapshot));
-    let others = found.iter().map(|file| &file.rows).chain([tail]);
-    let salvaged: BTreeMap<u64, &[u8]> =
-        others.flat_map(|rows| rows.range(base..)).map(|(sequence, row)| (*sequence, row.as_slice())).collect();
-    let mut salvaged = salvaged.into_iter().peekable();
+    let others = found.iter().map(|file| file.rows(base)).chain([salvage::rows_of(tail, base)]);
+    let mut salvaged = salvage::merge(others.collect()).peekable();
     let is_wanted = |segment: &&Arc<Segment>| matches!(segment.last(), Ok(Some((last, _))) if last >= base);
     for segment in opened.values().filter(is_wanted) {
-        let scanned = scan_stream(opened, segment, base, &mut |sequence, bytes| {
+        // Rows from the base of the next segment on belong to a failed commit. The next segment has the valid part.
+        let end = opened.range(segment.about.number + 1..).next().map_or(u64::MAX, |(_, next)| next.about.base);
+        let scanned = segment.scan_all(Part::Stream, base..end, |sequence, bytes| {
             while let Some((before, row)) = salvaged.next_if(|(key, _)| *key < sequence) {
-                replay.take(seal.read(row, before));
+                replay.take(seal.read(&row, before));
             }
             // Salvage may have found the same row in a copy of the file. The copy is used if the row itself is damaged.
             let twin = salvaged.next_if(|(key, _)| *key == sequence);
-            replay.take(seal.read(bytes, sequence).or_else(|| twin.and_then(|(key, row)| seal.read(row, key))));
+            replay
+                .take(seal.read(bytes, sequence).or_else(|| twin.as_ref().and_then(|(key, row)| seal.read(row, *key))));
         });
         if let Err(error) = scanned {
             tracing::error!(%error, number = segment.about.number, "a segment cannot be read to its end");
@@ -43,7 +43,7 @@ pub(crate) fn rebuild(
         }
     }
     for (sequence, row) in salvaged {
-        replay.take(seal.read(row, sequence));
+        replay.take(seal.read(&row, sequence));
     }
     report.damaged += replay.undecoded;
     replay.state

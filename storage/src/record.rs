@@ -53,6 +53,8 @@ pub(crate) enum Kind {
     Commit = 9,
     /// End of a commit in a segment, after which the journal continues the stream.
     Checkpoint = 10,
+    /// Several short rows of a segment, compressed; see `block`.
+    Block = 11,
 }
 
 impl Kind {
@@ -66,7 +68,7 @@ impl Kind {
         matches!(self, Self::Delta | Self::More)
     }
 
-    const fn from_byte(byte: u8) -> Option<Self> {
+    pub(crate) const fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Message,
             2 => Self::Delta,
@@ -78,6 +80,7 @@ impl Kind {
             8 => Self::More,
             9 => Self::Commit,
             10 => Self::Checkpoint,
+            11 => Self::Block,
             _ => return None,
         })
     }
@@ -89,6 +92,15 @@ pub(crate) struct Row<'a> {
     pub(crate) kind: Kind,
     pub(crate) sequence: u64,
     pub(crate) body: &'a [u8],
+}
+
+/// A sealed row with its sequence number.
+pub(crate) type Numbered<'r> = (u64, &'r [u8]);
+
+/// Returns the length of all rows of a record in bytes.
+pub(crate) fn record_len(body: usize, rows: u32) -> u32 {
+    let count = if rows > 1 { 2 } else { 0 };
+    u32::try_from(body + count + rows as usize * HEADER_BYTES).unwrap_or(u32::MAX)
 }
 
 /// Seal for the rows of one store: the CRC state after the salt.

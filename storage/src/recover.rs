@@ -8,26 +8,27 @@
 //!    first, the next recovery still finds them in place.
 //! 5. The owner visits every message that a queue still holds; see `show`.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, iter::Peekable, sync::Arc};
 
 use crate::{
+    block::Weight,
     change::QueueId,
-    clean::is_wanted,
     cost::row_cost,
     disk::Disk,
     identity::{self, Identity},
     journal::{self, Replayed, RowMap},
     ledger::Ledger,
-    limits::{ACTIVE_CACHE_BYTES, CLEAN_BYTES, QUEUE_GAP, SEQUENCE_GAP},
+    limits::{ACTIVE_CACHE_BYTES, QUEUE_GAP, SEQUENCE_GAP},
     manifest::{self, Manifest},
     mirror,
     options::Options,
     rebuild::rebuild,
-    record::{HEADER_BYTES, Kind},
+    record::Kind,
+    rescue::Rescue,
     reserve,
     salvage::Salvaged,
-    segment::{self, About, Opener, Part, Rows, Segment, none},
-    show::{Show, kept_records},
+    segment::{self, About, Opener, Rows, Segment},
+    show::{Cursor, Files, Show},
     sources::{self, Refused, Sources},
     state::StoreState,
     stats::Stats,
@@ -147,6 +148,8 @@ pub(crate) struct Recovered {
     pub(crate) manifest: Manifest,
     /// Bytes that the rows of the newest segment take.
     pub(crate) active_bytes: u64,
+    /// Rows of the journal with which a fresh segment has begun.
+    fresh_weight: Weight,
     /// Segments with damaged rows, and the number of these rows.
     pub(crate) suspects: BTreeMap<u64, u64>,
 }
@@ -174,6 +177,7 @@ pub(crate) fn recover(
         recovered.begin_fresh(number, &[])?;
         if let Some((number, segment)) = recovered.segments.last_key_value() {
             recovered.ledger.add_segment(*number, segment.about.base);
+            recovered.ledger.weigh(*number, recovered.fresh_weight);
         }
         recovered.ledger.checkpointed(recovered.next_sequence);
         recovered.report.segments = recovered.segments.len() as u64;
@@ -239,6 +243,7 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
         report,
         manifest,
         active_bytes: 0,
+        fresh_weight: Weight::default(),
         suspects: BTreeMap::new(),
     };
     let newest = numbers.last().max(listed.numbers.last()).copied().unwrap_or(0);
@@ -273,7 +278,7 @@ pub(crate) fn read_journal(
     let Replayed { tail, older, damaged, exists, has_label } =
         replayed.map_err(|source| OpenError::Unreadable { file: journal::NAME.to_owned(), source })?;
     if let Some(newest) = refused.last_mut() {
-        newest.found.rows.extend(older);
+        newest.found.journaled = older;
     }
     let was_in_use = kind == Some(Kind::Checkpoint);
     if was_in_use && !exists {
@@ -335,17 +340,6 @@ fn last_of(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> Option<
 /// Bytes that a segment has beside its rows.
 const SEGMENT_SLACK_BYTES: u64 = 1 << 20;
 
-/// Returns the number and the cost of the records that are written in one step.
-fn next_records(records: &[Record<'_>]) -> (usize, u64) {
-    let mut taken = 0;
-    let mut cost = 0;
-    while let Some(record) = records.get(taken).filter(|_| cost < CLEAN_BYTES as u64) {
-        cost += record.iter().map(|(_, row)| row_cost(row.len())).sum::<u64>();
-        taken += 1;
-    }
-    (taken, cost)
-}
-
 impl Recovered {
     /// Returns the first sequence number that no segment has.
     fn journal_from(&self) -> u64 {
@@ -353,19 +347,19 @@ impl Recovered {
     }
 
     fn begin_fresh(&mut self, number: u64, refused: &[Refused]) -> Result<(), OpenError> {
-        let mut records = self.wanted_of(refused);
-        let mut number = number;
-        loop {
-            records = self.begin_with(number, &records)?;
-            if records.is_empty() {
-                return Ok(());
+        let rescue = Rescue::new(refused.iter().map(|file| &file.found), &self.segments, &self.state);
+        let mut batches = rescue.peekable();
+        for number in number.. {
+            self.begin_with(number, &mut batches)?;
+            if batches.peek().is_none() {
+                break;
             }
-            number += 1;
         }
+        Ok(())
     }
 
-    /// Starts a segment with as many of the records as fit, and returns the rest.
-    fn begin_with<'r>(&mut self, number: u64, records: &[Record<'r>]) -> Result<Vec<Record<'r>>, OpenError> {
+    /// Starts a segment with as many of the batches as fit.
+    fn begin_with(&mut self, number: u64, batches: &mut Peekable<Rescue<'_>>) -> Result<(), OpenError> {
         let unwritable = |error: segment::SegmentError| OpenError::Unwritable(error.to_string());
         let snapshot = self.state.snapshot();
         let about = About {
@@ -384,73 +378,30 @@ impl Recovered {
             tail.insert(self.next_sequence, self.opener.seal().row(Kind::Commit, self.next_sequence, &[]));
             self.next_sequence += 1;
         }
-        let rows = || Rows { stream: tail.iter().map(|(sequence, row)| (*sequence, row.as_slice())), kept: none() };
-        let tail_bytes: u64 = tail.values().map(|row| row_cost(row.len())).sum();
+        let stream: Vec<_> = tail.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
+        let rows = Rows { stream: &stream, kept: &[] };
         let snapshot_bytes: u64 = snapshot.iter().map(|body| row_cost(body.len())).sum();
         // A record can be longer than a segment if the budget was larger when the record was written. redb needs as
         // much space again for a commit.
-        let (_, needed) = next_records(records);
+        let needed = batches.peek().map_or(0, |batch| batch.cost);
         let len_max = self.opener.len_max;
         self.opener.len_max = len_max.max((needed + snapshot_bytes) * 2 + SEGMENT_SLACK_BYTES);
-        let mut made = self.opener.make(about.clone(), &snapshot, rows(), ACTIVE_CACHE_BYTES);
+        let mut made = self.opener.make(about.clone(), &snapshot, rows, ACTIVE_CACHE_BYTES);
         if matches!(made, Err(segment::SegmentError::DiskFull)) {
             reserve::remove(&*self.opener.disk);
-            made = self.opener.make(about, &snapshot, rows(), ACTIVE_CACHE_BYTES);
+            made = self.opener.make(about, &snapshot, rows, ACTIVE_CACHE_BYTES);
         }
         self.opener.len_max = len_max;
-        let segment = made.map_err(unwritable)?;
-        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + tail_bytes);
-        let mut rest = records;
-        while !rest.is_empty() {
-            let (taken, cost) = next_records(rest);
-            assert!(taken > 0, "each step takes at least one record");
-            let Some(left) = room.checked_sub(cost) else { break };
-            let (some, others) = rest.split_at(taken);
-            segment.append(Rows { stream: none(), kept: some.iter().flatten().copied() }).map_err(unwritable)?;
-            rest = others;
-            room = left;
+        let (segment, weight) = made.map_err(unwritable)?;
+        self.fresh_weight = weight;
+        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + weight.file_bytes);
+        while let Some(batch) = batches.next_if(|batch| batch.cost <= room) {
+            let kept: Vec<_> = batch.rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
+            let weight = segment.append(Rows { stream: &[], kept: &kept }).map_err(unwritable)?;
+            room = room.saturating_sub(weight.file_bytes);
         }
         self.segments.insert(number, Arc::new(segment));
-        Ok(rest.to_vec())
-    }
-
-    /// Returns the live records that exist only in files that did not open.
-    fn wanted_of<'r>(&self, refused: &'r [Refused]) -> Vec<Record<'r>> {
-        if refused.is_empty() {
-            return Vec::new();
-        }
-        let seal = self.opener.seal();
-        let kept = kept_records(&self.segments, |_| {});
-        let mut records: BTreeMap<u64, Record<'r>> = BTreeMap::new();
-        for file in refused {
-            for (sequence, row) in &file.found.rows {
-                let Some(head) = seal.read(row, *sequence) else { continue };
-                let rows = match head.kind {
-                    Kind::Message => 1,
-                    Kind::Head => 1 + head.body.first_chunk::<2>().map_or(0, |count| u16::from_le_bytes(*count)),
-                    _ => continue,
-                };
-                let keys = *sequence..*sequence + u64::from(rows);
-                let record: Record<'r> = file.found.rows.range(keys).map(|(key, row)| (*key, row.as_slice())).collect();
-                let is_whole = record.len() == usize::from(rows);
-                if is_whole && is_wanted(&head, &self.state) && !kept.contains_key(sequence) && !self.has(*sequence) {
-                    records.insert(*sequence, record);
-                }
-            }
-        }
-        records.into_values().collect()
-    }
-
-    /// Returns true if the stream of an open segment has a sound row with this sequence number.
-    fn has(&self, sequence: u64) -> bool {
-        let home = self.segments.values().rfind(|segment| segment.about.base <= sequence);
-        let mut is_there = false;
-        let read = home.map(|segment| {
-            segment.get_each(Part::Stream, &[sequence], |_, row| {
-                is_there = segment.seal.read(row, sequence).is_some();
-            })
-        });
-        is_there && read.is_some_and(|read| read.is_ok())
+        Ok(())
     }
 
     /// Renames the files that did not open. Their live records are already in a fresh segment.
@@ -460,7 +411,8 @@ impl Recovered {
             let names = disk.list().map_err(OpenError::Disk)?;
             let free = (1..).map(|n| format!("{name}{ASIDE}{n}")).find(|name| !names.contains(name));
             let file = free.unwrap_or_default();
-            let rows = found.rows.len() as u64;
+            let rows = found.rows(0).count() as u64;
+            drop(found); // closes the file
             let renamed = disk.rename(&name, &file).and_then(|()| disk.sync());
             renamed.map_err(|error| OpenError::Unwritable(error.to_string()))?;
             tracing::error!(file, why, rows, "a file did not open; it is set aside, and what is sound was taken out");
@@ -483,18 +435,20 @@ impl Recovered {
             self.ledger.add_segment(*number, segment.about.base);
         }
         self.ledger.checkpointed(self.journal_from());
-        let mut show = Show::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
-        show.all(&self.segments, &self.tail)?;
-        (self.active_bytes, self.suspects) = show.end();
+        let mut cursors = Cursor::all(&self.ledger, &self.tail, self.journal_from());
+        let show = Show::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
+        self.suspects = show.all(&mut cursors, &self.segments, self.opener.seal())?;
+        cursors.iter().for_each(|cursor| self.ledger.weigh(cursor.number, cursor.weight));
+        let of_newest = cursors.iter().filter(|cursor| Some(cursor.number) == self.ledger.segments().last());
+        self.active_bytes = of_newest.map(|cursor| cursor.weight.file_bytes).sum();
         Ok(())
     }
 }
 
-/// Rows of a record, with their sequence numbers.
-type Record<'r> = Vec<(u64, &'r [u8])>;
-
-/// Returns the length of all rows of a record in bytes, as the writer counts it.
-pub(crate) fn record_len(body: usize, rows: u32) -> u32 {
-    let count = if rows > 1 { 2 } else { 0 };
-    u32::try_from(body + count + rows as usize * HEADER_BYTES).unwrap_or(u32::MAX)
+impl Files for BTreeMap<u64, Arc<Segment>> {
+    fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError> {
+        let file = segment::name_of(cursor.number);
+        let read = cursor.read(&self[&cursor.number]);
+        read.map_err(|error| OpenError::Unreadable { file, source: io::Error::other(error.to_string()) })
+    }
 }

@@ -2,16 +2,18 @@
 //!
 //! 1. A read, a write or the scrub meets a bad page, and reports the segment.
 //! 2. The writer leaves the segment if it is the active one, and searches the file for sound rows, in steps.
-//! 3. Reads use the index of these rows from then on. The owner learns which records are lost.
-//! 4. Cleaning moves the live records. The file goes once the owner has released the lost ones. A start before then
-//!    finds the damage again, which matters to an owner that has such a record only in its memory.
+//! 3. Reads use the index of these rows from then on.
+//! 4. Cleaning moves the live records. What the ledger then still has in the segment is lost, and the owner learns it.
+//! 5. The file goes once the owner has removed the lost messages. A start before then finds the damage again, which
+//!    matters to an owner that has such a message only in its memory.
 
 use std::sync::Arc;
 
 use crate::{
     identity,
-    intervals::Intervals,
-    row_index::{RowIndex, Search},
+    ledger::Positions,
+    row_index::RowIndex,
+    salvage::Search,
     segment::{Segment, SegmentError, name_of},
     stats::Stats,
     store::{Shared, Store},
@@ -19,10 +21,10 @@ use crate::{
 };
 
 impl Store {
-    /// Returns the sequence numbers that were lost to damage since the last call; `None` if there was no damage. The
-    /// owner has to release these records. The store [wakes](Self::on_alarm) the owner for this.
+    /// Returns the messages that were lost to damage since the last call; `None` if no repair has ended. The owner
+    /// has to remove them from their queues. The store [wakes](Self::on_alarm) the owner for this.
     #[must_use]
-    pub fn take_lost(&self) -> Option<Intervals> {
+    pub fn take_lost(&self) -> Option<Positions> {
         self.shared.lost.lock().take()
     }
 }
@@ -37,6 +39,18 @@ impl Shared {
         symptoms.read_errors += u32::from(!self.broken.lock().contains(&number));
         drop(all);
         self.report_broken(number);
+    }
+
+    /// Tells the owner the result of a repair.
+    pub(crate) fn report_lost(&self, positions: Positions) {
+        let mut guard = self.lost.lock();
+        let lost = guard.get_or_insert_default();
+        for (queue, intervals) in positions {
+            let known = lost.entry(queue).or_default();
+            intervals.iter().for_each(|(first, last)| known.insert(first, last));
+        }
+        drop(guard);
+        self.call();
     }
 }
 
@@ -116,13 +130,10 @@ impl Writer {
         }
     }
 
-    /// Lets readers use the sound rows of a damaged segment, and tells the owner about the others.
+    /// Lets readers use the sound rows of a damaged segment.
     fn use_index(&mut self, number: u64, index: RowIndex) {
         let file = name_of(number);
         tracing::error!("The file {file} of the store is damaged. Its sound records are saved. Replace the disk");
-        let mut lost = self.shared.lost.lock();
-        self.ledger.add_missing(number, index.sequences(), lost.get_or_insert_default());
-        drop(lost);
         let about = self.about(number, self.ledger.range(number).start, &[]);
         let segment = Segment::of_index(about, index);
         self.shared.segments.write().insert(number, Arc::new(segment));
@@ -142,8 +153,15 @@ impl Writer {
     pub(crate) fn scrub(&mut self) {
         let next = self.shared.segments.read().range(self.scrub.number..).next().map(|(_, one)| Arc::clone(one));
         let Some(segment) = next else { return self.scrub.rest(self.now) };
-        if let Err(error) = self.scrub.step(&segment, self.now) {
-            self.shared.report_error(segment.about.number, &error);
+        let number = segment.about.number;
+        match self.scrub.step(&segment, &self.state, number == self.active_number, self.now) {
+            Ok(None) => {}
+            Ok(Some(found)) => {
+                drop(segment);
+                self.ledger.recount(number, found);
+                self.tend();
+            }
+            Err(error) => self.shared.report_error(number, &error),
         }
     }
 }

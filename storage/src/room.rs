@@ -6,13 +6,10 @@ use std::{
     time::Instant,
 };
 
-use crate::{
-    cost::record_cost,
-    store::{Shared, Store},
-};
+use crate::store::{Shared, Store};
 
 /// Number of consecutive sequence numbers whose messages are counted, and evicted, together.
-const BLOCK_ROWS: u64 = u64::BITS as u64;
+const SLICE_ROWS: u64 = u64::BITS as u64;
 
 /// An eviction request: the bytes to free, and the sequence numbers whose messages may go.
 #[derive(Debug, Clone, Default)]
@@ -21,7 +18,7 @@ pub struct Room {
     pub number: u64,
     /// Sequence number below which the oldest messages add up to the requested bytes.
     pub below: u64,
-    /// Bytes of file space to free.
+    /// Bytes of records to free.
     pub(crate) wanted: u64,
     /// First sequence number that must stay.
     pub(crate) end: u64,
@@ -38,31 +35,34 @@ pub struct Reach {
 }
 
 impl Room {
-    /// Returns the bytes of file space to free.
+    /// Returns the bytes of records to free.
     #[must_use]
     pub const fn wanted(&self) -> u64 {
         self.wanted
     }
 
-    /// Returns an empty sum, to which the owner adds the messages that it can evict.
+    /// Returns an empty sum for an eviction of `wanted` bytes. The owner adds the messages that it can evict.
     #[must_use]
-    pub const fn held(&self) -> Held {
-        Held { end: self.end, blocks: BTreeMap::new() }
+    pub const fn held(&self, wanted: u64) -> Held {
+        Held { wanted, end: self.end, bytes: 0, slices: BTreeMap::new() }
     }
 }
 
-/// Messages that can be evicted, summed up by their place in the store.
+/// Oldest messages that can be evicted, summed up by their place in the store.
 #[derive(Debug)]
 pub struct Held {
-    /// First sequence number that must stay.
+    wanted: u64,
+    /// First sequence number that must stay, or that is not needed to reach `wanted`.
     end: u64,
-    /// Blocks that have messages, by their first sequence number.
-    blocks: BTreeMap<u64, Block>,
+    /// Bytes of all slices.
+    bytes: u64,
+    /// Slices that have messages, by their first sequence number.
+    slices: BTreeMap<u64, Slice>,
 }
 
 #[derive(Debug, Default)]
-struct Block {
-    /// Bytes of file space that the messages take.
+struct Slice {
+    /// Bytes of the records.
     bytes: u64,
     /// One bit for each sequence number whose message is counted in `bytes`.
     counted: u64,
@@ -70,32 +70,32 @@ struct Block {
 
 impl Held {
     /// Adds a message by its sequence number and its length in the store. A message with several holders counts once.
-    pub fn add(&mut self, sequence: u64, len: u32) {
+    /// Returns false if neither this message nor a later one is needed.
+    pub fn add(&mut self, sequence: u64, len: u32) -> bool {
         if sequence >= self.end {
-            return;
+            return false;
         }
-        let offset = sequence % BLOCK_ROWS;
-        let block = self.blocks.entry(sequence - offset).or_default();
+        let offset = sequence % SLICE_ROWS;
+        let slice = self.slices.entry(sequence - offset).or_default();
         let bit = 1 << offset;
-        if block.counted & bit == 0 {
-            block.counted |= bit;
-            block.bytes += record_cost(len);
+        if slice.counted & bit == 0 {
+            slice.counted |= bit;
+            slice.bytes += u64::from(len);
+            self.bytes += u64::from(len);
         }
+        while let Some(last) = self.slices.last_entry().filter(|last| self.bytes - last.get().bytes >= self.wanted) {
+            self.end = *last.key();
+            self.bytes -= last.remove().bytes;
+        }
+        true
     }
 
-    /// Returns the extent of an eviction that frees `wanted` bytes, oldest messages first. Frees less if there are not
-    /// enough messages.
+    /// Returns the extent of an eviction that frees the wanted bytes, oldest messages first. Frees less if there are
+    /// not enough messages.
     #[must_use]
-    pub fn reach(&self, wanted: u64) -> Reach {
-        let mut reach = Reach { below: 0, bytes: 0 };
-        for (first, block) in &self.blocks {
-            if reach.bytes >= wanted {
-                break;
-            }
-            reach.below = self.end.min(first + BLOCK_ROWS);
-            reach.bytes += block.bytes;
-        }
-        reach
+    pub fn reach(&self) -> Reach {
+        let below = self.slices.last_key_value().map_or(0, |(first, _)| self.end.min(first + SLICE_ROWS));
+        Reach { below, bytes: self.bytes }
     }
 }
 
@@ -140,13 +140,13 @@ mod tests {
 
     /// Returns a request for three segments of 1,600 records each.
     fn room() -> Room {
-        Room { wanted: 1_600 * record_cost(LEN), end: 4_800, ..Room::default() }
+        Room { wanted: 1_600 * u64::from(LEN), end: 4_800, ..Room::default() }
     }
 
     fn reach(room: &Room, wanted: u64, sequences: impl Iterator<Item = u64>) -> Reach {
-        let mut held = room.held();
-        sequences.for_each(|sequence| held.add(sequence, LEN));
-        held.reach(wanted)
+        let mut held = room.held(wanted);
+        sequences.for_each(|sequence| _ = held.add(sequence, LEN));
+        held.reach()
     }
 
     #[test]
@@ -175,7 +175,7 @@ mod tests {
     fn a_gap_in_the_sequence_numbers_costs_no_message() {
         let restart = 1_600 + crate::limits::SEQUENCE_GAP;
         let room = Room { end: restart + 1_600, ..Room::default() };
-        let wanted = 640 * record_cost(LEN);
+        let wanted = 640 * u64::from(LEN);
         assert_eq!(reach(&room, wanted, (0..1_600).chain(restart..room.end)), Reach { below: 640, bytes: wanted });
     }
 
@@ -183,17 +183,17 @@ mod tests {
     #[test]
     fn a_large_record_counts_in_full() {
         let room = Room { end: 9 * 744, ..Room::default() };
-        let mut held = room.held();
-        (0..9).for_each(|number| held.add(number * 744, 1_000_000));
-        let reach = held.reach(record_cost(1_000_000));
-        assert_eq!((reach.below, reach.bytes), (BLOCK_ROWS, record_cost(1_000_000)));
+        let mut held = room.held(1_000_000);
+        (0..9).for_each(|number| _ = held.add(number * 744, 1_000_000));
+        let reach = held.reach();
+        assert_eq!((reach.below, reach.bytes), (SLICE_ROWS, 1_000_000));
     }
 
     #[test]
     fn who_has_too_little_lets_go_of_all() {
         let room = room();
         let some = reach(&room, room.wanted(), 92..192);
-        assert_eq!((some.below, some.bytes), (192, 100 * record_cost(LEN)));
+        assert_eq!((some.below, some.bytes), (192, 100 * u64::from(LEN)));
         let nothing = Reach { below: 0, bytes: 0 };
         assert_eq!(reach(&room, room.wanted(), 0..0), nothing);
         assert_eq!(reach(&room, room.wanted(), 4_800..9_000), nothing, "what is written now stays");

@@ -2,7 +2,8 @@
 //!
 //! The whole file is scanned for the magic of rows. Length and CRC decide whether a row is sound. The body of a sound
 //! row is not scanned, because clients control its content. The scan also finds rows in pages that redb has freed. No
-//! sequence number is used twice, so two rows with the same number are the same row.
+//! sequence number is used twice, so two rows with the same number are the same row. The rows stay in the file,
+//! and memory has only their [index](RowIndex).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,19 +14,35 @@ use std::{
 use redb::StorageBackend;
 
 use crate::{
-    limits::{BODY_BYTES_MAX, SALTS_TRIED_MAX},
+    journal::RowMap,
+    limits::{BODY_BYTES_MAX, PAGE_BYTES, SALTS_TRIED_MAX, UNREADABLE_SHARE},
     record::{self, HEADER_BYTES, Kind, MAGIC, Row, Seal},
+    row_index::{RowIndex, Runs},
     segment::{About, snapshot_part},
 };
 
 const WINDOW: usize = 1 << 20;
 const PAGE: usize = 4096;
 
-/// Data found in a file.
+/// Search of a running store for the sound rows of a file, in steps.
+#[derive(Debug)]
+pub(crate) struct Search {
+    file: Box<dyn StorageBackend>,
+    seal: Seal,
+    /// Offset of the next window.
+    at: u64,
+    runs: Runs,
+    /// Offsets of the pages that could not be read.
+    unreadable: Vec<u64>,
+}
+
+/// Data that a start has found in a file.
 #[derive(Debug, Default)]
 pub(crate) struct Salvaged {
-    /// Rows of messages, deltas and chunks, by sequence number.
-    pub(crate) rows: BTreeMap<u64, Vec<u8>>,
+    /// Rows of messages, deltas and chunks.
+    index: RowIndex,
+    /// Rows of the journal that the file should have.
+    pub(crate) journaled: RowMap,
     /// Sequence numbers in the headers of rows whose CRC is wrong.
     unsound: BTreeSet<u64>,
     /// Description of the segment, if found.
@@ -40,7 +57,52 @@ pub(crate) struct Salvaged {
     bytes: u64,
 }
 
+impl Search {
+    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal) -> Self {
+        Self { file, seal, at: 0, runs: Runs::default(), unreadable: Vec::new() }
+    }
+
+    /// Reads the next window of the file. Returns true at the end.
+    ///
+    /// # Errors
+    /// Fails if the errors of the disk are not those of a few bad pages. The rows may then be readable later.
+    pub(crate) fn step(&mut self) -> io::Result<bool> {
+        let len = self.file.len()?;
+        let Self { file, seal, at, runs, unreadable } = self;
+        *at = walk_window(&**file, *at..len, unreadable, |offset, bytes| {
+            let row = seal.read_prefix(bytes)?;
+            if !matches!(row.kind, Kind::About | Kind::Snapshot) {
+                runs.add(&row, offset);
+            }
+            Some(HEADER_BYTES + row.body.len())
+        });
+        if self.unreadable.len() as u64 > len / PAGE_BYTES / UNREADABLE_SHARE {
+            return Err(io::Error::other("the disk reads too little of the file"));
+        }
+        Ok(self.at >= len)
+    }
+
+    /// Returns true if the disk cannot read some pages of the file.
+    pub(crate) const fn has_bad_pages(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
+    /// Returns true if none of these pages can be read at a further attempt.
+    pub(crate) fn are_pages_still_bad(&self) -> bool {
+        self.unreadable.iter().all(|page| self.file.read(*page, &mut [0]).is_err())
+    }
+
+    pub(crate) fn into_index(self) -> RowIndex {
+        RowIndex::new(self.file, self.seal, self.runs)
+    }
+}
+
 impl Salvaged {
+    /// Returns the rows from a sequence number on, in ascending order. Leaves out those that cannot be read any more.
+    pub(crate) fn rows(&self, from: u64) -> SortedRows<'_> {
+        merge(vec![Box::new(self.index.rows(from..u64::MAX).flatten()), rows_of(&self.journaled, from)])
+    }
+
     /// Returns the snapshot at the start of the segment, if all parts were found.
     pub(crate) fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         let about = self.about.as_ref()?;
@@ -50,17 +112,21 @@ impl Salvaged {
     /// Returns the sequence number of the last row. For a segment without rows, that is the number before its base.
     pub(crate) fn last_sequence(&self) -> u64 {
         let before_base = self.about.as_ref().map_or(0, |about| about.base.saturating_sub(1));
-        self.rows.last_key_value().map_or(0, |(sequence, _)| *sequence).max(before_base)
+        let journaled = self.journaled.last_key_value().map_or(0, |(sequence, _)| *sequence);
+        self.index.last_sequence().max(journaled).max(before_base)
     }
 
     /// Returns the sequence numbers of the damaged rows that have no sound copy, as far as their headers are intact.
     pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
         // Higher numbers come from bytes that look like a header by chance.
         let after_last = self.last_sequence().saturating_add(1);
-        self.unsound.range(..=after_last).copied().filter(|sequence| !self.rows.contains_key(sequence))
+        self.unsound
+            .range(..=after_last)
+            .copied()
+            .filter(|sequence| self.rows(*sequence).next().is_none_or(|(found, _)| found != *sequence))
     }
 
-    fn take(&mut self, row: &Row<'_>, bytes: &[u8]) {
+    fn take(&mut self, row: &Row<'_>, offset: u64, runs: &mut Runs) {
         match row.kind {
             Kind::About => match About::decode(row.body) {
                 Ok(Some(about)) => self.about = Some(about),
@@ -72,21 +138,41 @@ impl Salvaged {
                     self.snapshots.insert((row.sequence, part), changes.to_vec());
                 }
             }
-            _ => {
-                self.rows.insert(row.sequence, bytes.to_vec());
-            }
+            _ => runs.add(row, offset),
         }
     }
 }
 
+/// Rows in ascending order of their sequence numbers.
+pub(crate) type SortedRows<'r> = Box<dyn Iterator<Item = (u64, Vec<u8>)> + 'r>;
+
+pub(crate) fn rows_of(rows: &RowMap, from: u64) -> SortedRows<'_> {
+    Box::new(rows.range(from..).map(|(sequence, row)| (*sequence, row.clone())))
+}
+
+/// Returns the rows of all sources, each sequence number once.
+pub(crate) fn merge(sources: Vec<SortedRows<'_>>) -> SortedRows<'_> {
+    let mut sources: Vec<_> = sources.into_iter().map(Iterator::peekable).collect();
+    Box::new(std::iter::from_fn(move || {
+        let lowest = sources.iter_mut().filter_map(|source| Some(source.peek()?.0)).min()?;
+        sources.iter_mut().filter_map(|source| source.next_if(|(sequence, _)| *sequence == lowest)).last()
+    }))
+}
+
 /// Scans a whole file for the rows of one store. Skips unreadable pages.
-pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvaged> {
+pub(crate) fn salvage(file: Box<dyn StorageBackend>, salt: u64) -> io::Result<Salvaged> {
+    let (found, runs) = search(&*file, salt)?;
+    Ok(Salvaged { index: RowIndex::new(file, Seal::new(salt), runs), ..found })
+}
+
+fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(Salvaged, Runs)> {
     let seal = Seal::new(salt);
     let mut found = Salvaged::default();
-    let unreadable_pages = walk(file, |bytes| {
+    let mut runs = Runs::default();
+    let unreadable_pages = walk(file, |offset, bytes| {
         if let Some(row) = seal.read_prefix(bytes) {
             let taken = HEADER_BYTES + row.body.len();
-            found.take(&row, &bytes[..taken]);
+            found.take(&row, offset, &mut runs);
             found.bytes += taken as u64;
             return Some(taken);
         }
@@ -95,7 +181,7 @@ pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvag
         found.unknown_format = found.unknown_format.or(About::decode(body).err());
         Some(HEADER_BYTES + body.len())
     })?;
-    Ok(Salvaged { unreadable_pages, ..found })
+    Ok((Salvaged { unreadable_pages, ..found }, runs))
 }
 
 /// Guesses the salt of a file if no other file tells it: the salt that seals the most bytes. A payload may imitate the
@@ -103,7 +189,7 @@ pub(crate) fn salvage(file: &dyn StorageBackend, salt: u64) -> io::Result<Salvag
 /// which therefore seals more bytes. Returns these bytes and the salt.
 pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u64)>> {
     let mut salts: Vec<u64> = Vec::new();
-    walk(file, |bytes| {
+    walk(file, |_, bytes| {
         let body = record::read_about(bytes, About::salt_of)?;
         let salt = About::salt_of(body)?;
         if salts.len() < SALTS_TRIED_MAX && !salts.contains(&salt) {
@@ -113,7 +199,7 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
     })?;
     let mut best = None;
     for salt in salts {
-        let bytes = salvage(file, salt)?.bytes;
+        let bytes = search(file, salt)?.0.bytes;
         if best.is_none_or(|(most, _)| bytes > most) {
             best = Some((bytes, salt));
         }
@@ -121,21 +207,21 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
     Ok(best)
 }
 
-/// Calls `try_row` at every place where a row may begin. `try_row` returns the length of the row, or `None`. Returns
-/// the number of pages that could not be read.
-fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(&[u8]) -> Option<usize>) -> io::Result<u64> {
+/// Calls `try_row` with the offset of every place where a row may begin. `try_row` returns the length of the row, or
+/// `None`. Returns the number of pages that could not be read.
+fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(u64, &[u8]) -> Option<usize>) -> io::Result<u64> {
     let len = file.len()?;
     let mut at = 0;
     let mut unreadable = Vec::new();
     while at < len {
-        at = walk_window(file, at..len, &mut unreadable, |_, bytes| try_row(bytes));
+        at = walk_window(file, at..len, &mut unreadable, &mut try_row);
     }
     Ok(unreadable.len() as u64)
 }
 
-/// Like [`walk`], for the first window of the `rest` of a file. `try_row` also gets the offset in the file. Adds the
-/// offsets of unreadable pages to a list, and returns the offset of the next window.
-pub(crate) fn walk_window(
+/// Like [`walk`], for the first window of the `rest` of a file. Adds the offsets of unreadable pages to a list, and
+/// returns the offset of the next window.
+fn walk_window(
     file: &dyn StorageBackend,
     rest: Range<u64>,
     unreadable: &mut Vec<u64>,

@@ -5,10 +5,14 @@
 //! kept    u64 -> row   records that cleaning has moved here from older segments, by sequence number
 //! state   u32 -> row   0: description of the segment; from 1 on: snapshot of the state at the start of the segment
 //! ```
+//!
+//! Short rows are stored in [blocks](crate::block). The key of a block is the sequence number of its last row, and no
+//! other key of the table lies between its first and its last row.
 
 mod error;
 
 use std::{
+    collections::BTreeMap,
     io,
     ops::{ControlFlow, Range},
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -20,10 +24,11 @@ pub(crate) use self::error::{FORMAT, SegmentError, Symptoms, of_io};
 use self::error::{Failure, guarded};
 use crate::{
     backend::{Counting, FileSize},
+    block::{self, Unpacker, Weight},
     cost::row_cost,
     disk::Disk,
-    limits::{BODY_BYTES_MAX, PICTURE_SHARE, segment_bytes},
-    record::{self, Kind, Seal},
+    limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, segment_bytes},
+    record::{self, Kind, Numbered, Seal},
     row_index::RowIndex,
     stats::Stats,
     varint::{self, VarintReader},
@@ -32,6 +37,9 @@ use crate::{
 const STREAM: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
 const KEPT: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("kept");
 const STATE: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new("state");
+
+/// All sequence numbers.
+pub(crate) const ALL: Range<u64> = 0..u64::MAX;
 
 /// Upper limit for the doublings of any file.
 const DOUBLINGS_EVER: u32 = 40;
@@ -171,15 +179,20 @@ enum Access {
     Read,
 }
 
-/// Rows of one commit, for the tables `stream` and `kept`.
-pub(crate) struct Rows<S, K> {
-    pub(crate) stream: S,
-    pub(crate) kept: K,
+/// Rows of one commit, for the tables `stream` and `kept`, in ascending order.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rows<'r> {
+    pub(crate) stream: &'r [Numbered<'r>],
+    pub(crate) kept: &'r [Numbered<'r>],
 }
 
-/// Returns an iterator without rows.
-pub(crate) fn none<'r>() -> std::iter::Empty<(u64, &'r [u8])> {
-    std::iter::empty()
+/// Result of a scan.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Scanned {
+    /// Sequence number at which the scan was broken off; `None` at the end.
+    pub(crate) next: Option<u64>,
+    /// Rows that were taken.
+    pub(crate) weight: Weight,
 }
 
 impl Opener {
@@ -227,13 +240,13 @@ impl Opener {
 
     /// Creates a segment with its first rows. The segment is then complete and durable, or does not exist; the only
     /// exception is [`SegmentError::Unsure`].
-    pub(crate) fn make<'r>(
+    pub(crate) fn make(
         &self,
         about: About,
         snapshot: &[Vec<u8>],
-        rows: Rows<impl Iterator<Item = (u64, &'r [u8])>, impl Iterator<Item = (u64, &'r [u8])>>,
+        rows: Rows<'_>,
         cache_bytes: usize,
-    ) -> Result<Segment, SegmentError> {
+    ) -> Result<(Segment, Weight), SegmentError> {
         assert_eq!(about.parts as usize, snapshot.len(), "a segment counts the parts of its snapshot");
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
@@ -241,9 +254,9 @@ impl Opener {
         let _ = self.disk.remove(&unfinished);
         let made = self.database(&unfinished, Access::Create, cache_bytes, about.parts).and_then(|(database, size)| {
             let segment = Segment { about, seal: self.seal(), database: Some(database), index: None, size };
-            segment.begin(snapshot, rows)?;
+            let weight = segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
-            Ok(segment)
+            Ok((segment, weight))
         });
         if made.is_err() {
             // On a full disk, the unfinished file would take the space that is needed to reopen the active segment.
@@ -307,11 +320,11 @@ impl Segment {
         self.index.is_some()
     }
 
-    /// Returns the keys from `from` on that a table can have. Cleaning moves only records that are older than the base.
-    fn keys(&self, part: Part, from: u64) -> Range<u64> {
+    /// Returns the keys that a table can have. Cleaning moves only records that are older than the base.
+    fn keys(&self, part: Part, within: &Range<u64>) -> Range<u64> {
         match part {
-            Part::Stream => from.max(self.about.base)..u64::MAX,
-            Part::Kept => from..self.about.base,
+            Part::Stream => within.start.max(self.about.base)..within.end,
+            Part::Kept => within.start..within.end.min(self.about.base),
         }
     }
 
@@ -319,11 +332,7 @@ impl Segment {
         self.database.as_ref().ok_or_else(|| Failure(SegmentError::Failed("it is closed".to_owned())))
     }
 
-    fn begin<'r>(
-        &self,
-        snapshot: &[Vec<u8>],
-        rows: Rows<impl Iterator<Item = (u64, &'r [u8])>, impl Iterator<Item = (u64, &'r [u8])>>,
-    ) -> Result<(), SegmentError> {
+    fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<Weight, SegmentError> {
         guarded(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_quick_repair(true);
@@ -337,22 +346,19 @@ impl Segment {
             }
             transaction.open_table(STREAM)?;
             transaction.open_table(KEPT)?;
-            put_rows(&transaction, rows)?;
+            let weight = self.put_rows(&transaction, rows)?;
             transaction.commit()?;
-            Ok(())
+            Ok(weight)
         })
     }
 
     /// Appends sealed rows in one durable commit.
-    pub(crate) fn append<'r>(
-        &self,
-        rows: Rows<impl Iterator<Item = (u64, &'r [u8])>, impl Iterator<Item = (u64, &'r [u8])>>,
-    ) -> Result<(), SegmentError> {
+    pub(crate) fn append(&self, rows: Rows<'_>) -> Result<Weight, SegmentError> {
         guarded(|| {
             let transaction = self.database()?.begin_write()?;
-            put_rows(&transaction, rows)?;
+            let weight = self.put_rows(&transaction, rows)?;
             transaction.commit()?;
-            Ok(())
+            Ok(weight)
         })
     }
 
@@ -367,75 +373,123 @@ impl Segment {
         })
     }
 
-    /// Passes the rows from the key `from` on to `take`, until `take` breaks or `rows_max` rows were passed. Returns
-    /// the key to continue with, or `None` at the end of the table.
+    fn put_rows(&self, transaction: &WriteTransaction, rows: Rows<'_>) -> Result<Weight, Failure> {
+        let mut weight = Weight::default();
+        if !rows.stream.is_empty() {
+            let mut table = transaction.open_table(STREAM)?;
+            let mut cursor = table.upper_bound_mut(std::ops::Bound::<u64>::Unbounded)?;
+            weight += block::pack(rows.stream, self.seal, |key, row| cursor.insert_before(key, row))?;
+            cursor.close()?;
+        }
+        if !rows.kept.is_empty() {
+            weight += self.put_kept(transaction, rows.kept)?;
+        }
+        Ok(weight)
+    }
+
+    /// Inserts moved rows among those that have moved before, so that no blocks overlap.
+    fn put_kept(&self, transaction: &WriteTransaction, mut rows: &[Numbered<'_>]) -> Result<Weight, Failure> {
+        let mut table = transaction.open_table(KEPT)?;
+        let mut weight = Weight::default();
+        while let [(first, _), ..] = rows {
+            let next = table.range(*first..)?.next().transpose()?;
+            let next = next.map(|(key, row)| (key.value(), row.value().to_vec()));
+            // Rows of a block into which the new ones fall. That block is made anew.
+            let mut present = BTreeMap::new();
+            let mut end = u64::MAX;
+            if let Some((key, bytes)) = next {
+                end = self.seal.read(&bytes, key).map_or(key, |row| block::first_sequence(&row));
+                if end <= *first {
+                    let keep = |sequence, row: &[u8]| drop(present.insert(sequence, row.to_vec()));
+                    Unpacker::new(self.seal).unpack_all(key, &bytes, keep);
+                    table.remove(key)?;
+                    end = key + 1;
+                }
+            }
+            let (some, rest) = rows.split_at(rows.partition_point(|(sequence, _)| *sequence < end));
+            let present = present.iter().map(|(sequence, row)| (*sequence, row.as_slice()));
+            let merged: BTreeMap<u64, &[u8]> = present.chain(some.iter().copied()).collect();
+            weight += block::pack(&Vec::from_iter(merged), self.seal, |key, row| table.insert(key, row).map(drop))?;
+            rows = rest;
+        }
+        Ok(weight)
+    }
+
+    /// Passes the rows `within` a range to `take`, in one transaction, until `take` breaks.
     pub(crate) fn scan(
         &self,
         part: Part,
-        from: u64,
-        rows_max: usize,
+        within: Range<u64>,
+        take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
+    ) -> Result<Scanned, SegmentError> {
+        self.scan_ranges(part, &[within], take)
+    }
+
+    /// Like [`scan`](Self::scan), for several ranges in ascending order.
+    pub(crate) fn scan_ranges(
+        &self,
+        part: Part,
+        ranges: &[Range<u64>],
         mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
-    ) -> Result<Option<u64>, SegmentError> {
-        assert!(rows_max > 0, "a scan passes at least one row");
+    ) -> Result<Scanned, SegmentError> {
         if let Some(index) = &self.index {
-            let mut seen = 0;
-            let scanned = index.scan(self.keys(part, from), |key, row| {
-                seen += 1;
-                if seen > rows_max { ControlFlow::Break(()) } else { take(key, row) }
-            });
-            return scanned.map_err(|error| of_io(&error));
+            for range in ranges {
+                let next = index.scan(self.keys(part, range), &mut take).map_err(|error| of_io(&error))?;
+                if next.is_some() {
+                    return Ok(Scanned { next, ..Scanned::default() });
+                }
+            }
+            return Ok(Scanned::default());
         }
         guarded(|| {
             let transaction = self.database()?.begin_read()?;
             let table = transaction.open_table(part.table())?;
-            for (seen, entry) in table.range(from..)?.enumerate() {
-                let (key, row) = entry?;
-                if seen == rows_max || take(key.value(), row.value()).is_break() {
-                    return Ok(Some(key.value()));
+            let mut unpacker = Unpacker::new(self.seal);
+            let mut weight = Weight::default();
+            for range in ranges {
+                for entry in table.range(range.start..)? {
+                    let (key, bytes) = entry?;
+                    let key = key.value();
+                    let mut weigh = |sequence, row: &[u8]| {
+                        take(sequence, row)?;
+                        weight.row_bytes += row.len() as u64;
+                        ControlFlow::Continue(())
+                    };
+                    if let ControlFlow::Break(next) = unpacker.unpack(key, bytes.value(), range, &mut weigh) {
+                        return Ok(Scanned { next: Some(next), weight });
+                    }
+                    if key < range.end {
+                        weight.file_bytes += row_cost(bytes.value().len());
+                    }
+                    if key.saturating_add(1) >= range.end {
+                        break;
+                    }
                 }
             }
-            Ok(None)
+            Ok(Scanned { next: None, weight })
         })
     }
 
-    /// Reads rows by key from one table, in one short transaction. `take` gets each row with the index of its key.
-    pub(crate) fn get_each(
+    /// Passes all rows `within` a range to `take`, in short transactions.
+    pub(crate) fn scan_all(
         &self,
         part: Part,
-        keys: &[u64],
-        mut take: impl FnMut(usize, &[u8]),
+        mut within: Range<u64>,
+        mut take: impl FnMut(u64, &[u8]),
     ) -> Result<(), SegmentError> {
-        if let Some(index) = &self.index {
-            for (at, key) in keys.iter().enumerate().filter(|(_, key)| self.keys(part, 0).contains(key)) {
-                let scanned = index.scan(*key..key + 1, |_, row| {
-                    take(at, row);
-                    ControlFlow::Break(())
-                });
-                scanned.map_err(|error| of_io(&error))?;
-            }
-            return Ok(());
-        }
-        guarded(|| {
-            let transaction = self.database()?.begin_read()?;
-            let table = transaction.open_table(part.table())?;
-            let mut index = 0;
-            // Adjacent keys need one descent of the tree together.
-            for run in keys.chunk_by(|key, next| key.checked_add(1) == Some(*next)) {
-                let (Some(first), Some(last)) = (run.first(), run.last()) else { continue };
-                let mut rows = table.range(*first..=*last)?;
-                let mut found = None;
-                for key in run {
-                    if found.is_none() {
-                        found = rows.next().transpose()?;
-                    }
-                    if let Some((_, row)) = found.take_if(|(other, _)| other.value() == *key) {
-                        take(index, row.value());
-                    }
-                    index += 1;
+        loop {
+            let mut bytes = 0;
+            let scanned = self.scan(part, within.clone(), |sequence, row| {
+                if bytes >= CLEAN_BYTES {
+                    return ControlFlow::Break(());
                 }
-            }
-            Ok(())
-        })
+                bytes += row.len();
+                take(sequence, row);
+                ControlFlow::Continue(())
+            })?;
+            let Some(next) = scanned.next else { return Ok(()) };
+            within.start = next;
+        }
     }
 
     /// Returns the parts of the snapshot, or `None` if a part is damaged.
@@ -496,29 +550,6 @@ impl Drop for Segment {
             tracing::warn!(%error, number = self.about.number, "a segment was not closed");
         }
     }
-}
-
-fn put_rows<'r>(
-    transaction: &WriteTransaction,
-    rows: Rows<impl Iterator<Item = (u64, &'r [u8])>, impl Iterator<Item = (u64, &'r [u8])>>,
-) -> Result<(), Failure> {
-    let mut stream = rows.stream.peekable();
-    if stream.peek().is_some() {
-        let mut table = transaction.open_table(STREAM)?;
-        let mut cursor = table.upper_bound_mut(std::ops::Bound::<u64>::Unbounded)?;
-        for (sequence, row) in stream {
-            cursor.insert_before(sequence, row)?;
-        }
-        cursor.close()?;
-    }
-    let mut kept = rows.kept.peekable();
-    if kept.peek().is_some() {
-        let mut table = transaction.open_table(KEPT)?;
-        for (sequence, row) in kept {
-            table.insert(sequence, row)?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns the body of a snapshot row.

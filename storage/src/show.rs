@@ -1,83 +1,108 @@
 //! Shows the owner all messages that its queues hold, oldest first, and counts the messages in the ledger.
 //!
-//! Records that cleaning has moved are read from their new segment, and shown in their original order.
+//! One cursor reads each table. Their rows are merged by sequence number, so that the records which cleaning has moved
+//! are shown in their original order.
 
-use std::{collections::BTreeMap, io, iter::Peekable, ops::ControlFlow, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::{ControlFlow, Range},
+};
 
 use crate::{
-    cost::row_cost,
+    block::Weight,
+    change::QueueId,
     journal::RowMap,
     ledger::Ledger,
-    limits::READ_ROWS_MAX,
-    loader::{Source, assemble},
-    message::{Body, NEVER_UNIX_MS},
-    record::{Kind, Row},
-    recover::{OpenError, Report, Stored, record_len},
-    segment::{Part, Segment, SegmentError, name_of},
+    limits::CURSOR_BYTES,
+    message::{self, NEVER_UNIX_MS},
+    record::{self, Kind, Row, Seal},
+    recover::{OpenError, Report, Stored},
+    segment::{Part, Segment, SegmentError},
     state::StoreState,
 };
 
-/// Segments of the records that cleaning has moved, by sequence number.
-pub(crate) type Kept = BTreeMap<u64, Arc<Segment>>;
-
-/// Scans a whole table, starting at a key.
-pub(crate) fn scan_all(
-    segment: &Segment,
+/// Place in one table of a segment, or in the rows of the journal.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    pub(crate) number: u64,
     part: Part,
-    from: u64,
-    rows: usize,
-    take: &mut dyn FnMut(u64, &[u8]),
-) -> Result<(), SegmentError> {
-    let mut from = Some(from);
-    while let Some(start) = from {
-        from = segment.scan(part, start, rows, |sequence, bytes| {
-            take(sequence, bytes);
-            ControlFlow::Continue(())
-        })?;
-    }
-    Ok(())
+    /// Sequence numbers and lengths of the rows that were read and not shown.
+    rows: VecDeque<(u64, usize)>,
+    /// These rows, from `shown_bytes` on.
+    bytes: Vec<u8>,
+    shown_bytes: usize,
+    /// Sequence numbers that are still to be read from the file.
+    unread: Range<u64>,
+    /// All rows that were read from the file.
+    pub(crate) weight: Weight,
 }
 
-/// Scans the stream of a segment from a key on. Leaves out rows from the base of the next segment on: such rows belong
-/// to a failed commit, and the next segment has the valid part.
-pub(crate) fn scan_stream(
-    segments: &BTreeMap<u64, Arc<Segment>>,
-    segment: &Segment,
-    from: u64,
-    take: &mut dyn FnMut(u64, &[u8]),
-) -> Result<(), SegmentError> {
-    let end = segments.range(segment.about.number + 1..).next().map_or(u64::MAX, |(_, next)| next.about.base);
-    scan_all(segment, Part::Stream, from, 16 * READ_ROWS_MAX, &mut |sequence, bytes| {
-        if sequence < end {
-            take(sequence, bytes);
+/// Files from which cursors read.
+pub(crate) trait Files {
+    /// Lets a cursor [read](Cursor::read) its next rows.
+    fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError>;
+
+    /// Learns that no cursor needs a segment any more.
+    fn release(&self, _number: u64) {}
+}
+
+impl Cursor {
+    /// Returns the cursors for all segments, and for the rows of the journal, which begin at `end`.
+    ///
+    /// The stream of a segment ends at the base of the next one: later rows belong to a failed commit, and the next
+    /// segment has the valid part.
+    pub(crate) fn all(ledger: &Ledger, tail: &RowMap, end: u64) -> Vec<Self> {
+        let mut cursors = Vec::new();
+        for number in ledger.segments() {
+            let range = ledger.range(number);
+            cursors.push(Self::new(number, Part::Kept, 0..end));
+            cursors.push(Self::new(number, Part::Stream, range.start..range.end.min(end)));
         }
-    })
-}
+        let mut journal = Self::new(ledger.segments().last().unwrap_or(0), Part::Stream, end..end);
+        tail.iter().for_each(|(sequence, row)| journal.push(*sequence, row));
+        cursors.push(journal);
+        cursors
+    }
 
-/// Returns all records that cleaning has moved. Passes every row to `see`, including damaged ones.
-pub(crate) fn kept_records(segments: &BTreeMap<u64, Arc<Segment>>, mut see: impl FnMut(Seen<'_>)) -> Kept {
-    let mut kept = Kept::new();
-    for (number, segment) in segments {
-        let scanned = scan_all(segment, Part::Kept, 0, 16 * READ_ROWS_MAX, &mut |sequence, bytes| {
-            let row = segment.seal.read(bytes, sequence);
-            see(Seen { number: *number, bytes, is_damaged: row.is_none() });
-            if row.is_some_and(|row| row.kind != Kind::Chunk) {
-                kept.insert(sequence, Arc::clone(segment));
+    fn new(number: u64, part: Part, unread: Range<u64>) -> Self {
+        let rows = VecDeque::new();
+        Self { number, part, rows, bytes: Vec::new(), shown_bytes: 0, unread, weight: Weight::default() }
+    }
+
+    /// Reads the next rows, in one short transaction. After an error, the cursor is where it was.
+    pub(crate) fn read(&mut self, segment: &Segment) -> Result<(), SegmentError> {
+        self.bytes.clear();
+        self.shown_bytes = 0;
+        let unread = self.unread.clone();
+        let scanned = segment.scan(self.part, unread.clone(), |sequence, row| {
+            if self.bytes.len() >= CURSOR_BYTES {
+                return ControlFlow::Break(());
             }
+            self.push(sequence, row);
+            ControlFlow::Continue(())
         });
-        if scanned.is_err() {
-            see(Seen { number: *number, bytes: &[], is_damaged: true });
-        }
+        let scanned = scanned.inspect_err(|_| self.rows.clear())?;
+        self.unread.start = scanned.next.unwrap_or(unread.end);
+        self.weight += scanned.weight;
+        Ok(())
     }
-    kept
-}
 
-/// A row that was read.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Seen<'a> {
-    number: u64,
-    bytes: &'a [u8],
-    is_damaged: bool,
+    fn push(&mut self, sequence: u64, row: &[u8]) {
+        self.rows.push_back((sequence, row.len()));
+        self.bytes.extend_from_slice(row);
+    }
+
+    fn pop(&mut self) -> Option<(u64, &[u8])> {
+        let (sequence, len) = self.rows.pop_front()?;
+        self.shown_bytes += len;
+        Some((sequence, &self.bytes[self.shown_bytes - len..self.shown_bytes]))
+    }
+
+    /// Returns a lower bound for the sequence number of the next row; `None` at the end.
+    fn next(&self) -> Option<u64> {
+        self.rows.front().map(|(sequence, _)| *sequence).or(self.unread.clone().next())
+    }
 }
 
 /// Visitor of all messages in a store.
@@ -87,29 +112,18 @@ pub(crate) struct Show<'s> {
     ledger: Option<&'s mut Ledger>,
     report: &'s mut Report,
     visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
-    counts: Counts,
+    /// Number of damaged rows, by segment.
+    damaged: BTreeMap<u64, u64>,
     /// Record whose chunks are being read.
     partial: Option<Partial>,
-}
-
-/// Bytes and damaged rows, by segment.
-#[derive(Debug, Default)]
-struct Counts {
-    bytes: BTreeMap<u64, u64>,
-    damaged: BTreeMap<u64, u64>,
-}
-
-impl Counts {
-    fn see(&mut self, seen: Seen<'_>) {
-        *self.bytes.entry(seen.number).or_default() += row_cost(seen.bytes.len());
-        if seen.is_damaged {
-            *self.damaged.entry(seen.number).or_default() += 1;
-        }
-    }
+    /// Buffer for the destinations that hold a record.
+    held: Vec<(QueueId, u64)>,
 }
 
 /// A record with several rows, of which some are missing.
 struct Partial {
+    /// Segment of the head.
+    number: u64,
     sequence: u64,
     rows: u32,
     missing: u32,
@@ -123,150 +137,99 @@ impl<'s> Show<'s> {
         report: &'s mut Report,
         visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
     ) -> Self {
-        Self { state, ledger, report, visit, counts: Counts::default(), partial: None }
+        Self { state, ledger, report, visit, damaged: BTreeMap::new(), partial: None, held: Vec::new() }
     }
 
-    /// Shows all messages in commit order. The rows of the journal continue the newest segment.
-    pub(crate) fn all(&mut self, segments: &BTreeMap<u64, Arc<Segment>>, tail: &RowMap) -> Result<(), OpenError> {
-        let kept = kept_records(segments, |seen| self.counts.see(seen));
-        let mut kept = kept.into_iter().peekable();
-        for (number, segment) in segments {
-            self.counts.bytes.entry(*number).or_default();
-            let scanned = scan_stream(segments, segment, 0, &mut |sequence, bytes| {
-                let is_damaged = !self.row(segment, sequence, bytes, &mut kept);
-                self.counts.see(Seen { number: *number, bytes, is_damaged });
-            });
-            scanned.map_err(|error| OpenError::Unreadable {
-                file: name_of(*number),
-                source: io::Error::other(error.to_string()),
-            })?;
-        }
-        if let Some(newest) = segments.values().next_back() {
-            for (sequence, bytes) in tail {
-                self.row(newest, *sequence, bytes, &mut kept);
+    /// Shows all messages in commit order. Returns the number of damaged rows by segment.
+    pub(crate) fn all(
+        mut self,
+        cursors: &mut [Cursor],
+        files: &dyn Files,
+        seal: Seal,
+    ) -> Result<BTreeMap<u64, u64>, OpenError> {
+        // Of two copies of a moved record, that of the later cursor counts: its segment is the newer one.
+        let turn = |index: usize, cursor: &Cursor| Some((cursor.next()?, Reverse(index)));
+        let mut turns: BTreeSet<_> = (0..).zip(&*cursors).filter_map(|(index, cursor)| turn(index, cursor)).collect();
+        let mut last = None;
+        while let Some((_, Reverse(index))) = turns.pop_first() {
+            let cursor = &mut cursors[index];
+            let number = cursor.number;
+            let next_turn = turns.first().copied();
+            while turn(index, cursor).is_some_and(|own| next_turn.is_none_or(|next| own < next)) {
+                match cursor.pop() {
+                    None => files.fill(cursor)?,
+                    Some((sequence, _)) if Some(sequence) <= last => {}
+                    Some((sequence, bytes)) => match seal.read(bytes, sequence) {
+                        Some(row) => {
+                            self.take(number, &row);
+                            last = Some(sequence);
+                        }
+                        None => *self.damaged.entry(number).or_default() += 1,
+                    },
+                }
+            }
+            if let Some(turn) = turn(index, cursor) {
+                turns.insert(turn);
+                continue;
+            }
+            cursor.bytes = Vec::new();
+            if cursors.iter().all(|other| other.number != number || other.unread.is_empty()) {
+                files.release(number);
             }
         }
-        for (sequence, segment) in kept {
-            self.kept(sequence, &segment);
-        }
-        Ok(())
+        self.report.damaged += self.damaged.values().sum::<u64>();
+        Ok(self.damaged)
     }
 
-    /// Returns the bytes that the rows of the newest segment take, and the number of damaged rows by segment.
-    pub(crate) fn end(self) -> (u64, BTreeMap<u64, u64>) {
-        self.report.damaged += self.counts.damaged.values().sum::<u64>();
-        (self.counts.bytes.last_key_value().map_or(0, |(_, bytes)| *bytes), self.counts.damaged)
-    }
-
-    /// Takes the next row in commit order; `None` for a damaged one. Returns true if the row is sound.
-    pub(crate) fn take(&mut self, number: u64, row: Option<Row<'_>>) -> bool {
-        match &row {
-            Some(row) if row.kind == Kind::Chunk => self.chunk(number, row),
-            Some(row) => self.partial = self.begin(number, row),
-            None => *self.counts.damaged.entry(number).or_default() += 1,
-        }
-        row.is_some()
-    }
-
-    /// Takes a row of a stream, after the moved records before it. Returns false if the row is lost to damage.
-    fn row(
-        &mut self,
-        segment: &Segment,
-        sequence: u64,
-        bytes: &[u8],
-        kept: &mut Peekable<impl Iterator<Item = (u64, Arc<Segment>)>>,
-    ) -> bool {
-        let mut has_moved = false;
-        while let Some((moved, segment)) = kept.next_if(|(key, _)| *key <= sequence) {
-            self.kept(moved, &segment);
-            has_moved = moved == sequence;
-        }
-        let row = segment.seal.read(bytes, sequence);
-        let number = segment.about.number;
-        match row {
-            Some(row) if row.kind == Kind::Chunk => self.chunk(number, &row),
-            Some(row) if !has_moved => self.partial = self.begin(number, &row),
-            _ => self.partial = None,
-        }
-        row.is_some() || has_moved
-    }
-
-    /// Shows a record with one row. Returns a record with several rows, which is shown after its last chunk.
-    fn begin(&mut self, number: u64, row: &Row<'_>) -> Option<Partial> {
+    /// Takes the next sound row. A record with several rows is shown after its last chunk.
+    fn take(&mut self, number: u64, row: &Row<'_>) {
+        let partial = self.partial.take();
         match row.kind {
             Kind::Message => self.record(row.sequence, row.body, 1, number),
             Kind::Head => {
-                let (count, first) = row.body.split_first_chunk::<2>()?;
+                let Some((count, first)) = row.body.split_first_chunk::<2>() else { return };
                 let missing = u32::from(u16::from_le_bytes(*count));
-                return Some(Partial { sequence: row.sequence, rows: missing + 1, missing, body: first.to_vec() });
+                let body = first.to_vec();
+                self.partial = Some(Partial { number, sequence: row.sequence, rows: missing + 1, missing, body });
             }
+            Kind::Chunk => partial.into_iter().for_each(|part| self.chunk(part, row)),
             _ => {}
         }
-        None
     }
 
-    fn chunk(&mut self, number: u64, row: &Row<'_>) {
-        let Some(mut part) = self.partial.take() else { return };
+    fn chunk(&mut self, mut part: Partial, row: &Row<'_>) {
         if row.sequence != part.sequence + u64::from(part.rows - part.missing) {
             return;
         }
         part.body.extend_from_slice(row.body);
         part.missing -= 1;
         if part.missing == 0 {
-            self.record(part.sequence, &part.body, part.rows, number);
+            self.record(part.sequence, &part.body, part.rows, part.number);
         } else {
             self.partial = Some(part);
         }
     }
 
-    fn kept(&mut self, sequence: u64, segment: &Segment) {
-        let mut head = None;
-        let read = segment.get_each(Part::Kept, &[sequence], |_, bytes| {
-            head = segment.seal.read(bytes, sequence).map(|row| (row.kind, row.body.to_vec()));
-        });
-        let number = segment.about.number;
-        match (read, head) {
-            (Ok(()), Some((Kind::Message, body))) => self.record(sequence, &body, 1, number),
-            (Ok(()), Some((Kind::Head, head))) => {
-                let rows = 1 + head.first_chunk::<2>().map_or(0, |count| u32::from(u16::from_le_bytes(*count)));
-                // A damaged part was already counted by `kept_records`.
-                if let Ok(Some(body)) = assemble(&Source::Segment(segment, Part::Kept), sequence, &head) {
-                    self.record(sequence, &body, rows, number);
-                }
-            }
-            _ => {}
-        }
-    }
-
     /// Shows a complete record and counts it in the ledger.
-    fn record(&mut self, sequence: u64, bytes: &[u8], rows: u32, number: u64) {
-        let Some(body) = Body::decode(bytes) else {
-            *self.counts.damaged.entry(number).or_default() += 1;
+    fn record(&mut self, sequence: u64, body: &[u8], rows: u32, number: u64) {
+        let Some((expires_unix_ms, content)) = message::split(body, |_| {}) else {
+            *self.damaged.entry(number).or_default() += 1;
             return;
         };
-        let len = record_len(bytes.len(), rows);
-        let mut wanted = 0;
-        for one in &body.destinations {
-            if self.state.holds(one.queue, one.position) {
-                wanted += 1;
-                let stored = Stored {
-                    queue: one.queue,
-                    position: one.position,
-                    sequence,
-                    len,
-                    expires_unix_ms: (body.expires_unix_ms != NEVER_UNIX_MS).then_some(body.expires_unix_ms),
-                    note: one.note,
-                    content: body.content,
-                };
-                (self.visit)(self.state, stored);
+        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+        let len = record::record_len(body.len(), rows);
+        self.held.clear();
+        message::split(body, |message::Destination { queue, position, note }| {
+            if self.state.holds(queue, position) {
+                self.held.push((queue, position));
+                (self.visit)(self.state, Stored { queue, position, sequence, len, expires_unix_ms, note, content });
             }
-        }
-        self.report.messages += u64::from(wanted > 0);
-        let Some(ledger) = self.ledger.as_mut().filter(|_| wanted > 0) else { return };
-        if ledger.place(sequence) == Some(number) {
-            ledger.write(sequence, len, wanted);
-        } else {
-            ledger.write_moved(sequence, len, wanted, number);
+        });
+        self.report.messages += u64::from(!self.held.is_empty());
+        if let Some(ledger) = &mut self.ledger {
+            // Of two records for one position, which a damaged store can have, the owner takes the first.
+            self.held.retain(|(queue, position)| !ledger.has(*queue, *position));
+            ledger.write(number, sequence, len, &self.held);
         }
     }
 }

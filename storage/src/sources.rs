@@ -108,11 +108,12 @@ fn guess(opener: &Opener, bad: &[(String, String)]) -> Result<u64, OpenError> {
 }
 
 fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenError> {
-    let found = with_file(opener, &name, |file| salvage::salvage(file, opener.salt))?;
+    let found = opener.disk.open(&name, false).and_then(|file| salvage::salvage(file, opener.salt));
+    let found = found.map_err(|source| OpenError::Unreadable { file: name.clone(), source })?;
     if let Some(format) = found.unknown_format {
         return Err(unknown_format(&name, format));
     }
-    tracing::warn!(file = name, why, rows = found.rows.len(), "a file is not used as it is");
+    tracing::warn!(file = name, why, "a file is not used as it is");
     Ok(Refused { name, why, found })
 }
 

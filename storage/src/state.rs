@@ -1,6 +1,6 @@
 //! State of the queues: the result of all committed changes. This module accesses no files.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use crate::{
     change::{QueueId, Written},
@@ -31,6 +31,13 @@ impl QueueState {
     #[must_use]
     pub fn holds(&self, position: u64) -> bool {
         position >= self.floor && !self.gone.contains(position)
+    }
+
+    /// Returns true unless all of these positions were removed.
+    pub(crate) fn holds_any(&self, positions: &Range<u64>) -> bool {
+        let first = positions.start.max(self.floor);
+        let are_all_gone = || self.gone.overlapping(first, first).any(|(_, last)| last >= positions.end - 1);
+        first < positions.end && !are_all_gone()
     }
 
     /// Returns a position above all removed and leased ones.

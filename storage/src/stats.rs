@@ -82,6 +82,7 @@ pub(crate) struct Stats {
     /// Bytes of file space that messages take.
     pub(crate) taken_bytes: AtomicU64,
     pub(crate) live_records: AtomicU64,
+    pub(crate) full_in: Mutex<Option<Duration>>,
     latency: [AtomicU64; BUCKETS],
     commit_us: AtomicU64,
     today: Mutex<Today>,
@@ -175,6 +176,7 @@ impl Stats {
             cleaned_bytes: get(&self.cleaned_bytes),
             live_bytes: get(&self.live_bytes),
             live_records: get(&self.live_records),
+            full_in: *self.full_in.lock(),
             file_bytes: 0,
             budget_bytes: 0,
             segments: 0,
@@ -221,10 +223,13 @@ pub struct Figures {
     pub commit_us: u64,
     /// Bytes that cleaning has moved.
     pub cleaned_bytes: u64,
-    /// Bytes of live records, which at least one queue still holds.
+    /// Bytes of live records, which at least one queue still holds, without compression. Too high for a while after some
+    /// queues have given up records that they shared with others.
     pub live_bytes: u64,
     /// Number of live records.
     pub live_records: u64,
+    /// Time until the high watermark, at the growth of the last five minutes; `None` unless the live records grow.
+    pub full_in: Option<Duration>,
     /// Total length of all segment files, in bytes.
     pub file_bytes: u64,
     /// Maximum length of all files together, in bytes.

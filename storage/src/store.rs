@@ -21,6 +21,7 @@ use crate::{
     draft::{Draft, Patience},
     intervals::Intervals,
     journal::Tail,
+    ledger::Positions,
     limits::{GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
     loader::{Loader, Requests},
     options::{Options, Sync},
@@ -108,8 +109,8 @@ pub(crate) struct Shared {
     pub(crate) broken: Mutex<BTreeSet<u64>>,
     /// Signs of damage, by segment. Locked before `broken`.
     pub(crate) symptoms: Mutex<BTreeMap<u64, Symptoms>>,
-    /// Sequence numbers that were lost to damage, until the owner takes them.
-    pub(crate) lost: Mutex<Option<Intervals>>,
+    /// Messages that were lost to damage, until the owner takes them.
+    pub(crate) lost: Mutex<Option<Positions>>,
     pub(crate) health: AtomicU8,
     /// Latest eviction request to the owner.
     pub(crate) room: Mutex<Arc<Room>>,
@@ -551,7 +552,7 @@ impl Store {
 
     /// Releases one destination of a message. If the writer has not taken the message yet, the release is
     /// immediate, and a message without destinations is never written. Returns the location for
-    /// [`Change::Gone`] or [`Change::Release`].
+    /// [`Change::Gone`].
     #[must_use]
     pub fn release(ticket: &Arc<crate::Ticket>) -> Whereabouts {
         if ticket.release_unwritten() {

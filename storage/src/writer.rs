@@ -14,6 +14,7 @@ use crate::{
     commit::Prepared,
     commit_delay::{CommitDelay, Waiting},
     draft::Draft,
+    forecast::Forecast,
     image_hold::ImageHold,
     journal::Journal,
     ledger::Ledger,
@@ -25,7 +26,7 @@ use crate::{
     recover::Recovered,
     reserve::Reserve,
     riders::Riders,
-    row_index::Search,
+    salvage::Search,
     scrub::Scrub,
     segment::{Opener, Segment, SegmentError},
     state::StoreState,
@@ -101,6 +102,9 @@ pub struct Writer {
     /// Time until which publishers wait for an eviction.
     pub(crate) making_room_until: Option<Instant>,
     wear_meter: WearMeter,
+    pub(crate) forecast: Forecast,
+    /// Time at which the forecast is renewed if nothing happens; `None` while there is none.
+    pub(crate) forecast_at: Option<Instant>,
     riders: Riders,
     /// Time of the next attempt to write; `None` while the disk takes writes.
     pub(crate) retry_at: Option<Instant>,
@@ -209,6 +213,8 @@ impl Writer {
             is_recovering: false,
             making_room_until: None,
             wear_meter,
+            forecast: Forecast::default(),
+            forecast_at: None,
             riders: Riders::default(),
             retry_at: None,
             reopen_at: None,
@@ -284,6 +290,7 @@ impl Writer {
             (shared.is_any_broken().then(|| self.reopen_at.unwrap_or(now)), Work::Reopen),
             (self.journal.sync_at.filter(|_| is_well), Work::Sync),
             (self.mirror.due_at.filter(|_| is_well && self.may_write_mirror()), Work::Mirror),
+            (self.forecast_at.filter(|_| is_well), Work::Tend),
             (is_well.then_some(self.scrub.due_at), Work::Scrub),
         ];
         let mut until = self.making_room_until.into_iter().chain(self.wear_meter.deadline(now)).min();
@@ -400,7 +407,7 @@ impl Writer {
         });
         match self.write(&mut prepared, must_sync) {
             Ok(()) => {
-                prepared.finish(&mut self.ledger, &mut self.state);
+                prepared.finish(self.active_number, &mut self.ledger, &mut self.state);
                 self.mirror.add(&prepared, need, self.now);
                 Stats::add(&self.shared.stats.commits, u64::from(has_rows));
                 Stats::add(&self.shared.stats.messages, messages);

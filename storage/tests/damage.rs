@@ -10,6 +10,9 @@ use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::De
 
 const MESSAGES: u64 = 120;
 
+/// Most messages of a small store that fit into one page.
+const MESSAGES_OF_A_BLOCK: u64 = 9;
+
 /// Creates a closed store with one segment and one queue, whose messages were submitted in `commits` commits.
 fn small_store(commits: u64) -> (Driver, Folder) {
     let disk = SimDisk::new();
@@ -46,7 +49,7 @@ fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn a_flipped_bit_costs_one_message_at_most() {
+fn a_flipped_bit_costs_one_block_at_most() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
     let mut random = Random(1);
@@ -71,7 +74,7 @@ fn a_flipped_bit_costs_one_message_at_most() {
                 // The flip has hit the definition of the queue, so no queue holds the messages.
                 queueless += 1;
             } else {
-                assert!(lost <= 1, "{says}: {lost} are lost, {:?}", found.report);
+                assert!(lost <= MESSAGES_OF_A_BLOCK, "{says}: {lost} are lost, {:?}", found.report);
                 lost_of_all += lost;
             }
             assert_lasting(store, &found, &disk, &says);
@@ -265,15 +268,18 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
     let transaction = database.begin_write().expect("a transaction");
     {
         let mut table = transaction.open_table(STREAM).expect("it is there");
-        let mut row = redb::ReadableTable::get(&table, 20).expect("a read").expect("a row").value().to_vec();
+        let next = redb::ReadableTable::range(&table, 20..).expect("a read").next().expect("a row");
+        let (key, mut row) = next.map(|(key, row)| (key.value(), row.value().to_vec())).expect("a read");
         *row.last_mut().expect("a byte") ^= 1;
-        table.insert(20, &*row).expect("a row");
+        table.insert(key, &*row).expect("a row");
     }
     transaction.commit().expect("a commit");
     drop(database);
     let (store, found) = open(&disk, &small()).expect("it opens");
     let incarnation = found.report.incarnation;
-    assert_eq!((found.report.damaged, found.messages.len() as u64, incarnation), (1, MESSAGES, 1));
+    let lost = MESSAGES + 1 - found.messages.len() as u64;
+    assert_eq!((found.report.damaged, incarnation), (1, 1));
+    assert!((1..=MESSAGES_OF_A_BLOCK).contains(&lost), "{lost} are lost");
     found.assert_true(&driver, "a damaged row");
     let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let is_cleaned = |disk: &SimDisk| !disk.snapshot().names.contains_key(&name);
@@ -289,8 +295,8 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
 
 #[test]
 fn files_of_an_older_or_a_newer_format_are_left_alone() {
-    assert_left_alone(1);
-    assert_left_alone(3);
+    assert_left_alone(2);
+    assert_left_alone(4);
 }
 
 fn assert_left_alone(format: u8) {
@@ -325,7 +331,7 @@ fn assert_left_alone(format: u8) {
     for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::UnknownFormat { file: told, found, reads: 2 }) => {
+            Err(OpenError::UnknownFormat { file: told, found, reads: 3 }) => {
                 assert_eq!((&*told, found), (file, format));
             }
             other => panic!("{file}: {other:?}"),

@@ -109,8 +109,10 @@ impl Running {
         let now = Instant::now();
         let mut messages = Vec::new();
         let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, &mut |_, stored| {
-            messages
-                .push((Want { sequence: stored.sequence, queue: stored.queue, position: stored.position }, stored.len));
+            messages.push((
+                Want { slack: 0, sequence: stored.sequence, queue: stored.queue, position: stored.position },
+                stored.len,
+            ));
         });
         Self { opened: opened.expect("a sound store"), now, messages }
     }
@@ -162,7 +164,7 @@ impl Running {
 
     fn release(&mut self, messages: &[(Want, u32)]) {
         let mut draft = Draft::default();
-        for (Want { sequence, queue, position }, len) in messages.iter().copied() {
+        for (Want { sequence, queue, position, .. }, len) in messages.iter().copied() {
             draft.change(Change::Gone { queue, position, floor: 0, at: Whereabouts::At { sequence, len } });
         }
         self.opened.store.submit(draft);
@@ -267,8 +269,8 @@ fn the_scrub_finds_damage_that_nobody_reads_and_names_the_lost_records() {
     damage(&disk, &name, 200, Harm::Zeros);
     running.pass(Duration::from_secs(120));
 
-    let sequences = running.opened.store.take_lost().expect("the damage is found");
-    let is_named = |(want, _): &(Want, u32)| sequences.contains(want.sequence);
+    let lost = running.opened.store.take_lost().expect("the damage is found");
+    let is_named = |(want, _): &(Want, u32)| lost[&want.queue].contains(want.position);
     let named: Vec<_> = running.messages.iter().copied().filter(is_named).collect();
     assert_eq!(named.len(), 4);
     assert_eq!(running.read_all(driver.model(), "after the scrub"), named);
@@ -324,7 +326,7 @@ fn a_long_message_that_lacks_a_page_is_named_as_lost() {
     damage(&disk, "0000000001.redb", 200, Harm::Zeros);
     running.pass(Duration::from_secs(120));
     let lost = running.opened.store.take_lost().expect("the damage is found");
-    assert_eq!(running.messages.iter().filter(|(want, _)| lost.contains(want.sequence)).count(), 1);
+    assert_eq!(running.messages.iter().filter(|(want, _)| lost[&want.queue].contains(want.position)).count(), 1);
 }
 
 /// Regression: after damage, a delta in the second copy undid a later change that only a snapshot had.

@@ -61,7 +61,7 @@ fn load_all(driver: &Driver) -> Vec<String> {
     for (id, queue) in &driver.model().queues {
         for position in queue.messages.keys() {
             let (sequence, _) = driver.where_is[&(*id, *position)].written().expect("it is durable");
-            wants.push(Want { queue: QueueId(*id), position: *position, sequence });
+            wants.push(Want { slack: 0, queue: QueueId(*id), position: *position, sequence });
         }
     }
     let (sender, receiver) = mpsc::sync_channel(1);

@@ -263,7 +263,7 @@ fn a_read_only_disk_serves_what_only_the_journal_has() {
     let now = Instant::now();
     let mut wants = Vec::new();
     let opened = Store::open_without_threads(Arc::new(view), small(), now, &mut |_, stored| {
-        wants.push(Want { queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
+        wants.push(Want { slack: 0, queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
     });
     let Opened { store, mut loader, .. } = opened.expect("it opens");
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);

@@ -11,7 +11,7 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, CommitId, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket, Whereabouts,
+    Change, CommitId, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket,
     draft::Destinations,
     offline::{Building, Reading, check},
 };

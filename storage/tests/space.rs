@@ -324,7 +324,7 @@ fn a_segment_is_not_opened_again_while_a_read_is_under_way() {
     let ticket = driver.message(&[queue], 40_000); // too large for the journal
     assert!(driver.submit());
     let first = disk.snapshot().segments().remove(0);
-    let want = Want { sequence: ticket.written().unwrap().0, queue: QueueId(queue), position: 0 };
+    let want = Want { slack: 0, sequence: ticket.written().unwrap().0, queue: QueueId(queue), position: 0 };
     let (begun, has_begun) = sync_channel(1);
     let (ended, handles_max) = sync_channel(1);
     let watched = disk.clone();

@@ -82,7 +82,12 @@ fn what_was_submitted_is_there_after_a_stop() {
     assert_eq!((&*queue.name, queue.floor(), queue.leases.get(&1)), (&b"a"[..], 1, Some(&9)));
     assert_eq!(queue.entries.get(b"k"), Some(&b"v"[..]));
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    let wants = found.iter().map(|(q, p, sequence, ..)| Want { queue: QueueId(*q), position: *p, sequence: *sequence });
+    let wants = found.iter().map(|(q, p, sequence, ..)| Want {
+        slack: 0,
+        queue: QueueId(*q),
+        position: *p,
+        sequence: *sequence,
+    });
     store.load(wants.collect(), move |loaded| sender.send(loaded).unwrap());
     let loaded = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
     for (one, (.., content)) in loaded.iter().zip(&found) {

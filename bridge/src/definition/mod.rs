@@ -104,7 +104,7 @@ pub struct BridgeDefinition {
     pub stamp: bool,
     /// Time for which a QoS 1 publisher waits for the remote's PUBACK in place of a commit. Default: none.
     pub hold: Time,
-    /// Size of each lane. Default: 1 GiB, and a quarter of the disk limit at most.
+    /// Size of each lane. Default: no limit but the disk's. Without a disk, a quarter of the memory limit at most.
     pub bytes_max: Option<Size>,
     /// Number of messages of each lane.
     pub messages_max: Option<usize>,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use primer::{
+    cluster::RunMap,
     cluster::replica::{
         MessageId, MessageIdSet,
         exchanges::ExchangeReplica,
@@ -18,7 +19,7 @@ use primer::{
     journal::{self, Change, DELAYED, Draft, QueueId, QueueState, RETAINED, StoreState, Whereabouts},
 };
 use primer_core::{
-    backlog::{Position, Stub},
+    backlog::{Position, Stub, Stubs},
     message::Message,
 };
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
@@ -48,14 +49,32 @@ struct Own {
     message: Message,
 }
 
+/// Messages of one session.
+#[derive(Default)]
+struct FoundMessages {
+    waiting: Stubs,
+    /// Messages that were in flight, by position.
+    leased: BTreeMap<u64, (Stub, QoS)>,
+    /// Identifiers of replicated messages, by position.
+    message_ids: RunMap<u64, MessageId>,
+}
+
+impl FoundMessages {
+    fn has(&self, position: u64) -> bool {
+        let is_waiting = self.waiting.first_from(Position(position)).is_some_and(|stub| stub.position.0 == position);
+        is_waiting || self.leased.contains_key(&position)
+    }
+
+    fn into_stubs(mut self) -> Stubs {
+        self.leased.values().for_each(|(stub, _)| self.waiting.insert(*stub));
+        self.waiting
+    }
+}
+
 /// Data found in the store, collected until the hub can take the data.
 #[derive(Default)]
 pub(crate) struct Found {
-    sessions: HashMap<QueueId, Vec<Stub>>,
-    /// QoS of the messages that were in flight.
-    leased: HashMap<(QueueId, u64), QoS>,
-    /// Identifiers of replicated messages.
-    message_ids: HashMap<(QueueId, u64), MessageId>,
+    sessions: HashMap<QueueId, FoundMessages>,
     retained: Vec<Own>,
     delayed: Vec<Own>,
     /// Number of messages that this broker cannot decode or has no room for.
@@ -84,18 +103,22 @@ impl Found {
             }
             return;
         }
-        let position = Position(stored.position);
-        self.message_ids
-            .extend(schema::message_id_of(stored.note).map(|message_id| ((stored.queue, stored.position), message_id)));
-        // The tag 0 undoes a lease.
-        if queue.leases.get(&stored.position).is_some_and(|tag| *tag != 0)
-            && let Some(qos) = stored.note.first().and_then(|flags| schema::qos_of(*flags))
-        {
-            self.leased.insert((stored.queue, stored.position), qos);
+        let position = stored.position;
+        let found = self.sessions.entry(stored.queue).or_default();
+        if found.has(position) {
+            return; // a damaged store can have two records for one position
+        }
+        if let Some(message_id) = schema::message_id_of(stored.note) {
+            found.message_ids.insert(position, message_id);
         }
         let cost = delivery::cost(stored.content.len(), &Ids::None);
-        let stub = Stub { position, reference: stored.sequence, len: stored.len, cost, expires_at_ms };
-        self.sessions.entry(stored.queue).or_default().push(stub);
+        let stub = Stub::exact(Position(position), (stored.sequence, stored.len), cost, expires_at_ms);
+        // The tag 0 undoes a lease.
+        let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
+        match stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased) {
+            Some(qos) => drop(found.leased.insert(position, (stub, qos))),
+            None => found.waiting.insert(stub),
+        }
     }
 
     /// Moves the collected data into the hub. Returns the wills of the connections that have ended with the last
@@ -118,18 +141,16 @@ impl Found {
             }
             let Some(client_id) = known.name.strip_prefix(&[schema::SESSION]) else { continue };
             let Ok(client_id) = std::str::from_utf8(client_id) else { continue };
-            let mut stubs = self.sessions.remove(&queue).unwrap_or_default();
-            stubs.sort_unstable_by_key(|stub| stub.position);
-            stubs.dedup_by_key(|stub| stub.position);
+            let messages = self.sessions.remove(&queue).unwrap_or_default();
             if newest.get(&known.name) != Some(&queue) {
                 // The client had begun a new session while the messages of this session were being handed on. The
                 // handover continues.
                 let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
-                leftovers.push((Durable::new(queue, &session), stubs));
+                leftovers.push((Durable::new(queue, &session), messages.into_stubs()));
                 continue;
             }
             let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
-            let is_over = self.restore_session(hub, journal, &session, queue, known, &stubs);
+            let is_over = Self::restore_session(hub, journal, &session, queue, known, messages);
             if is_over {
                 ended.push(session);
             }
@@ -219,13 +240,12 @@ impl Found {
 
     /// Restores a session. Returns true if the session has expired.
     fn restore_session(
-        &self,
         hub: &Hub,
         journal: &Journal,
         session: &Arc<SharedSession>,
         queue: QueueId,
         known: &QueueState,
-        stubs: &[Stub],
+        mut messages: FoundMessages,
     ) -> bool {
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
@@ -256,12 +276,12 @@ impl Found {
             _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
         };
         state.will = known.entries.get(schema::WILL).and_then(Will::from_stored).map(Box::new);
-        self.restore_messages(state, queue, known, stubs);
+        let lost_leases: Vec<u64> = known.leases.keys().copied().filter(|position| !messages.has(*position)).collect();
+        Self::restore_messages(state, known, &mut messages);
         restore_exchanges(state, known);
         // Messages that were never written, or that are gone, are not in flight any more.
-        let floor = stubs.first().map_or(known.next_free(), |stub| stub.position.0).max(known.floor());
-        let is_stored = |position: &u64| stubs.binary_search_by_key(position, |stub| stub.position.0).is_ok();
-        for position in known.leases.keys().filter(|position| !is_stored(position)) {
+        let floor = if state.queue.is_empty() { known.next_free() } else { state.queue.floor().0.max(known.floor()) };
+        for position in &lost_leases {
             let at = Whereabouts::Nowhere;
             durable.change(Change::Gone { queue, position: *position, floor, at });
         }
@@ -270,7 +290,7 @@ impl Found {
         state.durable = Some(Box::new(durable));
         // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
         if gone_at != 0 {
-            self.restore_replica(hub, state, queue, known, gone_at);
+            Self::restore_replica(hub, state, &messages, known, gone_at);
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
         if !is_over && state.session_expiry_s != SESSION_NEVER_EXPIRES {
@@ -292,10 +312,9 @@ impl Found {
     }
 
     fn restore_replica(
-        &self,
         hub: &Hub,
         state: &mut crate::session::SessionState,
-        queue: QueueId,
+        messages: &FoundMessages,
         known: &QueueState,
         gone_at: u64,
     ) {
@@ -304,7 +323,7 @@ impl Found {
             done.add(&MessageIdSet::from(&Runs::decode(value).unwrap_or_default()));
         }
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
-        state.replicate(hub, note, done, |position| self.message_ids.get(&(queue, position)).copied());
+        state.replicate(hub, note, done, |position| messages.message_ids.get(position));
         let Some(replica) = &mut state.replica else { return };
         let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
@@ -318,32 +337,20 @@ impl Found {
             ExchangeReplica::restore(replica.note.served_ms, hub.plane.clock.stored_steady_ms(), stored);
     }
 
-    fn restore_messages(
-        &self,
-        state: &mut crate::session::SessionState,
-        queue: QueueId,
-        known: &QueueState,
-        stubs: &[Stub],
-    ) {
-        let mut in_flight = Vec::new();
-        for stub in stubs {
-            if let Some(qos) = self.leased.get(&(queue, stub.position.0)) {
-                let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
-                let item =
-                    Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
-                state.queue.restore_leased(stub.position, item);
-                in_flight.push(stub.position.0);
-            }
+    fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {
+        for (stub, qos) in messages.leased.values() {
+            let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
+            let item = Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
+            state.queue.restore_leased(stub.position, item);
         }
-        for position in in_sending_order(&in_flight, |position| self.message_ids.get(&(queue, position)).copied()) {
+        let in_flight: Vec<u64> = messages.leased.keys().copied().collect();
+        for position in in_sending_order(&in_flight, |position| messages.message_ids.get(position)) {
             let packet_id = known.leases.get(&position).and_then(|tag| packet_id(*tag));
-            if let (Some(packet_id), Some(qos)) = (packet_id, self.leased.get(&(queue, position))) {
+            if let (Some(packet_id), Some((_, qos))) = (packet_id, messages.leased.get(&position)) {
                 state.machine.restore_in_flight(packet_id, *qos, Position(position));
             }
         }
-        for stub in stubs.iter().filter(|stub| !self.leased.contains_key(&(queue, stub.position.0))) {
-            state.queue.restore(*stub);
-        }
+        state.queue.restore(std::mem::take(&mut messages.waiting));
     }
 }
 

@@ -53,9 +53,11 @@ pub use primer::journal::content::{head as content_head, message, parts};
 use primer::{
     Start,
     cluster::{Stamp, replica::MessageId},
+    frontend::Clock,
+    journal::LoadedMessage,
     log::{Anchor, Bookmark},
 };
-use primer_core::{address::SHARE, message::Message};
+use primer_core::{address::SHARE, backlog::Stub, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
 
 use crate::access::{Credential, Grant, Identity, Standing};
@@ -596,6 +598,11 @@ pub fn read_will(value: &[u8]) -> Option<(WillTerms, Message)> {
     let expiry_s = (flags & HAS_EXPIRY != 0).then_some(expiry_s);
     let terms = WillTerms { qos: qos_of(flags)?, retain: flags & RETAIN != 0, delay_s, expiry_s };
     Some((terms, message(reader.0, primer_core::message::NEVER_MS)?))
+}
+
+/// Decodes the message that the store has loaded for a stub.
+pub(crate) fn loaded_message(clock: &Clock, stub: &Stub, loaded: &LoadedMessage) -> Option<Message> {
+    message(&loaded.content, stub.deadline_ms(clock.from_steady_ms(loaded.expires_unix_ms)))
 }
 
 #[cfg(test)]

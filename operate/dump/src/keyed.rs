@@ -10,7 +10,6 @@ use primer::{
 };
 
 use super::{
-    DumpError,
     format::{Base64, Row},
     inward::{Inward, KeyedTarget, Wrong, wrong},
 };

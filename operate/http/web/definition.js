@@ -68,7 +68,7 @@ const KINDS = {
   copies: { read: (text) => (text === 'all' ? text : readNumber(text)), write: (value) => String(value ?? '') },
   flag: { read: (text) => text === 'true', write: String },
   duration: { read: readDuration, write: writeDuration },
-  size: { read: readSize, write: (bytes) => withUnit(bytes, BYTES) },
+  size: { read: readSize, write: (bytes) => (bytes === null ? '' : withUnit(bytes, BYTES)) },
   lines: { read: lines, write: (all) => [all].flat().join('\n') },
   pairs: {
     read: (text) => Object.fromEntries(lines(text).map(readPair)),

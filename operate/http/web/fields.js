@@ -30,8 +30,8 @@ export const QUEUE = [
   {
     title: 'Limits',
     fields: [
-      { key: 'messages_max', label: 'Maximum messages', kind: 'number', usual: '1000000', isLimit: true },
-      { key: 'bytes_max', label: 'Maximum size', kind: 'size', usual: '256M', isLimit: true },
+      { key: 'messages_max', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
+      { key: 'bytes_max', label: 'Maximum size', kind: 'size', hint: 'what the disk holds', isLimit: true },
       { key: 'ttl_ms', label: 'Messages expire after', kind: 'duration', usual: 'never', isLimit: true },
       {
         key: 'overflow',
@@ -165,8 +165,8 @@ export const BRIDGE = [
   {
     title: 'Outbox',
     fields: [
-      { key: 'bytes_max', label: 'Maximum size of a lane', hint: '1G', isLimit: true },
-      { key: 'messages_max', label: 'Maximum messages', kind: 'number', hint: 'by memory', isLimit: true },
+      { key: 'bytes_max', label: 'Maximum size of a lane', hint: 'what the disk holds', isLimit: true },
+      { key: 'messages_max', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
       { key: 'ttl', label: 'Messages expire after', hint: 'never', isLimit: true },
       {
         key: 'overflow',

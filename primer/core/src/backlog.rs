@@ -7,12 +7,17 @@
 
 mod cold;
 mod replicated;
+pub(crate) mod span;
 mod stubs;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use self::cold::Cold;
-pub use self::cold::{Left, Stub};
+pub use self::{
+    cold::Left,
+    span::{Stub, Tolerance},
+    stubs::Stubs,
+};
 use crate::commit::{Accepted, Refused};
 
 /// Message that a backlog can hold.
@@ -195,7 +200,10 @@ impl<T: Item> Backlog<T> {
             return 0;
         }
         let ready = self.len() - self.leased_count;
-        let trimmed = (0..ready.div_ceil(10)).take_while(|_| self.pop_ready()).count();
+        let mut trimmed = 0;
+        while let count @ 1.. = self.pop_ready(ready.div_ceil(10) - trimmed, usize::MAX) {
+            trimmed += count;
+        }
         if trimmed > 0 {
             self.note_dropped().overflow += trimmed as u64;
         }
@@ -261,12 +269,12 @@ impl<T: Item> Backlog<T> {
         }
         let before = self.len();
         let mut soonest = u64::MAX;
-        self.retain_ready(|expires_at_ms, _| {
-            let stays = now_ms <= expires_at_ms;
-            if stays {
+        self.drop_ready(|expires_at_ms, _| {
+            let is_expired = now_ms > expires_at_ms;
+            if !is_expired {
                 soonest = soonest.min(expires_at_ms);
             }
-            stays
+            if is_expired { u64::MAX } else { 0 }
         });
         self.soonest_expiry_ms = soonest;
         let expired = (before - self.len()) as u64;
@@ -427,10 +435,14 @@ impl<T: Item> Backlog<T> {
         let bytes_low = Bounds::low(bytes_max);
         let mut trimmed = 0;
         while self.len() >= messages_low || self.bytes() + cost > bytes_low {
-            if !self.pop_ready() {
+            let count = match (self.len() + 1).saturating_sub(messages_low) {
+                0 => self.pop_ready(usize::MAX, self.bytes() + cost - bytes_low),
+                excess => self.pop_ready(excess, usize::MAX),
+            };
+            if count == 0 {
                 break;
             }
-            trimmed += 1;
+            trimmed += count as u64;
         }
         if trimmed > 0 {
             self.note_dropped().overflow += trimmed;

@@ -23,6 +23,29 @@ pub const LOAD_WINDOW: usize = 256;
 /// Bytes of a queue's messages to load at once.
 pub const LOAD_BYTES: usize = 4 << 20;
 
+/// Memory for the due time of a delayed message, in the queue and in one group.
+pub const DELAY_BYTES: usize = 128;
+
+/// Number of messages up to which a queue knows the size and the deadline of each stored one.
+pub const EXACT_MESSAGES_MAX: usize = 256;
+
+/// Maximum bytes of the stored messages that share one entry in memory: some 800 readings. Bounds the errors of their
+/// mean size, and what an eviction takes too much.
+pub const SPAN_BYTES_MAX: u32 = 256 << 10;
+
+/// Maximum number of other records between these messages. A read may have to pass over all of them.
+pub const SPAN_REFERENCES_MAX: u16 = 4_096;
+
+/// Maximum time between their deadlines. An expired message is never delivered, but counts for as much longer.
+pub const SPAN_EXPIRY_MS_MAX: u16 = 60_000;
+
+/// Number of entries of one priority above which the messages of several users share entries. Such messages count in
+/// no user's share.
+pub const UNMIXED_ENTRIES_MAX: usize = 16_384;
+
+/// Number of consecutive messages of one user that stay in the user's share even then. A flood consists of such runs.
+pub const UNMIXED_RUN_MIN: u16 = 256;
+
 /// Bytes of ready messages kept in memory, although stored.
 pub const READY_HOT_BYTES: usize = 16 << 20;
 

@@ -19,6 +19,7 @@
 mod dedupe;
 mod dispatch;
 mod end_lease;
+mod fold;
 mod group;
 mod line;
 mod lookup;
@@ -36,7 +37,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 pub use self::{
     dedupe::{Dedupe, id_of_user},
@@ -44,6 +45,7 @@ pub use self::{
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     occupancy::{Occupancy, Usage},
     peek::{Peeked, Standing},
+    replicated::is_among,
     verdict::{Attempts, Verdict},
     window::{Credit, LeaseId, Loan, Others, Window},
 };
@@ -54,7 +56,7 @@ use self::{
 pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     commit::{Accepted, Refused},
-    limits::{GROUPS_MAX, PRIORITY_MAX},
+    limits::{DELAY_BYTES, GROUPS_MAX, PRIORITY_MAX},
     shares::{PartyId, Shares},
 };
 
@@ -198,6 +200,22 @@ pub enum Event<T> {
         /// The message.
         left: Left<T>,
     },
+    /// Like [`Done`](Self::Done), for several stored messages. These never move to the dead letters.
+    AllDone {
+        /// Group that has finished the messages.
+        group: GroupId,
+        /// Positions of the messages.
+        positions: Range<u64>,
+        /// Reason.
+        fate: Fate,
+    },
+    /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
+    AllGone {
+        /// Former positions of the messages.
+        positions: Range<u64>,
+        /// Reason.
+        fate: Fate,
+    },
 }
 
 /// Number of messages by outcome, since the queue was created.
@@ -261,6 +279,8 @@ pub struct Queue<T> {
     /// Bytes of the messages in memory. `hot` is the number of these messages.
     hot_bytes: usize,
     hot: usize,
+    /// Lowest value of `hot_bytes` since [`Queue::chill_above`] has last released memory.
+    chilled_bytes: usize,
     /// No unleased message expires before this time.
     soonest_expiry_ms: u64,
     /// Earliest time of the next scan for expired messages.
@@ -298,6 +318,7 @@ impl<T: Content> Queue<T> {
             byte_shares: Shares::new(),
             hot_bytes: 0,
             hot: 0,
+            chilled_bytes: 0,
             soonest_expiry_ms: u64::MAX,
             expiry_rest_ms: 0,
             due: BTreeMap::new(),
@@ -518,7 +539,7 @@ impl<T: Content> Queue<T> {
     /// Returns the part of that memory which remains when all messages are on the disk.
     #[must_use]
     pub fn index_memory(&self) -> usize {
-        self.lines.iter().map(Line::memory).sum()
+        self.lines.iter().map(Line::memory).sum::<usize>() + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the counters.
@@ -564,10 +585,11 @@ impl<T: Content> Queue<T> {
         for group in self.groups.iter_mut().flatten() {
             group.pending += 1;
         }
-        self.append(priority, entry);
+        self.add(priority, entry);
     }
 
-    fn append(&mut self, priority: u8, entry: Entry<T>) {
+    /// Adds the entry of a single message to its line.
+    fn add(&mut self, priority: u8, entry: Entry<T>) {
         self.len += 1;
         self.bytes += u64::from(entry.cost);
         self.len_shares.add(entry.party, 1);
@@ -577,7 +599,7 @@ impl<T: Content> Queue<T> {
             self.hot_bytes += entry.cost as usize;
         }
         let line = self.line_of(priority.min(PRIORITY_MAX));
-        self.lines[line].push(entry);
+        self.lines[line].insert(entry);
     }
 
     /// Returns the index of the line of a priority. Creates the line if necessary.

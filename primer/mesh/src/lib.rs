@@ -22,7 +22,7 @@ pub mod queue;
 pub mod replica;
 pub mod retained;
 pub mod routes;
-mod run_map;
+pub mod run_map;
 pub mod stall;
 pub mod wall_clock;
 pub mod window;

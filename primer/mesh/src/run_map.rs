@@ -3,11 +3,12 @@
 //! The messages that one node adds to a queue have consecutive positions and consecutive message IDs. A backlog
 //! therefore needs one entry for each change of the publishing node, and not one for each message.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 /// Key or value that has successors.
-pub(crate) trait Consecutive: Copy + Ord {
+pub trait Consecutive: Copy + Ord {
     /// Returns the successor after this number of steps, which exists.
+    #[must_use]
     fn forward(self, steps: u64) -> Self;
 
     /// Returns the number of steps to `later`; `None` if no number of steps leads there.
@@ -24,17 +25,25 @@ impl Consecutive for u64 {
     }
 }
 
+/// Map whose memory grows with the number of runs.
 #[derive(Debug, Default)]
-pub(crate) struct RunMap<K, V> {
+pub struct RunMap<K, V> {
     /// Runs by their first keys. They do not overlap, and none is empty.
     runs: BTreeMap<K, Run<V>>,
     len: usize,
 }
 
+/// Values of consecutive keys.
 #[derive(Debug, Clone, Copy)]
-struct Run<V> {
-    first_value: V,
-    len: u64,
+pub(crate) struct Run<V> {
+    pub(crate) first_value: V,
+    pub(crate) len: u64,
+}
+
+impl<V: Consecutive> Run<V> {
+    pub(crate) fn last_value(self) -> V {
+        self.first_value.forward(self.len - 1)
+    }
 }
 
 impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
@@ -42,7 +51,7 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
     ///
     /// # Panics
     /// Panics if the map has the key.
-    pub(crate) fn insert(&mut self, key: K, value: V) {
+    pub fn insert(&mut self, key: K, value: V) {
         self.len += 1;
         if let Some((steps, run)) = self.run_before_mut(key) {
             assert!(steps >= run.len, "a key has one value");
@@ -55,42 +64,68 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
     }
 
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {
-        let (steps, run) = self.run_before_mut(key).filter(|(steps, run)| *steps < run.len)?;
+        self.remove_run(key, 1)
+    }
+
+    /// Removes `len` keys of one run from `key` on, and returns the first value. Does nothing if the run lacks one.
+    pub(crate) fn remove_run(&mut self, key: K, len: u64) -> Option<V> {
+        let (steps, run) = self.run_before_mut(key).filter(|(steps, run)| len <= run.len.saturating_sub(*steps))?;
         let value = run.first_value.forward(steps);
-        let behind = run.len - steps - 1;
+        let behind = run.len - steps - len;
         run.len = steps;
-        self.len -= 1;
+        self.len -= len as usize;
         if steps == 0 {
             self.runs.remove(&key);
         }
         if behind > 0 {
-            self.runs.insert(key.forward(1), Run { first_value: value.forward(1), len: behind });
+            self.runs.insert(key.forward(len), Run { first_value: value.forward(len), len: behind });
         }
         Some(value)
     }
 
-    pub(crate) fn get(&self, key: K) -> Option<V> {
+    /// Returns the value of a key.
+    #[must_use]
+    pub fn get(&self, key: K) -> Option<V> {
         self.rest_of_run(key).map(|rest| rest.first_value)
+    }
+
+    /// Returns true if the map has no keys.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the runs, or their parts, that are `within` a range, each with its first key, in ascending order.
+    pub(crate) fn runs(&self, within: RangeInclusive<K>) -> impl Iterator<Item = (K, Run<V>)> {
+        let (first, last) = within.into_inner();
+        self.runs_from(first).take_while(move |(key, _)| *key <= last).map(move |(key, run)| {
+            let len = key.steps_to(last).map_or(run.len, |steps| run.len.min(steps.saturating_add(1)));
+            (key, Run { len, ..run })
+        })
+    }
+
+    /// Returns the number of runs.
+    pub(crate) fn run_count(&self) -> usize {
+        self.runs.len()
     }
 
     /// Returns the keys from `first` on with their values, in ascending order.
     pub(crate) fn iter_from(&self, first: K) -> impl DoubleEndedIterator<Item = (K, V)> {
-        let begun = self.rest_of_run(first).map(|rest| (first, rest));
-        let later = self.runs.range(first..).map(|(key, run)| (*key, *run)).filter(move |(key, _)| *key > first);
         let entries = |(key, run): (K, Run<V>)| {
             (0..run.len).map(move |steps| (key.forward(steps), run.first_value.forward(steps)))
         };
-        begun.into_iter().chain(later).flat_map(entries)
-    }
-
-    /// Returns the keys from `first` up to and including `last` with their values, in ascending order.
-    pub(crate) fn between(&self, first: K, last: K) -> impl Iterator<Item = (K, V)> {
-        self.iter_from(first).take_while(move |(key, _)| *key <= last)
+        self.runs_from(first).flat_map(entries)
     }
 
     /// Returns the number of keys.
     pub(crate) const fn len(&self) -> usize {
         self.len
+    }
+
+    fn runs_from(&self, first: K) -> impl DoubleEndedIterator<Item = (K, Run<V>)> {
+        let begun = self.rest_of_run(first).map(|rest| (first, rest));
+        let later = self.runs.range(first..).map(|(key, run)| (*key, *run)).filter(move |(key, _)| *key > first);
+        begun.into_iter().chain(later)
     }
 
     /// Returns the part of a run that begins with `key`.

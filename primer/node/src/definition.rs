@@ -16,6 +16,9 @@ use crate::{
     cluster::{CopySync, Redundancy, UnderReplicated},
 };
 
+/// High watermark of the delayed messages of a cluster. Each has its due time in memory.
+const DELAYED_MAX: usize = 1_000_000;
+
 /// Nodes of a cluster that hold a queue. In JSON and TOML, a number or `"all"`.
 ///
 /// ```
@@ -163,10 +166,12 @@ impl GroupDefinition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Definition {
-    /// High watermark in messages. Default: 1,000,000.
-    #[serde(deserialize_with = "watermark")]
+    /// High watermark in messages. Default: `usize::MAX`, which is no limit, and `null` in JSON. The disk limit then
+    /// bounds the queue, or the memory limit if the queue is not on a disk.
+    #[serde(with = "watermark")]
     pub messages_max: usize,
-    /// High watermark in bytes, including messages that are only on the disk. Default: 256 MiB.
+    /// High watermark in bytes, including messages that are only on the disk. Default: `u64::MAX`, which is no limit.
+    #[serde(with = "watermark")]
     pub bytes_max: u64,
     /// Policy above either watermark. Default: [`Full::Auto`].
     pub overflow: Full,
@@ -230,8 +235,8 @@ pub struct Definition {
 impl Default for Definition {
     fn default() -> Self {
         Self {
-            messages_max: 1_000_000,
-            bytes_max: 256 << 20,
+            messages_max: usize::MAX,
+            bytes_max: u64::MAX,
             overflow: Full::Auto,
             ttl: None,
             lease: None,
@@ -276,7 +281,25 @@ impl Definition {
     /// not expire, and the number of deliveries is not limited.
     #[must_use]
     pub fn dead_letters() -> Self {
-        Self { overflow: Full::DropOldest, deliveries_max: 0, messages_max: 100_000, ..Self::default() }
+        Self {
+            overflow: Full::DropOldest,
+            deliveries_max: 0,
+            messages_max: 100_000,
+            bytes_max: 256 << 20,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the high watermark in messages, if there is one.
+    #[must_use]
+    pub fn messages_limit(&self) -> Option<u64> {
+        (self.messages_max < usize::MAX).then_some(self.messages_max as u64)
+    }
+
+    /// Returns the high watermark in bytes, if there is one.
+    #[must_use]
+    pub fn bytes_limit(&self) -> Option<u64> {
+        (self.bytes_max < u64::MAX).then_some(self.bytes_max)
     }
 
     /// Checks that all fields are valid.
@@ -387,9 +410,31 @@ impl Definition {
     }
 }
 
-/// Reads a watermark, which a node with a wider processor may have written.
-fn watermark<'de, D: serde::Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
-    u64::deserialize(from).map(|number| usize::try_from(number).unwrap_or(usize::MAX))
+/// Watermarks as numbers. The highest value of their type is no limit, and `null`.
+mod watermark {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) trait Watermark: Serialize + TryFrom<u64> + PartialEq {
+        const NONE: Self;
+    }
+
+    impl Watermark for usize {
+        const NONE: Self = Self::MAX;
+    }
+
+    impl Watermark for u64 {
+        const NONE: Self = Self::MAX;
+    }
+
+    pub(super) fn serialize<W: Watermark, S: Serializer>(watermark: &W, to: S) -> Result<S::Ok, S::Error> {
+        Some(watermark).filter(|watermark| **watermark != W::NONE).serialize(to)
+    }
+
+    /// A number from a wider processor may be too large for this one, and then is no limit either.
+    pub(super) fn deserialize<'de, W: Watermark, D: Deserializer<'de>>(from: D) -> Result<W, D::Error> {
+        let number = Option::<u64>::deserialize(from)?;
+        Ok(number.and_then(|number| W::try_from(number).ok()).unwrap_or(W::NONE))
+    }
 }
 
 /// Durations as whole milliseconds, the format in files and stores of all versions.
@@ -442,13 +487,8 @@ impl Patterns {
                     deliveries_max: 0,
                     retry_delay: Some(Duration::ZERO),
                     group_expiry: None,
-                    bytes_max: u64::MAX / 2,
                     local: name != name::DELAYED,
-                    messages_max: if name == name::DELAYED {
-                        Definition::default().messages_max
-                    } else {
-                        usize::MAX / 2
-                    },
+                    messages_max: if name == name::DELAYED { DELAYED_MAX } else { usize::MAX },
                     ..Definition::default()
                 },
                 false,

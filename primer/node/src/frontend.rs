@@ -184,7 +184,7 @@ impl<'n> Backend<'n> {
     }
 
     /// Removes the messages that the store [has lost](journal::Store::take_lost) from all queues.
-    pub fn lose(self, lost: &journal::Intervals) {
+    pub fn lose(self, lost: &journal::Positions) {
         queue::timers::lose(&self.node.inner, lost);
     }
 

@@ -9,13 +9,16 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
-use primer_core::commit::{Durable, Refused};
+use primer_core::{
+    backlog::Stub,
+    commit::{Durable, Refused},
+};
 use primer_mesh::stall::StallDetector;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Cause, Change, CommitId, Disk, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, Move, OpenError,
-    Options, PackedMap, Patience, Promptness, QueueId, QueueState, Report, Room, Store, StoreState, Stored, Sync,
-    Ticket, Want, Wear, Whereabouts,
+    Cause, Change, CommitId, Disk, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, LoadedMessage, Move,
+    OpenError, Options, PackedMap, Patience, Positions, Promptness, QueueId, QueueState, Report, Room, Store,
+    StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
     draft::Destinations,
     folder::FolderError,
     limits::BUDGET_BYTES_MIN,
@@ -95,6 +98,20 @@ pub fn done_with(at: Whereabouts) -> Whereabouts {
         Whereabouts::With(ticket) => Store::release(&ticket),
         other => other,
     }
+}
+
+/// Releases a message whose queue is dropped, so that the store need not write it.
+pub fn release(at: &Whereabouts) {
+    if let Whereabouts::With(ticket) = at {
+        // No change names the message.
+        let _ = Store::release(ticket);
+    }
+}
+
+/// Returns the request for a stored message of a queue.
+#[must_use]
+pub const fn want(queue: QueueId, stub: &Stub) -> Want {
+    Want { sequence: stub.reference, slack: stub.tolerance.references, queue, position: stub.position.0 }
 }
 
 /// Durable store of a node, with the node's clock and internal queues.
@@ -262,6 +279,12 @@ impl Journal {
         self.admits()?;
         let (taken, room) = self.store.taken_of_room();
         if budget.lacks_disk_to_keep(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
+    }
+
+    /// Returns the time until the store is at its high watermark; see [`Figures::full_in`].
+    #[must_use]
+    pub fn full_in_ms(&self) -> Option<u64> {
+        self.store.figures().full_in.map(millis)
     }
 
     /// Returns true if the store has used more than `percent` of its disk limit.

@@ -16,8 +16,9 @@ pub trait Holder: Send + Sync {
     /// Returns the number of bytes of the messages.
     fn bytes(&self) -> u64;
 
-    /// Calls `show` with the sequence number and the length of each stored message that may be evicted.
-    fn each_stored(&self, show: &mut dyn FnMut(u64, u32));
+    /// Calls `show` with the sequence number and the length of each stored message that may be evicted. `show`
+    /// returns false if it needs no higher number.
+    fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool);
 
     /// Evicts the messages with a sequence number lower than `below`.
     fn evict_below(&self, below: u64);
@@ -36,9 +37,9 @@ pub(crate) fn make_room(room: &Room, mut left: Holders) -> u64 {
     while freed < room.wanted() && !left.is_empty() {
         let (large, rest) = split_off_large(left);
         left = rest;
-        let mut held = room.held();
+        let mut held = room.held(room.wanted() - freed);
         large.iter().for_each(|holder| holder.each_stored(&mut |sequence, len| held.add(sequence, len)));
-        let reach = held.reach(room.wanted() - freed);
+        let reach = held.reach();
         if reach.bytes > 0 {
             large.iter().for_each(|holder| holder.evict_below(reach.below));
             freed += reach.bytes;
@@ -87,7 +88,7 @@ impl Holder for OfQueue {
         self.1.state.lock().machine.bytes()
     }
 
-    fn each_stored(&self, show: &mut dyn FnMut(u64, u32)) {
+    fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
         self.1.with(&self.0, |state, _| {
             state.machine.chill();
             state.machine.each_stored(show);
@@ -126,7 +127,7 @@ mod tests {
             *self.1.lock()
         }
 
-        fn each_stored(&self, _: &mut dyn FnMut(u64, u32)) {}
+        fn each_stored(&self, _: &mut dyn FnMut(u64, u32) -> bool) {}
 
         fn evict_below(&self, _: u64) {}
     }

@@ -7,16 +7,15 @@ use crate::{
     disk::Disk,
     identity::{self, Identity},
     journal,
-    limits::{READ_CACHE_BYTES, READ_ROWS_MAX},
+    limits::READ_CACHE_BYTES,
     manifest::{self, Manifest},
-    message::Body,
+    message,
     offline::View,
     options::Options,
     record::{Kind, Row},
     recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
     salvage::{guess_salt, salvage},
-    segment::{Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
-    show::scan_all,
+    segment::{ALL, Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     sources::{unknown_format, with_file},
     state::StoreState,
     stats::Stats,
@@ -181,7 +180,9 @@ fn check_file(
 /// the last row, which the journal may continue; `None` if the file has no sound row.
 fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRow>, OpenError> {
     // An unreadable file has been reported already.
-    let Ok(found) = with_file(opener, &file.name, |raw| salvage(raw, opener.salt)) else { return Ok(None) };
+    let Ok(found) = opener.disk.open(&file.name, false).and_then(|raw| salvage(raw, opener.salt)) else {
+        return Ok(None);
+    };
     if let Some(format) = found.unknown_format {
         return Err(unknown_format(&file.name, format));
     }
@@ -191,9 +192,9 @@ fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRo
     if found.snapshot().is_none() {
         file.problem("the snapshot of the queues at its beginning is damaged");
     }
-    for row in found.rows.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
+    for (_, row) in found.rows(0) {
         file.rows += 1;
-        file.messages += u64::from(matches!(row.kind, Kind::Message | Kind::Head));
+        file.messages += u64::from(message::beginning(&row).is_some());
     }
     for sequence in found.damaged_rows() {
         file.rows += 1;
@@ -237,7 +238,7 @@ struct Open {
 fn check_rows(segment: &Segment, part: Part, file: &mut FileCheck) -> Result<(), SegmentError> {
     let base = segment.about.base;
     let mut open = Open::default();
-    scan_all(segment, part, 0, READ_ROWS_MAX, &mut |sequence, bytes| {
+    segment.scan_all(part, ALL, |sequence, bytes| {
         file.rows += 1;
         let Some(row) = segment.seal.read(bytes, sequence) else {
             file.problem(format!("row {sequence} of the {} is damaged", name(part)));
@@ -263,7 +264,7 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
     let makes_sense = match row.kind {
         Kind::Message => {
             file.messages += 1;
-            Body::decode(row.body).is_some()
+            message::split(row.body, |_| {}).is_some()
         }
         Kind::Head => {
             file.messages += 1;
@@ -284,7 +285,7 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
             open.left -= 1;
             open.next += 1;
             open.body.extend_from_slice(row.body);
-            open.left > 0 || Body::decode(&open.body).is_some()
+            open.left > 0 || message::split(&open.body, |_| {}).is_some()
         }
         Kind::More => {
             open.delta.extend_from_slice(row.body);
@@ -296,7 +297,7 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
             StoreState::default().apply_all(&delta)
         }
         Kind::Clean | Kind::Commit | Kind::Checkpoint => true,
-        Kind::Snapshot | Kind::About => false,
+        Kind::Snapshot | Kind::About | Kind::Block => false,
     };
     if !makes_sense {
         file.problem(format!("row {} has a sound checksum and makes no sense", row.sequence));

@@ -24,7 +24,7 @@ use crate::{
     options::Options,
     recover::OpenError,
     reserve,
-    segment::{About, Opener, Rows, is_unfinished, none, number_of},
+    segment::{About, Opener, Rows, is_unfinished, number_of},
     stats::Stats,
     store::Store,
 };
@@ -73,7 +73,7 @@ impl Building {
         let stats = Arc::new(Stats::default());
         let opener = Opener { disk: Arc::clone(&disk), stats, len_max: options.segment_bytes(), salt };
         let about = About { salt, number: 1, base: 1, parts: 0, incarnation, next_queue: 0, damaged: 0 };
-        let made = opener.make(about, &[], Rows { stream: none(), kept: none() }, ACTIVE_CACHE_BYTES);
+        let made = opener.make(about, &[], Rows::default(), ACTIVE_CACHE_BYTES);
         drop(made.map_err(|error| unwritable(error.to_string()))?);
         Store::open(disk, options, &mut |_, _| {}).map(|(store, ..)| store)
     }

@@ -50,17 +50,22 @@ pub struct Found {
 /// Identity and length of a message, or the reason why the content is invalid.
 pub type What = Result<(u64, usize), String>;
 
+/// Returns the content of a message. Short ones do not compress, so that a test knows the room that they take.
 pub fn content(identity: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![identity as u8 ^ 0x5A; len.max(8)];
+    if len < 1_000 {
+        let mut random = Random(identity);
+        bytes.chunks_mut(8).for_each(|some| some.copy_from_slice(&random.next().to_le_bytes()[..some.len()]));
+    }
     bytes[..8].copy_from_slice(&identity.to_le_bytes());
     bytes
 }
 
 /// Returns the identity and length of a message, or the reason why the content is invalid.
 pub fn identify(bytes: &[u8]) -> What {
-    let (head, rest) = bytes.split_first_chunk::<8>().ok_or("it is too short")?;
+    let head = bytes.first_chunk::<8>().ok_or("it is too short")?;
     let identity = u64::from_le_bytes(*head);
-    let is_whole = rest.iter().all(|byte| *byte == identity as u8 ^ 0x5A);
+    let is_whole = bytes == content(identity, bytes.len());
     if is_whole { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
 }
 
@@ -244,8 +249,7 @@ impl Driver {
     pub fn drop_queue(&mut self, id: u32) {
         self.draft.change(Change::Drop(QueueId(id)));
         for position in self.model.queues.remove(&id).expect("it is there").messages.into_keys() {
-            let at = Store::release(&self.where_is[&(id, position)]);
-            self.draft.change(Change::Release(at));
+            let _ = Store::release(&self.where_is[&(id, position)]);
         }
     }
 

@@ -72,13 +72,19 @@ pub(crate) fn reader(address: SocketAddr, filter: &str) -> Client {
 /// Publishes numbers as payloads of 200 bytes, and waits for all acknowledgements.
 #[track_caller]
 pub(crate) fn publish_numbers(address: SocketAddr, topic: &str, numbers: Range<u32>, qos: u8) {
+    publish_padded(address, topic, numbers, qos, 200);
+}
+
+/// Like [`publish_numbers`], with payloads of `len` bytes.
+#[track_caller]
+pub(crate) fn publish_padded(address: SocketAddr, topic: &str, numbers: Range<u32>, qos: u8, len: usize) {
     let mut client = Client::v311(address, "numbers");
     // mosquitto drops what exceeds its 20 open exchanges.
     for some in numbers.collect::<Vec<_>>().chunks(if qos == 2 { 10 } else { 1_000 }) {
         let version = client.version();
         let pids = || (1..).take(some.len());
         let packet =
-            |(number, pid)| wire::publish(version, topic, format!("{number:200}").as_bytes()).qos(qos, pid).build();
+            |(number, pid)| wire::publish(version, topic, format!("{number:len$}").as_bytes()).qos(qos, pid).build();
         client.send(&some.iter().zip(pids()).flat_map(packet).collect::<Vec<_>>());
         pids().for_each(|pid| assert_eq!(client.await_ack(if qos == 2 { Ack::Pubrec } else { Ack::Puback }, pid), 0));
         for pid in pids().filter(|_| qos == 2) {

@@ -9,7 +9,7 @@ use primer_harness::{
     Broker, Client, Launch, SILENCE, ScratchDir, TIMEOUT, port::free_port, ran::against, sys::await_sys,
 };
 
-use crate::bridge::fixture::{Edge, expect_numbers, number_of, publish_numbers, reader};
+use crate::bridge::fixture::{Edge, expect_numbers, number_of, publish_numbers, publish_padded, reader};
 
 const OUT: &str = "out = [{ topic = \"a/#\" }]";
 
@@ -58,16 +58,17 @@ fn qos_0_and_held_messages_that_the_remote_does_not_take_reach_the_disk() {
 fn a_small_disk_keeps_the_newest_messages_and_counts_the_others() {
     let port = free_port();
     let edge = Edge::to(port, &format!("{OUT}\n[storage]\ndisk_limit = \"40M\""));
-    publish_numbers(edge.addr(), "a/1", 0..40_000, 1);
+    // The store does not compress messages of this size.
+    publish_padded(edge.addr(), "a/1", 0..20_000, 1, 2_000);
     against(&edge.broker, "bridge pause up").text();
     let status = edge.status();
     let dropped = status["lanes"][0]["dropped"].as_u64().and_then(|count| count.try_into().ok()).expect("a count");
-    assert!(dropped > 0 && status["backlog"] == 40_000 - dropped, "{status}");
+    assert!(dropped > 0 && status["backlog"] == 20_000 - dropped, "{status}");
     let far = Launch::new().port(port).start();
     let mut there = Client::v5(far.addr(), "");
     there.subscribe("a/#", 0);
     against(&edge.broker, "bridge resume up").text();
-    expect_numbers(&mut there, "a/1", dropped..40_000);
+    expect_numbers(&mut there, "a/1", dropped..20_000);
 }
 
 #[test]

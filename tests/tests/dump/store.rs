@@ -10,12 +10,12 @@ use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_s
 fn a_flipped_bit_is_found_in_its_file() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
-    small_store(&data, "s", 50);
+    small_store(&data, "s", 1_000);
     let sound = primer(&["store", "check", "--json", "--data", &data]).good().json();
-    assert_eq!((&sound["sound"], &sound["messages"], &sound["sessions"]), (&true.into(), &52.into(), &1.into()));
+    assert_eq!((&sound["sound"], &sound["messages"], &sound["sessions"]), (&true.into(), &1_002.into(), &1.into()));
     let file = place.file("data").join("0000000001.redb");
     let bytes = fs::read(&file).expect("the segment");
-    let at = find(&bytes, b"message 17 for s").expect("a payload in the file");
+    let at = find(&bytes, b" for s").expect("the first payload of a block");
     let mut damaged = bytes.clone();
     damaged[at] ^= 1;
     fs::write(&file, &damaged).expect("the segment");
@@ -32,7 +32,7 @@ fn a_flipped_bit_is_found_in_its_file() {
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
     assert!(dump.stderr.contains("damaged"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
-    assert!((52..=53).contains(&found), "one session and all messages, but for the damaged one: {found}");
+    assert!((500..1_003).contains(&found), "one session and all messages, but for one block: {found}");
     // Without the file that has the salt of the checksums, the damaged row is still named.
     fs::remove_file(place.file("data").join("STORE")).expect("the identity of the store");
     let without_salt = primer(&["store", "check", "--json", "--data", &data]).json();
@@ -54,7 +54,7 @@ fn a_damaged_page_number_needs_no_huge_memory() {
     const SIZE_OF_4_GIB: u8 = 0xA0;
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
-    small_store(&data, "s", 50);
+    small_store(&data, "s", 1_000);
     let file = place.file("data").join("0000000001.redb");
     let mut bytes = fs::read(&file).expect("the segment");
     for page in bytes.chunks_exact_mut(4096).filter(|page| page[0] == BRANCH) {
@@ -67,7 +67,7 @@ fn a_damaged_page_number_needs_no_huge_memory() {
     limited.args(["-c", "ulimit -d 900000 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
     let output = limited.args(["store", "check", "--data", &data]).output().expect("the program starts");
     let says = String::from_utf8_lossy(&output.stdout);
-    assert!(says.contains("DAMAGED") && says.contains("52 live messages"), "{output:?}");
+    assert!(says.contains("DAMAGED") && says.contains("1002 live messages"), "{output:?}");
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {

@@ -10,9 +10,10 @@ use crate::cluster::fixture::{Cluster, await_ready, eventually, json, primer, qu
 const SMALL_DISK: &[&str] = &["--data", "data", "--disk-limit", "100M"];
 const FIRST_SEGMENT: &str = "data/0000000001.redb";
 
-/// Number of jobs that fill the first segment, and their length. A page has four of them.
-const JOBS: usize = 9_000;
-const JOB_BYTES: usize = 900;
+/// Number of jobs that fill the first segment, and their length. They are too long to be compressed, so that a test
+/// finds them in the file. A page has three of them.
+const JOBS: usize = 7_000;
+const JOB_BYTES: usize = 1_000;
 
 fn publish_jobs(broker: &Broker, topic: &str, count: usize) {
     let mut client = Client::v5(broker.addr(), "");

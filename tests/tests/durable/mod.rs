@@ -10,7 +10,7 @@ mod directory;
 mod disk_full;
 mod disk_limit;
 mod disk_queues;
-mod fixture;
+pub(crate) mod fixture;
 mod inbound;
 mod killing;
 mod messages;

@@ -5,7 +5,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use primer::journal::Want;
 use primer_core::{
     address::FilterAddress,
-    backlog::{Item, Left, Position},
+    backlog::{Left, Position},
     message::Message,
     topic,
 };
@@ -361,19 +361,16 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
     let mut wants = Vec::new();
     let mut bytes = 0;
     for Position(position) in positions.by_ref().take(LOOKS_MAX) {
-        let (sequence, cost) = match state.queue.peek(Position(position)) {
+        let cost = match state.queue.peek(Position(position)) {
             None => continue,
-            Some(Left::Stub(stub)) => (Some(stub.reference), stub.cost),
+            Some(Left::Stub(stub)) => stub.cost,
             Some(Left::Item(item)) => {
                 page.extend(item.message.clone().map(|message| SessionMessage { position, qos: item.qos, message }));
-                (item.stub().filter(|_| item.message.is_none()).map(|(sequence, _)| sequence), item.cost)
+                item.cost
             }
         };
-        wants.extend(sequence.zip(state.durable.as_ref()).map(|(sequence, durable)| Want {
-            sequence,
-            queue: durable.queue,
-            position,
-        }));
+        let stored = state.stub_at(Position(position)).zip(state.durable.as_ref());
+        wants.extend(stored.map(|(stub, durable)| primer::journal::want(durable.queue, &stub)));
         bytes += cost as usize;
         if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {
             break;

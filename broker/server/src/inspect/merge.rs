@@ -74,6 +74,7 @@ fn add_store(all: &StoreRow, part: &StoreRow) -> StoreRow {
         live_bytes: all.live_bytes.saturating_add(part.live_bytes),
         file_bytes: all.file_bytes.saturating_add(part.file_bytes),
         limit_bytes: all.limit_bytes.saturating_add(part.limit_bytes),
+        full_in_ms: all.full_in_ms.into_iter().chain(part.full_in_ms).min(),
     }
 }
 

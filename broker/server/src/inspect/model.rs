@@ -234,7 +234,7 @@ pub struct QueueRow {
     pub in_rate: f64,
     /// Acknowledged messages.
     pub out_rate: f64,
-    /// Time until the high watermark at the present growth; 0 for a queue that refuses messages.
+    /// Time until its own or the disk's high watermark at the present growth; 0 for a queue that refuses messages.
     pub full_in_ms: Option<u64>,
     /// True while deliveries are paused.
     pub is_paused: bool,
@@ -277,6 +277,8 @@ pub struct StoreRow {
     pub file_bytes: u64,
     /// Disk limit.
     pub limit_bytes: u64,
+    /// Time until the disk is at its high watermark, at the growth of the last five minutes; none without growth.
+    pub full_in_ms: Option<u64>,
 }
 
 /// Order of clients. Figures descend.

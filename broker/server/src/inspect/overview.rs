@@ -7,6 +7,7 @@ use std::{
 };
 
 use primer::{
+    Keeping,
     frontend::{SubscriberKey, unix_ms_of},
     info::{GroupInfo, QueueInfo},
     journal::Figures,
@@ -230,10 +231,11 @@ fn client_row(
 }
 
 pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
-    let limits = [
-        (now.messages as u64, before.messages as u64, now.definition.messages_max as u64),
-        (now.bytes, before.bytes, now.definition.bytes_max),
-    ];
+    let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
+    let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
+    let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
+    let fills_disk = now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Keeping::Memory;
+    let disk_left = hub.plane.journal().filter(|_| fills_disk).and_then(|journal| journal.full_in_ms());
     let time_left = |(now, before, max): (u64, u64, u64)| {
         (now > before || now >= max).then(|| {
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
@@ -266,7 +268,7 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
         leased: now.groups.iter().map(|group| group.figures.leased as u64).sum(),
         in_rate: now.counts.pushed.saturating_sub(before.counts.pushed) as f64 / seconds,
         out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
-        full_in_ms: limits.into_iter().filter_map(time_left).chain(is_over.then_some(0)).min(),
+        full_in_ms: limits.into_iter().filter_map(time_left).chain(disk_left).chain(is_over.then_some(0)).min(),
         is_paused: now.is_paused,
         clients: Vec::new(),
         at_limit: Vec::new(),
@@ -300,6 +302,7 @@ fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreR
         live_bytes: now.live_bytes,
         file_bytes: now.file_bytes,
         limit_bytes: now.budget_bytes,
+        full_in_ms: hub.plane.journal().and_then(|journal| journal.full_in_ms()),
     }
 }
 

@@ -13,7 +13,7 @@ use primer::{
     journal::{CommitId, Journal, QueueId},
 };
 use primer_core::{
-    backlog::Stub,
+    backlog::{Stub, Stubs},
     message::Message,
     pending::{Decided, Pending},
 };
@@ -202,7 +202,7 @@ pub(crate) struct Handover {
     pub(crate) queue: QueueId,
     /// Messages that were handed on and are not durable at their destinations yet.
     pub(crate) taken: Vec<Stub>,
-    pub(crate) rest: Vec<Stub>,
+    pub(crate) rest: Stubs,
     /// Number of messages in `taken` that could not be handed on.
     pub(crate) undeliverable: u64,
 }

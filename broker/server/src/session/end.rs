@@ -152,7 +152,6 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
         let mut draft = Draft::default();
         stored.durable.move_changes(&mut draft);
         draft.change(Change::Drop(stored.durable.queue));
-        handover::release(&mut draft, stored.stubs);
         journal.store().note(draft);
     }
     unregister(hub, session, subscriptions);

@@ -6,7 +6,7 @@
 
 use primer::{
     drops::Reason,
-    journal::{Change, Draft, Loaded, Move, QueueId, Want, Whereabouts},
+    journal::{Change, Draft, Loaded, LoadedMessage, Move, QueueId, Whereabouts, want},
 };
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;
@@ -45,7 +45,6 @@ pub(crate) fn end(
     if !has_will {
         draft.change(Change::Drop(queue));
     }
-    release(draft, stubs);
     None
 }
 
@@ -53,13 +52,6 @@ pub(crate) fn end(
 pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
     draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
     draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: 0_u64.to_le_bytes().into() });
-}
-
-/// Releases the stored messages of a dropped queue.
-pub(crate) fn release(draft: &mut Draft, stubs: Vec<Stub>) {
-    for stub in stubs {
-        draft.change(Change::Release(Whereabouts::At { sequence: stub.reference, len: stub.len }));
-    }
 }
 
 impl Handover {
@@ -75,8 +67,7 @@ impl Handover {
             self.taken.clear();
         } else if !self.taken.is_empty() {
             tracing::warn!(messages = self.taken.len(), "messages of an ended session are handed on again");
-            self.taken.append(&mut self.rest);
-            self.rest = std::mem::take(&mut self.taken);
+            self.taken.drain(..).for_each(|stub| self.rest.insert(stub));
             self.undeliverable = 0;
         }
         self.load_next(hub);
@@ -91,9 +82,7 @@ impl Handover {
             return;
         }
         hub.replication.charge_links(self.taken.iter().map(|stub| stub.cost as usize).sum());
-        let queue = self.queue;
-        let want = |stub: &Stub| Want { sequence: stub.reference, queue, position: stub.position.0 };
-        let wants = self.taken.iter().map(want).collect();
+        let wants = self.taken.iter().map(|stub| want(self.queue, stub)).collect();
         let (Some(taker), Some(journal)) = (hub.me(), hub.plane.journal()) else { return };
         journal.store().load(wants, move |loaded| {
             if loaded.iter().any(|one| one.is_unreadable) {
@@ -106,23 +95,24 @@ impl Handover {
     /// Selects the next few messages. Returns false if there are none.
     fn take_next(&mut self) -> bool {
         let mut bytes = 0;
-        let fits = |stub: &&Stub| {
+        let fits = |stub: &Stub| {
             let has_room = bytes < FETCH_BYTES_MAX;
             bytes += stub.cost as usize;
             has_room
         };
-        let len = self.rest.iter().take(LOAD_MESSAGES_MAX).take_while(fits).count();
-        let rest = self.rest.split_off(len);
-        self.taken = std::mem::replace(&mut self.rest, rest);
+        self.taken = self.rest.iter().take(LOAD_MESSAGES_MAX).take_while(fits).collect();
+        for stub in &self.taken {
+            self.rest.remove(stub.position);
+        }
         !self.taken.is_empty()
     }
 
     fn hand_on(mut self, hub: &Hub, mut batch: Batch<'_>, loaded: Vec<Loaded>) {
         for (stub, loaded) in self.taken.iter().zip(loaded) {
             let message = loaded.message;
-            let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it.note, &it.content));
+            let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it));
             self.undeliverable += u64::from(!is_handed_on);
-            let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
+            let at = Whereabouts::Nowhere;
             let queue = self.queue;
             let position = stub.position.0;
             batch.draft.when_durable(Move::Gone { queue, position, at });
@@ -135,9 +125,9 @@ impl Handover {
     }
 }
 
-fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, note: &[u8], content: &[u8]) -> bool {
-    let message = schema::message(content, stub.expires_at_ms);
-    let (Some(note), Some(message)) = (schema::read_note(note), message) else { return false };
+fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
+    let message = schema::loaded_message(&hub.plane.clock, stub, loaded);
+    let (Some(note), Some(message)) = (schema::read_note(&loaded.note), message) else { return false };
     let Some(share) = note.share.filter(|_| note.qos != QoS::ExactlyOnce) else { return false };
     if message.is_expired(batch.now_ms) {
         return false;

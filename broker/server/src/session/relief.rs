@@ -76,7 +76,7 @@ impl Holder for OfSession {
         self.session.lock().queue.bytes() as u64
     }
 
-    fn each_stored(&self, show: &mut dyn FnMut(u64, u32)) {
+    fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
         let mut state = self.session.lock();
         state.queue.chill();
         state.queue.each_stored(show);

@@ -112,6 +112,6 @@ impl SessionReplica {
 
     /// Returns the bytes charged to the session.
     pub(crate) fn memory(&self) -> usize {
-        REPLICA_BYTES + (self.messages.held_count() + self.messages.held_back()) * MESSAGE_ID_BYTES
+        REPLICA_BYTES + self.messages.entry_count() * MESSAGE_ID_BYTES
     }
 }

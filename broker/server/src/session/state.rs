@@ -39,10 +39,10 @@ use parking_lot::Mutex;
 use primer::{
     cluster::Stamp,
     frontend::{Charge, SubscriberKey},
-    journal::{self, Change, QueueId, Whereabouts},
+    journal::{self, QueueId, Whereabouts},
 };
 use primer_core::{
-    backlog::{Backlog, Item, Left, Stub},
+    backlog::{Backlog, Item, Stubs},
     message::Message,
 };
 use primer_mqtt::{
@@ -162,7 +162,7 @@ pub(crate) struct Subscription {
 #[derive(Debug)]
 pub(crate) struct StoredRest {
     pub(crate) durable: Box<Durable>,
-    pub(crate) stubs: Vec<Stub>,
+    pub(crate) stubs: Stubs,
     /// True if the session was a member of a share group. Other members then get its messages.
     pub(crate) is_shared: bool,
     /// True if the will of the session is published with its end.
@@ -546,22 +546,11 @@ impl SessionState {
         self.machine.clear();
         self.replays.clear();
         self.consuming = None;
-        let stored = self.queue.drain_stored();
+        let (stubs, newer) = self.queue.drain_stored();
         let mut left: Vec<Queued> = self.queue.drain().collect();
-        if let Some(mut durable) = self.durable.take() {
-            for at in left.iter().map(|item| item.at.clone()) {
-                durable.change(Change::Release(journal::done_with(at)));
-            }
-            let mut stubs = Vec::new();
-            for (_, one) in stored {
-                match one {
-                    Left::Stub(stub) => stubs.push(stub),
-                    Left::Item(item) => {
-                        durable.change(Change::Release(journal::done_with(item.at.clone())));
-                        left.push(item);
-                    }
-                }
-            }
+        if let Some(durable) = self.durable.take() {
+            left.extend(newer);
+            left.iter().for_each(|item| journal::release(&item.at));
             let is_shared = self.subscriptions.any(|filter| filter.starts_with("$share/"));
             rest = Some(StoredRest { durable, stubs, is_shared, has_will: self.will.is_some() });
         }

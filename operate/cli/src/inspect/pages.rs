@@ -139,6 +139,17 @@ fn rules(stats: &FiguresByRule) -> String {
     table("<RULE WAIT CALLS OUTPUTS DEAD", rows)
 }
 
+/// Returns a line for each disk that is filling up.
+pub(super) fn disks(all: &Overview) -> String {
+    let line = |node: &NodeShare| {
+        let store = node.store.as_ref()?;
+        let lasts = time(Some(store.full_in_ms?));
+        let used = format!("{} of {}", bytes(store.file_bytes), bytes(store.limit_bytes));
+        Some(format!("The disk of {} has {used} in use, and lasts {lasts} at the present rate.\n", plain(&node.name)))
+    };
+    all.nodes.iter().filter_map(line).collect()
+}
+
 fn store(all: &Overview) -> String {
     if all.store.is_none() {
         return "Messages are in memory only: `primer serve --data DIR` stores them\n".to_owned();
@@ -156,9 +167,10 @@ fn store(all: &Overview) -> String {
             bytes(store.live_bytes),
             bytes(store.file_bytes),
             bytes(store.limit_bytes),
+            time(store.full_in_ms),
         ])
     };
-    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT";
+    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT LASTS";
     let figures = table(header, all.nodes.iter().filter_map(row));
     format!("{figures}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
 }

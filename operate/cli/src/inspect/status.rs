@@ -32,6 +32,7 @@ pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
     control::print(target, &status, |_| {
         let verdict = if is_well { "All is well.\n".to_owned() } else { all.alarms.iter().map(pages::alarm).collect() };
         let mut parts = vec![verdict, pages::summary(&all)];
+        parts.extend(Some(pages::disks(&all)).filter(|lines| !lines.is_empty()));
         parts.extend((!all.queues.is_empty()).then(|| pages::queues(&all)));
         parts.extend((!bridges.is_empty()).then(|| bridge::show::list(&bridges)));
         parts.join("\n")

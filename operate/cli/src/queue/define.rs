@@ -42,10 +42,10 @@ enum Sync {
 /// Options for the definition of a queue.
 #[derive(Debug, Args)]
 pub(super) struct Define {
-    /// Maximum number of messages in the queue (default 1000000).
+    /// Maximum number of messages in the queue (default: as many as the disk has room for).
     #[arg(long, value_name = "N")]
     max_messages: Option<u64>,
-    /// Maximum size of all messages in the queue (default 256M).
+    /// Maximum size of all messages in the queue (default: no limit but the disk's).
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<u64>,
     /// Policy for new messages when the queue is full (default auto).

@@ -122,8 +122,8 @@ fn settings(definition: &Definition) -> Vec<(&'static str, String)> {
         most => units::count(most.into()),
     };
     let mut rows = vec![
-        ("max messages", units::count(definition.messages_max as u64)),
-        ("max size", units::bytes(definition.bytes_max)),
+        ("max messages", definition.messages_limit().map_or_else(|| "no limit".to_owned(), units::count)),
+        ("max size", definition.bytes_limit().map_or_else(|| "no limit".to_owned(), units::bytes)),
         ("overflow", word(definition.overflow).replace('_', "-")),
         ("ttl", definition.ttl.map_or("never".to_owned(), time)),
         ("lease", definition.lease.map_or("as long as the connection".to_owned(), time)),

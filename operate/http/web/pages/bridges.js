@@ -14,6 +14,9 @@ import {
 
 /** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
 
+const laneSize = ({ bytes: used, bytes_max }) =>
+  bytes_max ? [`${bytes(used)} of ${bytes(bytes_max)} `, tank(used / bytes_max)] : bytes(used);
+
 /** Age up to which a message is on its way, and no backlog. */
 const UNDER_WAY_MS = 2_000;
 
@@ -167,7 +170,7 @@ function lanes(all) {
     ['Queue', (one) => [link('queues', one.queue), notes(one)]],
     ['Priority', (one) => one.priority, 'right wide'],
     ['Messages', (one) => count(one.messages), 'right'],
-    ['Size', (one) => [`${bytes(one.bytes)} of ${bytes(one.bytes_max)} `, tank(one.bytes / one.bytes_max)], 'right'],
+    ['Size', laneSize, 'right'],
   ], { empty: 'This bridge sends nothing.' });
 }
 

@@ -24,6 +24,8 @@ const BACKLOG_MIN = 10;
  */
 const isFallingBehind = ({ is_behind, full_in_ms, messages }) => is_behind || (full_in_ms && messages >= BACKLOG_MIN);
 
+const ofLimit = (limit) => (limit ? `of ${about(limit)} · ` : '');
+
 /** @param {import('../live.js').Schemas['QueueRow']} queue */
 function outlook(queue) {
   const { full_in_ms, empty_in_ms, messages, leased } = queue;
@@ -110,7 +112,7 @@ function Queue({ query }) {
     ${heading(name, facts, actions(queue))}
     ${alarmList(frame().alarms.filter((one) => one.queue === name), true)}
     ${figures([
-      ['Messages', count(queue.messages), `of ${about(queue.definition.messages_max)} · ${bytes(queue.bytes)}`],
+      ['Messages', count(queue.messages), `${ofLimit(queue.definition.messages_max)}${bytes(queue.bytes)}`],
       ['Oldest', queue.oldest_unix_ms ? span(frame().unix_ms - queue.oldest_unix_ms) : '–'],
       ['In, out', row ? `${about(row.in_rate)}/s, ${about(row.out_rate)}/s` : '–'],
       ['Outlook', row ? outlook(row) : '–'],

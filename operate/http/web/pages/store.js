@@ -7,11 +7,13 @@ import { frame, past, state } from '../live.js';
 import { alarmList } from '../remedies.js';
 import { action, asCommand, code, figures, heading, here, hint, html, meter, table } from '../ui.js';
 
-/** Returns the sums of the stores of the nodes in a frame. */
+/** Returns the sums of the stores of the nodes in a frame, and the time until the first one is full. */
 export function storeOf({ nodes }) {
   const stores = nodes.map(({ store }) => store).filter(Boolean);
   const total = (name) => [name, sum(stores.map((one) => one[name]))];
-  return stores[0] && Object.fromEntries(Object.keys(stores[0]).map(total));
+  const forecasts = stores.flatMap((one) => one.full_in_ms ?? []);
+  const soonest = ['full_in_ms', forecasts.length > 0 ? Math.min(...forecasts) : null];
+  return stores[0] && Object.fromEntries([...Object.keys(stores[0]).map(total), soonest]);
 }
 
 /** @param {import('../live.js').Schemas['NodeShare'][]} nodes */
@@ -105,8 +107,9 @@ export function Store() {
     ${figures([
       ['Writing', `${bytes(rate)}/s`, `${bytes(rate * 86_400)} a day`],
       ['Commits', `${about(now.commit_rate)}/s`, store && `99 % within ${about(store.commit_p99_us / 1e3)} ms`],
-      ['Messages on the disk', bytes(now.live_bytes)],
+      ['Messages on the disk', bytes(now.live_bytes), 'before compression'],
       ['Files', bytes(now.file_bytes), `of ${bytes(now.limit_bytes)}`],
+      ...(now.full_in_ms === null ? [] : [['The disk lasts', span(now.full_in_ms), 'at the present rate']]),
       ...(store?.flash_wear_percent ? [['Life of the eMMC', `${store.flash_wear_percent} %`, 'used, at most']] : []),
     ])}
     ${store?.is_gathering && html`

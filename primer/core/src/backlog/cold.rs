@@ -1,4 +1,4 @@
-//! The part of a backlog that is not in memory: messages in a store, each represented by a [`Stub`].
+//! The part of a backlog that is not in memory: messages in a store, in [spans](Span).
 //!
 //! Unless messages are [inserted](Backlog::insert), stored messages come after the entries in memory and before newer
 //! messages ([`Cold::fresh`]), which stay in memory until they are stored as well. The owner loads the first stored
@@ -6,23 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Backlog, Entry, Item, Position, stubs::Stubs};
-use crate::message::hastened;
-
-/// Reference to a message in a store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stub {
-    /// Position in the queue.
-    pub position: Position,
-    /// Place in the store, in the store's own numbering.
-    pub reference: u64,
-    /// Length in the store, in bytes.
-    pub len: u32,
-    /// Bytes that the message is charged with.
-    pub cost: u32,
-    /// Deadline in the node's milliseconds.
-    pub expires_at_ms: u64,
-}
+use super::{Backlog, Entry, Item, Position, Stub, Stubs, span::Span};
 
 /// Message that has left a queue, as content or as a reference. The message has to be removed from the store as well.
 #[derive(Debug, Clone, PartialEq)]
@@ -39,7 +23,24 @@ pub enum Left<T> {
 pub(super) struct Cold<T> {
     pub(super) stored: Stubs,
     pub(super) fresh: VecDeque<Entry<T>>,
-    pub(super) left: Vec<(Position, Left<T>)>,
+    left: Vec<Departure<T>>,
+}
+
+/// Messages that have left, and that the owner has not taken.
+#[derive(Debug)]
+enum Departure<T> {
+    Item(Position, T),
+    Stored(Span),
+}
+
+impl<T> Departure<T> {
+    fn each(self) -> impl Iterator<Item = (Position, Left<T>)> {
+        let (item, span) = match self {
+            Self::Item(position, item) => (Some((position, Left::Item(item))), None),
+            Self::Stored(span) => (None, Some(span)),
+        };
+        item.into_iter().chain(span.into_iter().flat_map(Span::stubs).map(|stub| (stub.position, Left::Stub(stub))))
+    }
 }
 
 impl<T> Default for Cold<T> {
@@ -55,12 +56,19 @@ impl<T> Cold<T> {
 }
 
 impl<T: Item> Backlog<T> {
-    /// Restores a stored message of a previous run, behind all others. Messages are restored in the order of
-    /// their positions.
-    pub fn restore(&mut self, stub: Stub) {
-        self.next = self.next.max(stub.position.0 + 1);
-        self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
-        self.cold.get_or_insert_default().stored.insert(stub);
+    /// Restores the stored messages of a previous run, behind the leased ones.
+    ///
+    /// # Panics
+    /// If the queue has stored messages already.
+    pub fn restore(&mut self, stubs: Stubs) {
+        assert_eq!(self.cold_len(), 0, "stored messages are restored once");
+        for span in stubs.spans() {
+            self.next = self.next.max(span.positions().end);
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.all.expires_at_ms);
+        }
+        if !stubs.is_empty() {
+            self.cold.get_or_insert_default().stored = stubs;
+        }
     }
 
     /// Restores a leased message of a previous run. Leased messages are restored before all others.
@@ -74,10 +82,10 @@ impl<T: Item> Backlog<T> {
 
     /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
     pub fn hasten_expiry(&mut self, by_ms: i64, is_meant: impl Fn(u64) -> bool) {
-        let stubs = self.cold.iter_mut().flat_map(|cold| cold.stored.iter_mut());
-        for stub in stubs.filter(|stub| is_meant(stub.reference)) {
-            stub.expires_at_ms = hastened(stub.expires_at_ms, by_ms);
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
+        let spans = self.cold.iter_mut().flat_map(|cold| cold.stored.spans_mut());
+        for span in spans.filter(|span| is_meant(span.all.reference)) {
+            span.hasten_expiry(by_ms);
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.all.expires_at_ms);
         }
     }
 
@@ -107,7 +115,7 @@ impl<T: Item> Backlog<T> {
     /// Returns the bytes of memory that the messages take. [`Self::bytes`] also counts the content of stored messages.
     #[must_use]
     pub fn memory(&self) -> usize {
-        let stubs = self.cold.as_ref().map_or(0, |cold| cold.stored.len() * size_of::<Stub>());
+        let stubs = self.cold.as_ref().map_or(0, |cold| cold.stored.memory());
         self.leased_bytes + self.ready_bytes + stubs
     }
 
@@ -160,14 +168,9 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Returns the next stored messages if the next lease requires loading.
-    pub fn to_load(&self) -> impl Iterator<Item = &Stub> {
-        let is_next = self.ready_len() == 0;
-        self.stubs().take_while(move |_| is_next)
-    }
-
-    /// Returns the messages whose content is only in the store.
-    pub fn stubs(&self) -> impl Iterator<Item = &Stub> {
-        self.cold.iter().flat_map(|cold| cold.stored.iter())
+    pub fn to_load(&self) -> impl Iterator<Item = Stub> {
+        let next = self.cold.iter().filter(|_| self.ready_len() == 0);
+        next.flat_map(|cold| cold.stored.iter())
     }
 
     /// Takes the loaded content of a message. Ignores a message that is leased or gone.
@@ -192,20 +195,22 @@ impl<T: Item> Backlog<T> {
         self.entries.get_mut(index)?.item.as_mut()
     }
 
-    /// Calls `show` with the reference and the length of each stored message that is not leased.
-    pub fn each_stored(&self, mut show: impl FnMut(u64, u32)) {
+    /// Calls `show` with the probable reference and the length of each stored message that is not leased. `show`
+    /// returns false if it needs no higher reference.
+    pub fn each_stored(&self, mut show: impl FnMut(u64, u32) -> bool) {
         let ready = self.entries.iter().skip(self.leased_entries);
         let (stored, fresh) = self.cold.as_ref().map(|cold| (&cold.stored, &cold.fresh)).unzip();
-        for stub in ready.chain(fresh.into_iter().flatten()).filter_map(|entry| entry.item.as_ref()?.stub()) {
-            show(stub.0, stub.1);
+        stored.into_iter().flat_map(Stubs::spans).for_each(|span| span.show_each(&mut show));
+        for (reference, len) in ready.chain(fresh.into_iter().flatten()).filter_map(|entry| entry.item.as_ref()?.stub())
+        {
+            show(reference, len);
         }
-        stored.into_iter().flat_map(Stubs::iter).for_each(|stub| show(stub.reference, stub.len));
     }
 
-    /// Drops the messages that are stored before `reference` and not leased.
+    /// Drops the messages that may be stored before `reference`, and are not leased.
     pub fn evict_below(&mut self, reference: u64) {
         let before = self.len();
-        self.retain_ready(|_, stub| stub.is_none_or(|stub| stub.reference >= reference));
+        self.drop_ready(|_, span| span.map_or(0, |span| span.stored_before(reference).end));
         let evicted = (before - self.len()) as u64;
         if evicted > 0 {
             self.note_dropped().evicted += evicted;
@@ -213,23 +218,25 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Returns the durable messages that have left the queue without an acknowledgement since the last call.
-    pub fn take_left(&mut self) -> Vec<(Position, Left<T>)> {
-        let Some(cold) = &mut self.cold else { return Vec::new() };
-        let left = std::mem::take(&mut cold.left);
-        if cold.is_empty() {
-            self.cold = None;
-        }
-        left
+    pub fn take_left(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
+        let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
+        self.cold.take_if(|cold| cold.is_empty());
+        left.unwrap_or_default().into_iter().flat_map(Departure::each)
     }
 
-    /// Removes and returns the stored messages and the newer ones behind them. Starts with the messages of
-    /// [`Self::take_left`].
-    pub fn drain_stored(&mut self) -> Vec<(Position, Left<T>)> {
-        let Some(cold) = self.cold.take() else { return Vec::new() };
-        let stubs = cold.stored.iter().map(|stub| (stub.position, Left::Stub(*stub)));
-        let fresh =
-            cold.fresh.into_iter().filter_map(|entry| Some((Position(entry.position), Left::Item(entry.item?))));
-        cold.left.into_iter().chain(stubs).chain(fresh).collect()
+    /// Removes and returns the stored messages, and the newer ones behind them that are in memory. Both include the
+    /// messages of [`Self::take_left`].
+    pub fn drain_stored(&mut self) -> (Stubs, Vec<T>) {
+        let Cold { mut stored, fresh, left } = *self.cold.take().unwrap_or_default();
+        let mut items = Vec::new();
+        for (_, one) in left.into_iter().flat_map(Departure::each) {
+            match one {
+                Left::Item(item) => items.push(item),
+                Left::Stub(stub) => stored.insert(stub),
+            }
+        }
+        items.extend(fresh.into_iter().filter_map(|entry| entry.item));
+        (stored, items)
     }
 
     /// Returns the number of messages behind the entries.
@@ -242,29 +249,24 @@ impl<T: Item> Backlog<T> {
     }
 
     pub(super) fn leave(&mut self, position: Position, left: Left<T>) {
-        let is_durable = match &left {
-            Left::Item(item) => item.is_durable(),
-            Left::Stub(_) => true,
+        let departure = match left {
+            Left::Item(item) if !item.is_durable() && !self.reports_all => return,
+            Left::Item(item) => Departure::Item(position, item),
+            Left::Stub(stub) => Departure::Stored(stub.into()),
         };
-        if is_durable || self.reports_all {
-            self.cold.get_or_insert_default().left.push((position, left));
-        }
+        self.cold.get_or_insert_default().left.push(departure);
     }
 
-    /// Removes the messages for which `keep` returns false, except for leased ones. `keep` gets the deadline and, for a
-    /// stored message, the stub. Does not count the removed messages.
-    pub(super) fn retain_ready(&mut self, mut keep: impl FnMut(u64, Option<Stub>) -> bool) {
-        let mut left: Vec<(Position, Left<T>)> = Vec::new();
-        let mut bytes = 0;
+    /// Removes messages that are not leased, and does not count them. `drop_below` gets the deadline of some
+    /// neighbours, with their span if they are stored, and returns the position below which they go.
+    pub(super) fn drop_ready(&mut self, mut drop_below: impl FnMut(u64, Option<&Span>) -> u64) {
+        let mut left: Vec<(Position, T)> = Vec::new();
         let mut index = 0;
         let leased = self.leased_entries;
         let mut keeps = |entry: &mut Entry<T>| {
             let Some(item) = &entry.item else { return true };
-            let stays = keep(item.expires_at_ms(), stub_of(entry));
-            if !stays && let Some(item) = entry.item.take() {
-                bytes += item.cost();
-                left.push((Position(entry.position), Left::Item(item)));
-            }
+            let stays = entry.position >= drop_below(item.expires_at_ms(), stub_of(entry).map(Span::from).as_ref());
+            left.extend(entry.item.take_if(|_| !stays).map(|item| (Position(entry.position), item)));
             stays
         };
         self.entries.retain_mut(|entry| {
@@ -272,33 +274,34 @@ impl<T: Item> Backlog<T> {
             index <= leased || keeps(entry)
         });
         if let Some(cold) = &mut self.cold {
-            let mut stored_left = Vec::new();
             cold.fresh.retain_mut(&mut keeps);
-            cold.stored.retain(|stub| {
-                let stays = keep(stub.expires_at_ms, Some(*stub));
-                if !stays {
-                    stored_left.push((stub.position, Left::Stub(*stub)));
-                }
-                stays
-            });
-            left.extend(stored_left);
+            let spans = cold.stored.remove_fronts(|span| drop_below(span.all.expires_at_ms, Some(span)));
+            cold.left.extend(spans.into_iter().map(Departure::Stored));
         }
-        self.ready_bytes -= bytes;
-        left.into_iter().for_each(|(position, left)| self.leave(position, left));
+        for (position, item) in left {
+            self.ready_bytes -= item.cost();
+            self.leave(position, Left::Item(item));
+        }
         self.warm_up();
         super::give_back(&mut self.entries, super::BUSY_CAPACITY_MAX);
     }
 
-    /// Removes the oldest message that is not leased. Returns false if there is none.
-    pub(super) fn pop_ready(&mut self) -> bool {
-        let leased = self.leased_entries;
-        if let Some(Entry { position, item: Some(item) }) = self.entries.remove(leased) {
+    /// Removes some of the oldest messages that are not leased: at most `count_max`, and no more than it takes to free
+    /// `bytes`. Returns their number, which is 0 if there are none.
+    pub(super) fn pop_ready(&mut self, count_max: usize, bytes: usize) -> usize {
+        if count_max == 0 {
+            return 0;
+        }
+        if let Some(Entry { position, item: Some(item) }) = self.entries.remove(self.leased_entries) {
             self.ready_bytes -= item.cost();
             self.leave(Position(position), Left::Item(item));
-            return true;
+            return 1;
         }
-        let next = self.cold.as_ref().and_then(|cold| cold.stored.first()).map(|stub| stub.position);
-        next.is_some_and(|position| self.lose(position))
+        let Some(cold) = &mut self.cold else { return 0 };
+        let Some(span) = cold.stored.pop_first(count_max, bytes) else { return 0 };
+        cold.left.push(Departure::Stored(span));
+        self.warm_up();
+        span.count.into()
     }
 
     /// Moves the newer messages to the entries when no stored message is left.
@@ -322,9 +325,8 @@ impl<T: Item> Backlog<T> {
 /// Returns the stub of an entry, if its message is stored.
 fn stub_of<T: Item>(entry: &Entry<T>) -> Option<Stub> {
     let item = entry.item.as_ref()?;
-    let (reference, len) = item.stub()?;
     let cost = u32::try_from(item.cost()).ok()?;
-    Some(Stub { position: Position(entry.position), reference, len, cost, expires_at_ms: item.expires_at_ms() })
+    Some(Stub::exact(Position(entry.position), item.stub()?, cost, item.expires_at_ms()))
 }
 
 #[cfg(test)]

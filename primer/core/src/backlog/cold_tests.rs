@@ -55,7 +55,7 @@ fn queue(messages_max: usize) -> Backlog<Letter> {
 
 /// Loads the next message and leases it.
 fn load_and_lease(queue: &mut Backlog<Letter>) -> Option<u64> {
-    let next = queue.to_load().next().copied();
+    let next = queue.to_load().next();
     if let Some(stub) = next {
         queue.fill(stub.position, written(stub.reference));
     }
@@ -72,8 +72,7 @@ fn a_backlog_goes_from_memory_and_comes_back_in_order() {
         }
     }
     assert_eq!((queue.len(), queue.bytes(), queue.ready_len()), (1_000, 1_000, 0));
-    assert_eq!(queue.memory(), 1_000 * size_of::<Stub>());
-    assert!(size_of::<Stub>() <= 32, "a million of them is 32 MB");
+    assert_eq!(queue.memory(), size_of::<Span>());
     let order: Vec<u64> = std::iter::from_fn(|| load_and_lease(&mut queue)).collect();
     assert_eq!(order, (0..1_000).collect::<Vec<_>>());
 }
@@ -116,7 +115,7 @@ fn what_is_lost_or_evicted_is_told() {
     assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
     queue.evict_below(3);
     assert_eq!(queue.take_dropped().evicted, 2);
-    let left: Vec<u64> = queue.take_left().iter().map(|(position, _)| position.0).collect();
+    let left: Vec<u64> = queue.take_left().map(|(position, _)| position.0).collect();
     assert_eq!((left, queue.floor()), (vec![0, 1, 2], Position(3)));
 }
 
@@ -124,10 +123,12 @@ fn what_is_lost_or_evicted_is_told() {
 fn an_earlier_incarnation_goes_on_where_it_was() {
     let mut queue = queue(100);
     queue.restore_leased(Position(7), written(7));
+    let mut stubs = Stubs::default();
     for position in [8, 9, 12] {
-        let stub = Stub { position: Position(position), reference: position, len: 1, cost: 1, expires_at_ms: u64::MAX };
-        queue.restore(stub);
+        let stub = Stub::exact(Position(position), (position, 1), 1, u64::MAX);
+        stubs.insert(stub);
     }
+    queue.restore(stubs);
     queue.skip_to(Position(20));
     let _ = queue.push(0, written(20)).unwrap();
     assert_eq!((queue.len(), queue.floor(), queue.last_position()), (5, Position(7), Position(20)));
@@ -190,7 +191,7 @@ proptest! {
                 }),
                 Act::Chill => queue.chill(),
                 Act::Load(is_sound) => {
-                    let next = queue.to_load().next().copied();
+                    let next = queue.to_load().next();
                     if let Some(stub) = next {
                         if is_sound {
                             queue.fill(stub.position, pushed[usize::try_from(stub.reference).unwrap()].clone());
@@ -216,7 +217,7 @@ proptest! {
                 Act::Evict(below) => queue.evict_below(below),
                 Act::Tick(by) => now += by,
             }
-            left += queue.take_left().len();
+            left += queue.take_left().count();
             prop_assert_eq!(queue.len() + acked + left, pushed.len());
             // Only a push can exceed the bounds, and only beside nothing but leased messages.
             let is_within = queue.len() <= messages_max;
@@ -225,7 +226,8 @@ proptest! {
             prop_assert!(leased.iter().all(|position| queue.get(*position).is_some() && *position >= queue.floor()));
             prop_assert_eq!(queue.bytes() == 0, queue.is_empty());
         }
-        let there: usize = queue.drain_stored().len() + queue.drain().count();
+        let (stubs, items) = queue.drain_stored();
+        let there: usize = stubs.len() + items.len() + queue.drain().count();
         prop_assert_eq!(there + acked + left, pushed.len());
     }
 }

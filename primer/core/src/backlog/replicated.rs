@@ -74,7 +74,7 @@ impl<T: Item> Backlog<T> {
         }
         let cold = self.cold.as_ref()?;
         if let Some(stub) = cold.stored.first_from(position).filter(|stub| stub.position == position) {
-            return Some(Left::Stub(*stub));
+            return Some(Left::Stub(stub));
         }
         let index = index_of(&cold.fresh, 0..cold.fresh.len(), position)?;
         cold.fresh.get(index)?.item.as_ref().map(Left::Item)

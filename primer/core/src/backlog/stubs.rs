@@ -1,114 +1,187 @@
-//! Stubs in the order of their positions.
+//! Stored messages in the order of their positions.
 //!
-//! Most stubs come at the back and go at the front. In a cluster, a merge also adds and removes many in the middle of a
-//! long backlog. The list is therefore in chunks, and a change moves the stubs of one chunk.
+//! Most messages come at the back and go at the front. In a cluster, a merge also adds and removes many in the middle of
+//! a long backlog. The list of spans is therefore in chunks, and a change moves the spans of one chunk.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
-use super::{Position, Stub};
+use super::{
+    Position, Stub,
+    span::{Likeness, Span},
+};
 
-/// Maximum number of stubs in a chunk: 32 KiB.
+/// Number of spans at which a chunk is divided: 48 KiB.
 const CHUNK_LEN_MAX: usize = 1024;
 
-/// Sorted list of stubs. No chunk is empty.
+/// Set of stored messages, by position. Its memory grows with the number of [spans](Span), and not of messages.
 #[derive(Debug, Default)]
-pub(super) struct Stubs {
-    chunks: VecDeque<VecDeque<Stub>>,
+pub struct Stubs {
+    /// No chunk is empty.
+    chunks: VecDeque<VecDeque<Span>>,
+    spans: usize,
     len: usize,
     /// Sum of the costs.
     bytes: usize,
 }
 
 impl Stubs {
-    pub(super) const fn len(&self) -> usize {
+    /// Adds a message, unless its position is taken.
+    pub fn insert(&mut self, stub: Stub) {
+        let place = self.place_of(stub.position);
+        if place.is_some_and(|(at, index)| self.chunks[at][index].all.position <= stub.position) {
+            return;
+        }
+        self.len += 1;
+        self.bytes += stub.cost as usize;
+        if self.chunks.is_empty() {
+            self.chunks = [VecDeque::with_capacity(1)].into();
+        }
+        let last = self.chunks.len() - 1;
+        let (at, index) = place.unwrap_or((last, self.chunks[last].len()));
+        let likeness = Likeness::for_len(self.len);
+        let chunk = &mut self.chunks[at];
+        let mut span = Span::from(stub);
+        if chunk.get(index).is_some_and(|next| span.join(next, likeness)) {
+            chunk.remove(index);
+            self.spans -= 1;
+        }
+        let before = index.checked_sub(1).and_then(|before| chunk.get_mut(before));
+        if !before.is_some_and(|before| before.join(&span, likeness)) {
+            self.insert_span(at, index, span);
+        }
+    }
+
+    /// Removes and returns the message at a position.
+    pub fn remove(&mut self, position: Position) -> Option<Stub> {
+        let (at, index) = self.place_of(position)?;
+        let is_there = self.chunks[at][index].all.position <= position;
+        is_there.then(|| self.remove_part(at, index, position.0..position.0 + 1).all)
+    }
+
+    /// Returns the number of messages.
+    #[must_use]
+    pub const fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    /// Returns true if there are no messages.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// Returns the message with the lowest position.
+    #[must_use]
+    pub fn first(&self) -> Option<Stub> {
+        let span = self.chunks.front()?.front()?;
+        Some(span.stub(span.all.position.0))
+    }
+
+    /// Returns the first message that has at least this position.
+    #[must_use]
+    pub fn first_from(&self, position: Position) -> Option<Stub> {
+        let (at, index) = self.place_of(position)?;
+        let span = &self.chunks[at][index];
+        Some(span.stub(position.max(span.all.position).0))
+    }
+
+    /// Returns all messages, in order.
+    pub fn iter(&self) -> impl Iterator<Item = Stub> {
+        self.spans().copied().flat_map(Span::stubs)
+    }
+
+    /// Removes messages of the first span: at most `count_max`, and no more than it takes to free `bytes`.
+    pub(super) fn pop_first(&mut self, count_max: usize, bytes: usize) -> Option<Span> {
+        let span = self.chunks.front()?.front()?;
+        let mean = (span.all.cost as usize).div_ceil(span.count.into()).max(1);
+        let count = bytes.div_ceil(mean).min(count_max).min(span.count.into());
+        let first = span.all.position.0;
+        Some(self.remove_part(0, 0, first..first + count as u64))
+    }
+
+    /// Removes and returns those messages of each span that are below the position which `end_of` returns for it.
+    pub(super) fn remove_fronts(&mut self, mut end_of: impl FnMut(&Span) -> u64) -> Vec<Span> {
+        let mut removed = Vec::new();
+        for chunk in &mut self.chunks {
+            chunk.retain_mut(|span| {
+                let Range { start, end } = span.positions();
+                let cut = end_of(span).clamp(start, end);
+                removed.extend((start < cut).then(|| span.part(start..cut)));
+                if cut < end {
+                    *span = span.part(cut..end);
+                }
+                cut < end
+            });
+        }
+        self.chunks.retain(|chunk| !chunk.is_empty());
+        self.spans = self.chunks.iter().map(VecDeque::len).sum();
+        removed.iter().for_each(|span| self.discount(span));
+        removed
+    }
+
+    /// Returns the spans, for changes that leave their positions and costs as they are.
+    pub(super) fn spans_mut(&mut self) -> impl Iterator<Item = &mut Span> {
+        self.chunks.iter_mut().flatten()
+    }
+
+    pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
+        self.chunks.iter().flatten()
     }
 
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn first(&self) -> Option<&Stub> {
-        self.chunks.front()?.front()
+    pub(super) const fn memory(&self) -> usize {
+        self.spans * size_of::<Span>()
     }
 
-    /// Returns the first stub that has at least this position.
-    pub(super) fn first_from(&self, position: Position) -> Option<&Stub> {
-        let (chunk, index) = self.place_of(position)?;
-        self.chunks[chunk].get(index)
-    }
-
-    pub(super) fn insert(&mut self, stub: Stub) {
-        self.len += 1;
-        self.bytes += stub.cost as usize;
-        let Some((at, index)) = self.place_of(stub.position) else { return self.push_back(stub) };
+    fn insert_span(&mut self, at: usize, index: usize, span: Span) {
+        self.spans += 1;
         let chunk = &mut self.chunks[at];
-        if chunk.len() < CHUNK_LEN_MAX {
-            return chunk.insert(index, stub);
-        }
-        let mut later = chunk.split_off(CHUNK_LEN_MAX / 2);
-        match index.checked_sub(chunk.len()) {
-            Some(later_index) => later.insert(later_index, stub),
-            None => chunk.insert(index, stub),
-        }
-        chunk.shrink_to_fit();
-        self.chunks.insert(at + 1, later);
-    }
-
-    pub(super) fn remove(&mut self, position: Position) -> Option<Stub> {
-        let is_first = self.first()?.position == position;
-        let (at, index) = if is_first { (0, 0) } else { self.place_of(position)? };
-        let chunk = &mut self.chunks[at];
-        if chunk[index].position != position {
-            return None;
-        }
-        let stub = chunk.remove(index)?;
-        if chunk.is_empty() {
-            self.chunks.remove(at);
-        }
-        self.len -= 1;
-        self.bytes -= stub.cost as usize;
-        Some(stub)
-    }
-
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&Stub) -> bool) {
-        for chunk in &mut self.chunks {
-            chunk.retain(&mut keep);
-        }
-        self.chunks.retain(|chunk| !chunk.is_empty());
-        self.len = self.chunks.iter().map(VecDeque::len).sum();
-        self.bytes = self.iter().map(|stub| stub.cost as usize).sum();
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Stub> {
-        self.chunks.iter().flatten()
-    }
-
-    /// Returns the stubs, for changes that leave their positions and costs as they are.
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Stub> {
-        self.chunks.iter_mut().flatten()
-    }
-
-    fn push_back(&mut self, stub: Stub) {
-        match self.chunks.back_mut() {
-            Some(last) if last.len() < CHUNK_LEN_MAX => last.push_back(stub),
-            Some(_) => self.chunks.push_back([stub].into()),
-            None => self.chunks = [[stub].into()].into(),
+        chunk.insert(index, span);
+        if chunk.len() == CHUNK_LEN_MAX {
+            let later = chunk.split_off(CHUNK_LEN_MAX / 2);
+            chunk.shrink_to_fit();
+            self.chunks.insert(at + 1, later);
         }
     }
 
-    /// Returns chunk and index of the first stub that has at least this position.
+    /// Removes some positions of the span at an index of a chunk.
+    fn remove_part(&mut self, at: usize, index: usize, positions: Range<u64>) -> Span {
+        let span = self.chunks[at][index];
+        let Range { start, end } = span.positions();
+        let before = (start < positions.start).then(|| span.part(start..positions.start));
+        let after = (positions.end < end).then(|| span.part(positions.end..end));
+        if let Some(rest) = before.or(after) {
+            self.chunks[at][index] = rest;
+            before.and(after).into_iter().for_each(|after| self.insert_span(at, index + 1, after));
+        } else {
+            self.chunks[at].remove(index);
+            self.spans -= 1;
+            if self.chunks[at].is_empty() {
+                self.chunks.remove(at);
+            }
+        }
+        let removed = span.part(positions);
+        self.discount(&removed);
+        removed
+    }
+
+    fn discount(&mut self, span: &Span) {
+        self.len -= usize::from(span.count);
+        self.bytes -= span.all.cost as usize;
+    }
+
+    /// Returns chunk and index of the first span that has at least this position.
     fn place_of(&self, position: Position) -> Option<(usize, usize)> {
-        let is_before = |chunk: &VecDeque<Stub>| chunk.back().is_some_and(|last| last.position < position);
-        if self.chunks.back().is_none_or(is_before) {
+        let is_before = |span: &Span| span.positions().end <= position.0;
+        let is_chunk_before = |chunk: &VecDeque<Span>| chunk.back().is_some_and(is_before);
+        if self.chunks.back().is_none_or(is_chunk_before) {
             return None;
         }
-        let at = self.chunks.partition_point(is_before);
-        Some((at, self.chunks[at].partition_point(|stub| stub.position < position)))
+        let at = self.chunks.partition_point(is_chunk_before);
+        Some((at, self.chunks[at].partition_point(is_before)))
     }
 }
 
@@ -119,13 +192,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn neighbours_join_in_any_order_and_part_again() {
+        const COUNT: u64 = 5_003;
+        let mut stubs = Stubs::default();
+        for at in (0..COUNT).map(|number| number * 1_237 % COUNT).chain(0..COUNT) {
+            stubs.insert(Stub::exact(Position(at), (100 + at, 1), 3, 0));
+        }
+        assert!(stubs.iter().map(|stub| stub.reference).eq(100..100 + COUNT));
+        assert!(stubs.spans < 10, "{} spans", stubs.spans);
+        for at in (0..COUNT).map(|number| number * 71 % COUNT) {
+            assert_eq!(stubs.remove(Position(at)), Some(Stub::exact(Position(at), (100 + at, 1), 3, 0)));
+        }
+        assert_eq!((stubs.len(), stubs.bytes(), stubs.memory()), (0, 0, 0));
+    }
+
+    #[test]
     fn stubs_stay_sorted_over_many_chunks() {
         const COUNT: u64 = 5_003;
         let scattered = |step: u64| (0..COUNT).map(move |number| number * step % COUNT);
         let mut stubs = Stubs::default();
         let mut model = BTreeSet::new();
         for at in scattered(1_237) {
-            stubs.insert(Stub { position: Position(2 * at), reference: at, len: 1, cost: 3, expires_at_ms: 0 });
+            stubs.insert(Stub::exact(Position(2 * at), (at, 1), 3, 0));
             model.insert(2 * at);
         }
         assert!(stubs.chunks.len() > 4 && stubs.chunks.iter().all(|chunk| chunk.len() <= CHUNK_LEN_MAX));

@@ -155,9 +155,9 @@ impl Dedupe {
     }
 
     /// Forgets the identifiers of the messages at ascending positions.
-    pub(super) fn forget_messages(&mut self, positions: &[u64]) {
+    pub(super) fn forget_messages(&mut self, is_meant: impl Fn(u64) -> bool) {
         for (_, id) in &self.order {
-            if self.known.get(id).is_some_and(|known| positions.binary_search(&known.position).is_ok()) {
+            if self.known.get(id).is_some_and(|known| is_meant(known.position)) {
                 self.known.remove(id);
                 self.forgotten.push(id.clone());
             }

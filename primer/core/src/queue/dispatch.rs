@@ -138,10 +138,10 @@ impl<T: Content> Queue<T> {
             let mut index = line.index(*cursor);
             while let Some(entry) = line.at(index) {
                 if entry.wanted & bit != 0 {
-                    *cursor = entry.position;
-                    return Some((at, entry.position));
+                    *cursor = entry.position.max(*cursor);
+                    return Some((at, *cursor));
                 }
-                *cursor = entry.position + 1;
+                *cursor = entry.positions().end;
                 index += 1;
             }
         }
@@ -169,6 +169,10 @@ impl<T: Content> Queue<T> {
             return Look::Not;
         }
         let is_expired = now_ms > entry.expires_at_ms;
+        if is_expired && entry.count > 1 {
+            self.finish_all(slot, entry.positions(), Fate::Expired);
+            return Look::Not;
+        }
         let mut attempts = attempts;
         let item = match &entry.place {
             Slot::Hot(item) if !item.is_void() => Some(item.clone()),
@@ -176,7 +180,7 @@ impl<T: Content> Queue<T> {
                 self.end(position, Fate::Void);
                 return Look::Not;
             }
-            Slot::Stored(_) => None,
+            Slot::Stored { .. } => None,
             Slot::Gone => return Look::Not,
         };
         if is_expired {

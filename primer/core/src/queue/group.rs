@@ -353,8 +353,8 @@ impl<T: Content> Queue<T> {
             self.soonest_expiry_ms = soonest_ms; // leased messages can expire now
             return;
         }
-        for position in self.positions(|entry| entry.wanted & (1 << slot) != 0) {
-            self.finish(slot, position, Fate::Removed, 0);
+        for positions in self.positions(|entry| entry.wanted & (1 << slot) != 0) {
+            self.finish_all(slot, positions, Fate::Removed);
         }
         self.groups[slot] = None;
     }
@@ -440,6 +440,7 @@ impl<T: Content> Queue<T> {
     pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
         if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
             group.attempts_before.insert(position.0, attempts);
+            self.find_mut(position.0); // the message needs an entry of its own
         }
     }
 }

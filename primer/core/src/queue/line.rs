@@ -1,10 +1,13 @@
-//! The messages of one priority, by ascending position. A removed message leaves a gap. Gaps are removed when they
-//! reach the front, or when there are too many.
+//! The messages of one priority, by ascending position. An entry has one message in memory, or a [span](Span) of stored
+//! ones. A removed entry leaves a gap. Gaps are removed when they reach the front, or when there are too many.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::Range};
 
 use super::{Content, Left, Position, Stub};
-use crate::shares::PartyId;
+use crate::{
+    backlog::{Tolerance, span::Span},
+    shares::PartyId,
+};
 
 /// Number of gaps kept in a line, in addition to one gap per message.
 pub(super) const GAPS_MAX: usize = 64;
@@ -14,18 +17,20 @@ pub(super) const GAPS_MAX: usize = 64;
 pub(super) enum Slot<T> {
     /// In memory.
     Hot(T),
-    /// In the store, under this reference.
-    Stored(u64),
+    /// In the store; see [`Stub`].
+    Stored { reference: u64, tolerance: Tolerance },
     /// Removed from the queue.
     Gone,
 }
 
-/// A message in a line.
+/// Messages at consecutive positions of a line. Only stored messages share an entry.
 #[derive(Debug)]
 pub(super) struct Entry<T> {
+    /// First position.
     pub(super) position: u64,
+    pub(super) count: u16,
     pub(super) expires_at_ms: u64,
-    /// One bit for each group that has not finished the message.
+    /// One bit for each group that has not finished the messages.
     pub(super) wanted: u64,
     pub(super) cost: u32,
     /// Length in the store, in bytes.
@@ -34,49 +39,48 @@ pub(super) struct Entry<T> {
     pub(super) place: Slot<T>,
 }
 
-impl<T: Content> Entry<T> {
-    pub(super) fn hot(position: u64, item: T) -> Self {
-        let expires_at_ms = item.expires_at_ms();
-        let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
-        Self { position, expires_at_ms, wanted: 0, cost, len: 0, party: item.party(), place: Slot::Hot(item) }
+impl<T> Entry<T> {
+    pub(super) const fn stored(span: Span, wanted: u64, party: PartyId) -> Self {
+        let Stub { position, reference, len, cost, expires_at_ms, tolerance } = span.all;
+        let place = Slot::Stored { reference, tolerance };
+        Self { position: position.0, count: span.count, expires_at_ms, wanted, cost, len, party, place }
     }
 
-    pub(super) const fn stored(stub: &Stub, party: PartyId) -> Self {
-        let Stub { position, reference, len, cost, expires_at_ms } = *stub;
-        Self { position: position.0, expires_at_ms, wanted: 0, cost, len, party, place: Slot::Stored(reference) }
+    pub(super) const fn positions(&self) -> Range<u64> {
+        self.position..self.position + self.count as u64
     }
 
     pub(super) const fn is_gone(&self) -> bool {
         matches!(self.place, Slot::Gone)
     }
 
-    /// Returns the reference to the message in the store, if the message is stored.
-    pub(super) fn stub(&self) -> Option<Stub> {
-        let (reference, len) = match &self.place {
-            Slot::Hot(item) => item.stub()?,
-            Slot::Stored(reference) => (*reference, self.len),
-            Slot::Gone => return None,
-        };
-        let position = Position(self.position);
-        Some(Stub { position, reference, len, cost: self.cost, expires_at_ms: self.expires_at_ms })
+    /// Returns the messages if they are only in the store.
+    pub(super) const fn cold_span(&self) -> Option<Span> {
+        let Slot::Stored { reference, tolerance } = self.place else { return None };
+        let Self { position, count, expires_at_ms, cost, len, .. } = *self;
+        Some(Span { all: Stub { position: Position(position), reference, len, cost, expires_at_ms, tolerance }, count })
+    }
+}
+
+impl<T: Content> Entry<T> {
+    pub(super) fn hot(position: u64, item: T) -> Self {
+        let expires_at_ms = item.expires_at_ms();
+        let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
+        let party = item.party();
+        Self { position, count: 1, expires_at_ms, wanted: 0, cost, len: 0, party, place: Slot::Hot(item) }
     }
 
-    /// Returns the message; `None` for a gap.
-    pub(super) fn left(&self) -> Option<Left<T>> {
+    /// Returns the messages if the store has them.
+    pub(super) fn span(&self) -> Option<Span> {
+        let Slot::Hot(item) = &self.place else { return self.cold_span() };
+        Some(Stub::exact(Position(self.position), item.stub()?, self.cost, self.expires_at_ms).into())
+    }
+
+    /// Returns the message at one of the entry's positions; `None` for a gap.
+    pub(super) fn left(&self, position: u64) -> Option<Left<T>> {
         match &self.place {
             Slot::Hot(item) => Some(Left::Item(item.clone())),
-            Slot::Stored(_) => self.stub().map(Left::Stub),
-            Slot::Gone => None,
-        }
-    }
-
-    /// Removes the message and leaves a gap in the line.
-    pub(super) fn take(&mut self) -> Option<Left<T>> {
-        let stub = if let Slot::Stored(_) = self.place { self.stub() } else { None };
-        match std::mem::replace(&mut self.place, Slot::Gone) {
-            Slot::Hot(item) => Some(Left::Item(item)),
-            Slot::Stored(_) => stub.map(Left::Stub),
-            Slot::Gone => None,
+            _ => Some(Left::Stub(self.cold_span()?.stub(position))),
         }
     }
 }
@@ -89,17 +93,41 @@ pub(super) struct Line<T> {
     pub(super) gaps: usize,
     /// Number of messages in memory.
     pub(super) hot: usize,
+    /// Lowest number of stored entries since they were last joined.
+    pub(super) folded: usize,
 }
 
 impl<T> Line<T> {
     pub(super) const fn new(priority: u8) -> Self {
-        Self { priority, entries: VecDeque::new(), gaps: 0, hot: 0 }
+        Self { priority, entries: VecDeque::new(), gaps: 0, hot: 0, folded: 0 }
     }
 
-    pub(super) fn push(&mut self, entry: Entry<T>) {
-        debug_assert!(self.entries.back().is_none_or(|last| last.position < entry.position));
+    /// Adds an entry whose positions are free.
+    pub(super) fn insert(&mut self, entry: Entry<T>) {
         self.hot += usize::from(matches!(entry.place, Slot::Hot(_)));
-        self.entries.push_back(entry);
+        if self.entries.back().is_none_or(|last| last.position < entry.position) {
+            self.entries.push_back(entry);
+        } else {
+            self.entries.insert(self.index(entry.position), entry);
+        }
+    }
+
+    /// Divides the span at an index, so that an entry begins at each of the ascending positions within it.
+    pub(super) fn split(&mut self, index: usize, at: impl IntoIterator<Item = u64>) {
+        let Some((entry, span)) = self.at(index).and_then(|entry| Some((entry, entry.cold_span()?))) else { return };
+        let Range { start: mut from, end } = span.positions();
+        let mut parts = Vec::new();
+        for to in at.into_iter().take_while(|position| *position < end).chain([end]) {
+            if from < to {
+                parts.push(Entry::stored(span.part(from..to), entry.wanted, entry.party));
+                from = to;
+            }
+        }
+        // The rotations move the entries on the shorter side once, and not once for each part.
+        self.entries.rotate_left(index);
+        self.entries.pop_front();
+        parts.into_iter().rev().for_each(|part| self.entries.push_front(part));
+        self.entries.rotate_right(index);
     }
 
     /// Returns the position of the first message.
@@ -107,7 +135,7 @@ impl<T> Line<T> {
         self.entries.front().map(|entry| entry.position)
     }
 
-    /// Returns the index of the first entry at or after a position.
+    /// Returns the index of the entry with a position, or else of the next one.
     pub(super) fn index(&self, position: u64) -> usize {
         let Some(front) = self.first() else { return 0 };
         // The index is the distance to the front, or less if positions are missing in between.
@@ -115,7 +143,7 @@ impl<T> Line<T> {
         match self.entries.get(guess) {
             Some(entry) if entry.position == position => guess,
             _ if position <= front => 0,
-            _ => self.entries.partition_point(|entry| entry.position < position),
+            _ => self.entries.partition_point(|entry| entry.positions().end <= position),
         }
     }
 
@@ -124,26 +152,30 @@ impl<T> Line<T> {
     }
 
     pub(super) fn get(&self, position: u64) -> Option<&Entry<T>> {
-        self.at(self.index(position)).filter(|entry| entry.position == position)
+        self.at(self.index(position)).filter(|entry| entry.position <= position)
     }
 
-    pub(super) fn get_mut(&mut self, position: u64) -> Option<(usize, &mut Entry<T>)> {
-        let index = self.index(position);
-        let entry = self.entries.get_mut(index).filter(|entry| entry.position == position)?;
-        Some((index, entry))
+    /// Returns the first message at or after a position, with its entry.
+    pub(super) fn first_from(&self, position: u64) -> Option<(u64, &Entry<T>)> {
+        let entry = self.entries.range(self.index(position)..).find(|entry| !entry.is_gone())?;
+        Some((entry.position.max(position), entry))
     }
 
-    /// Removes a message. Returns the cost and the message.
-    pub(super) fn take(&mut self, index: usize) -> Option<(u32, Left<T>)>
-    where
-        T: Content,
-    {
-        let entry = self.entries.get_mut(index)?;
-        let cost = entry.cost;
-        let left = entry.take()?;
-        self.hot -= usize::from(matches!(left, Left::Item(_)));
+    /// Returns the last message at or before a position, with its entry.
+    pub(super) fn last_up_to(&self, position: u64) -> Option<(u64, &Entry<T>)> {
+        let end = self.entries.partition_point(|entry| entry.position <= position);
+        let entry = self.entries.range(..end).rfind(|entry| !entry.is_gone())?;
+        Some((position.min(entry.positions().end - 1), entry))
+    }
+
+    /// Removes and returns an entry, and leaves a gap.
+    pub(super) fn take(&mut self, index: usize) -> Option<Entry<T>> {
+        let entry = self.entries.get_mut(index).filter(|entry| !entry.is_gone())?;
+        let place = std::mem::replace(&mut entry.place, Slot::Gone);
+        let taken = Entry { place, ..*entry };
+        self.hot -= usize::from(matches!(taken.place, Slot::Hot(_)));
         self.note_gap();
-        Some((cost, left))
+        Some(taken)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<T>> {

@@ -44,35 +44,19 @@ impl<T: Content> Queue<T> {
     /// most `messages_max` messages, and at most [`PEEK_MAX`].
     #[must_use]
     pub fn peek(&self, from: Position, is_backward: bool, messages_max: usize) -> Vec<Peeked<T>> {
-        let messages_max = messages_max.min(PEEK_MAX);
-        // The next entry of each line. The entry with the lowest (backward: the highest) position comes first.
-        let mut at: Vec<Option<usize>> = self
-            .lines
-            .iter()
-            .map(|line| {
-                if is_backward { line.index(from.0.saturating_add(1)).checked_sub(1) } else { Some(line.index(from.0)) }
-            })
-            .collect();
         let mut seen = Vec::new();
-        while seen.len() < messages_max {
-            let next = self
-                .lines
-                .iter()
-                .zip(&at)
-                .enumerate()
-                .filter_map(|(line, (entries, index))| Some((entries.at((*index)?)?.position, line)));
-            let Some((_, line)) = (if is_backward { next.max() } else { next.min() }) else { break };
-            let (Some(entries), Some(Some(index))) = (self.lines.get(line), at.get(line).copied()) else { break };
-            if let Some(entry) = entries.at(index)
-                && let Some(left) = entry.left()
-            {
-                let position = Position(entry.position);
-                let standing = self.standing(entry.position);
-                seen.push(Peeked { position, priority: entries.priority, left, standing });
-            }
-            if let Some(place) = at.get_mut(line) {
-                *place = if is_backward { index.checked_sub(1) } else { Some(index + 1) };
-            }
+        let mut next = Some(from.0);
+        while let Some(from) = next.filter(|_| seen.len() < messages_max.min(PEEK_MAX)) {
+            let nearest = self.lines.iter().filter_map(|line| {
+                let (position, entry) = if is_backward { line.last_up_to(from)? } else { line.first_from(from)? };
+                Some((position, line.priority, entry))
+            });
+            let nearest = nearest.min_by_key(|(position, ..)| position.abs_diff(from));
+            let Some((position, priority, entry)) = nearest else { break };
+            let standing = self.standing(position);
+            let left = entry.left(position);
+            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, standing }));
+            next = if is_backward { position.checked_sub(1) } else { Some(position + 1) };
         }
         seen
     }

@@ -1,7 +1,15 @@
 //! A queue as one of several replicas: another node may dispatch, and may end messages.
 
+use std::ops::Range;
+
 use super::{ConsumerId, Content, Credit, Fate, GroupId, Left, Mode, Occupancy, Overflow, Position, Queue, Role};
 use crate::shares::PartyId;
+
+/// Returns true if one of the ascending ranges has a position.
+#[must_use]
+pub fn is_among(ranges: &[Range<u64>], position: u64) -> bool {
+    ranges.get(ranges.partition_point(|range| range.end <= position)).is_some_and(|range| range.start <= position)
+}
 
 impl Role {
     pub(super) const fn dispatches(self, mode: Mode) -> bool {
@@ -50,21 +58,21 @@ impl<T: Content> Queue<T> {
 
     /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers
     /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
-    pub fn give_away(&mut self, positions: &[u64]) {
+    pub fn give_away(&mut self, positions: &[Range<u64>]) {
         let counts = self.counts;
-        positions.iter().for_each(|position| self.end(*position, Fate::Removed));
+        positions.iter().for_each(|positions| self.end_all(positions.clone(), Fate::Removed));
         self.counts = counts;
-        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(positions));
+        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| is_among(positions, position)));
     }
 
-    /// Ends a message that was handled at another node: for one group, or for all groups. Leases stay until their end.
-    pub fn settle(&mut self, group: Option<GroupId>, position: Position) {
+    /// Ends messages that were handled at another node: for one group, or for all groups. Leases stay until their end.
+    pub fn settle(&mut self, group: Option<GroupId>, positions: Range<u64>) {
         match group {
             Some(group) => {
                 self.note_ended(usize::from(group.0));
-                self.finish(usize::from(group.0), position.0, Fate::Acked, 0);
+                self.finish_all(usize::from(group.0), positions, Fate::Acked);
             }
-            None => self.end(position.0, Fate::Acked),
+            None => self.end_all(positions, Fate::Acked),
         }
     }
 
@@ -86,16 +94,22 @@ impl<T: Content> Queue<T> {
 
     /// Returns the positions of all messages, ascending.
     #[must_use]
-    pub fn all_positions(&self) -> Vec<u64> {
+    pub fn all_positions(&self) -> Vec<Range<u64>> {
         let mut all = self.positions(|_| true);
-        all.sort_unstable();
+        all.sort_unstable_by_key(|positions| positions.start);
         all
+    }
+
+    /// Returns the positions of the messages that a group has finished, or never needed.
+    #[must_use]
+    pub fn finished_by(&self, group: GroupId) -> Vec<Range<u64>> {
+        self.positions(|entry| entry.wanted & (1 << group.0) == 0)
     }
 
     /// Returns a message, or its reference in the store.
     #[must_use]
     pub fn get(&self, position: Position) -> Option<Left<T>> {
-        self.find(position.0)?.1.left()
+        self.find(position.0)?.1.left(position.0)
     }
 
     /// Returns true if a group has not finished a message.

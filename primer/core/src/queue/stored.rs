@@ -1,12 +1,14 @@
 //! Messages in a store: releasing their memory while no consumer is ready, loading them again, and restoring them
 //! after a restart.
 
+use std::ops::Range;
+
 use super::{
     Content, Entry, Fate, Position, Queue, Stub,
     line::{Line, Slot},
 };
 use crate::{
-    backlog::Left,
+    backlog::{Left, Tolerance},
     limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
     message::hastened,
     shares::{PartyId, Shares},
@@ -26,22 +28,30 @@ impl<T: Content> Queue<T> {
         }
         let Some(line) = self.lines.get(line) else { return };
         let behind = (line.index(position)..).map_while(|index| line.at(index)).filter(|entry| !entry.is_gone());
-        let stored = behind.take_while(|entry| matches!(entry.place, Slot::Stored(_)));
-        let mut bytes = 0;
-        let fitting = stored.take_while(|entry| {
-            bytes += entry.cost as usize;
-            bytes - (entry.cost as usize) < LOAD_BYTES
+        let stubs = behind.map_while(Entry::cold_span).flat_map(|span| {
+            let Range { start, end } = span.positions();
+            span.part(start.max(position)..end).stubs()
         });
-        self.to_load = fitting.filter_map(Entry::stub).take(LOAD_WINDOW).collect();
+        let mut bytes = 0;
+        let fitting = stubs.take_while(|stub| {
+            bytes += stub.cost as usize;
+            bytes - (stub.cost as usize) < LOAD_BYTES
+        });
+        self.to_load = fitting.take(LOAD_WINDOW).collect();
     }
 
     /// Adds the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
     /// [`chill`](Self::chill), which can release the content again.
     pub fn fill(&mut self, position: Position, item: T) {
         let Some((at, entry)) = self.find_mut(position.0) else { return };
-        if let Slot::Stored(_) = entry.place {
-            let cost = entry.cost as usize;
+        if let Slot::Stored { tolerance, .. } = entry.place {
+            if tolerance.expiry_ms > 0 {
+                entry.expires_at_ms = item.expires_at_ms();
+            }
+            let Entry { cost, expires_at_ms, .. } = *entry;
+            let cost = cost as usize;
             entry.place = Slot::Hot(item);
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
             self.hot += 1;
             self.hot_bytes += cost;
             self.lines[at.line].hot += 1;
@@ -50,15 +60,16 @@ impl<T: Content> Queue<T> {
 
     /// Removes a stored message that could not be read.
     pub fn lose(&mut self, position: Position) {
-        if self.find(position.0).is_some_and(|(_, entry)| matches!(entry.place, Slot::Stored(_))) {
-            self.end(position.0, Fate::Lost);
-        }
+        self.lose_all(position.0..position.0 + 1);
     }
 
-    /// Removes the stored messages for whose reference `is_lost` returns true.
-    pub fn lose_all(&mut self, is_lost: impl Fn(u64) -> bool) {
-        for position in self.positions(|entry| matches!(entry.place, Slot::Stored(reference) if is_lost(reference))) {
-            self.end(position, Fate::Lost);
+    /// Removes the messages `within` a range that are only in the store, because the store has lost them.
+    pub fn lose_all(&mut self, mut within: Range<u64>) {
+        while let Some((positions, entry)) = self.first_within(&within) {
+            within.start = positions.end;
+            if entry.cold_span().is_some() {
+                self.end_all(positions, Fate::Lost);
+            }
         }
     }
 
@@ -71,15 +82,25 @@ impl<T: Content> Queue<T> {
     /// Leased messages are released as well, and loaded again if they are returned. Of large messages, about
     /// [`READY_HOT_BYTES`] stay.
     pub fn chill(&mut self) {
-        let fitting = READY_HOT_BYTES.checked_div(self.hot_bytes / self.hot.max(1)).unwrap_or(usize::MAX);
-        self.chill_to(fitting.clamp(1, READY_HOT_MAX));
+        self.chill_to(self.fitting(READY_HOT_BYTES));
     }
 
-    /// Calls [`chill`](Self::chill) if a few large messages take much memory. Cheap enough for each turn.
-    pub fn chill_large(&mut self) {
-        if self.hot_bytes > 2 * READY_HOT_BYTES && self.hot <= 4 * READY_HOT_MAX {
-            self.chill();
+    /// Like [`chill`](Self::chill), once the messages in memory take more than `bytes_max`. At most half of that stays.
+    /// Cheap enough for each turn.
+    pub fn chill_above(&mut self, bytes_max: usize) {
+        self.chilled_bytes = self.chilled_bytes.min(self.hot_bytes);
+        // Messages that are not written yet stay in memory, and must not cause a walk in each turn.
+        if self.hot_bytes > bytes_max.max(self.chilled_bytes + bytes_max / 4) {
+            self.chill_to(self.fitting(READY_HOT_BYTES.min(bytes_max / 2)));
+            self.chilled_bytes = self.hot_bytes;
         }
+        self.fold();
+    }
+
+    /// Returns the number of messages that may stay in so many bytes of memory.
+    fn fitting(&self, bytes: usize) -> usize {
+        let mean = self.hot_bytes / self.hot.max(1);
+        bytes.checked_div(mean).unwrap_or(usize::MAX).clamp(1, READY_HOT_MAX)
     }
 
     pub(super) fn chill_to(&mut self, hot_max: usize) {
@@ -98,7 +119,7 @@ impl<T: Content> Queue<T> {
                 surplus -= 1;
                 unseen -= 1;
                 if let Some((reference, len)) = item.stub() {
-                    entry.place = Slot::Stored(reference);
+                    entry.place = Slot::Stored { reference, tolerance: Tolerance::NONE };
                     entry.len = len;
                     chilled += 1;
                     hot_bytes -= entry.cost as usize;
@@ -109,6 +130,7 @@ impl<T: Content> Queue<T> {
         }
         self.hot = hot;
         self.hot_bytes = hot_bytes;
+        self.fold();
     }
 
     /// Releases memory that an idle queue does not need.
@@ -120,16 +142,16 @@ impl<T: Content> Queue<T> {
     /// Removes the messages that the store has refused. Returns true if there were any.
     pub fn end_void(&mut self) -> bool {
         let void = self.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
-        for position in &void {
-            self.end(*position, Fate::Void);
+        for positions in &void {
+            self.end(positions.start, Fate::Void);
         }
         !void.is_empty()
     }
 
-    /// Restores a message of a previous run, behind all others. The groups for which `wants` returns true need the
-    /// message. If there are no groups, the message waits for the first one. If there are groups and none needs the
-    /// message, it was finished before and is removed. `due_ms` is the same as in [`push`](Self::push). Groups have to
-    /// be restored first.
+    /// Restores a message of a previous run, in any order. Returns false if its position is taken. The
+    /// groups for which `wants` returns true need the message. If there are no groups, the message waits for the first
+    /// one. If there are groups and none needs the message, it was finished before and is removed. `due_ms` is the same
+    /// as in [`push`](Self::push). Groups have to be restored first.
     pub fn restore(
         &mut self,
         priority: u8,
@@ -137,9 +159,12 @@ impl<T: Content> Queue<T> {
         stub: &Stub,
         party: PartyId,
         wants: impl Fn(super::GroupId) -> bool,
-    ) {
+    ) -> bool {
+        if stub.position.0 < self.next && self.find(stub.position.0).is_some() {
+            return false;
+        }
         self.next = self.next.max(stub.position.0 + 1);
-        let mut entry = Entry::stored(stub, party);
+        let mut entry = Entry::stored((*stub).into(), 0, party);
         for (slot, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group
                 && wants(super::GroupId(slot as u8))
@@ -152,13 +177,15 @@ impl<T: Content> Queue<T> {
             let position = stub.position;
             let left = Left::Stub(*stub);
             self.events.push(super::Event::Gone { group: None, position, fate: Fate::Acked, attempts: 0, left });
-            return;
+            return true;
         }
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
         if let Some(due_ms) = due_ms {
             self.due.insert(stub.position.0, due_ms);
         }
-        self.append(priority, entry);
+        self.add(priority, entry);
+        self.fold();
+        true
     }
 
     /// Brings the expiry of the messages below a position nearer.
@@ -176,14 +203,11 @@ impl<T: Content> Queue<T> {
         self.next = self.next.max(position.0);
     }
 
-    /// Empties a queue that is being deleted. Returns the messages.
-    pub fn drain(&mut self) -> Vec<(Position, Left<T>)> {
-        let mut all = Vec::new();
-        for entry in self.lines.iter_mut().flat_map(Line::iter_mut) {
-            let position = Position(entry.position);
-            all.extend(entry.take().map(|left| (position, left)));
-        }
-        self.lines.clear();
+    /// Empties a queue that is being deleted. Returns the messages that were in memory.
+    pub fn drain(&mut self) -> Vec<T> {
+        let entries = self.lines.drain(..).flat_map(|line| line.entries);
+        let all =
+            entries.filter_map(|entry| if let Slot::Hot(item) = entry.place { Some(item) } else { None }).collect();
         self.groups.clear();
         self.len = 0;
         self.bytes = 0;

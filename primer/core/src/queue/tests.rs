@@ -3,6 +3,7 @@
 mod credit_tests;
 mod dedupe_tests;
 mod delivery_tests;
+mod fold_tests;
 mod group_tests;
 mod invariants_tests;
 mod key_tests;
@@ -170,7 +171,7 @@ fn push_at(
     }
 }
 
-fn push_all(queue: &mut Queue<Letter>, ids: std::ops::Range<u64>) {
+fn push_all(queue: &mut Queue<Letter>, ids: Range<u64>) {
     for id in ids {
         push(queue, letter(id));
     }
@@ -206,11 +207,30 @@ fn ids(given: &[Given]) -> Vec<u64> {
 
 /// Returns the messages that have ended since the last call, with their fates.
 fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, Fate)> {
-    let ended = queue.take_events().into_iter().filter_map(|event| match event {
+    let ended = one_by_one(queue.take_events()).into_iter().filter_map(|event| match event {
         Event::Gone { position, fate, .. } | Event::Done { position, fate, .. } => Some((position.0, fate)),
-        Event::Deliver { .. } => None,
+        _ => None,
     });
     ended.collect()
+}
+
+/// Replaces each event about several messages with events about single ones.
+fn one_by_one(events: Vec<Event<Letter>>) -> Vec<Event<Letter>> {
+    let mut single = Vec::new();
+    for event in events {
+        match event {
+            Event::AllDone { group, positions, fate } => {
+                let done = |position| Event::Done { group, position, fate, attempts: 0, left: None };
+                single.extend(positions.map(Position).map(done));
+            }
+            Event::AllGone { positions, fate } => single.extend(positions.map(Position).map(|position| {
+                let left = Left::Stub(Stub::exact(position, (0, 0), 0, 0));
+                Event::Gone { group: None, position, fate, attempts: 0, left }
+            })),
+            event => single.push(event),
+        }
+    }
+    single
 }
 
 /// Acknowledges all deliveries until there are none left. Returns the messages in order of delivery.

@@ -1,6 +1,8 @@
 //! Removal of messages without a consumer's verdict: expired, trimmed, evicted and purged messages.
 //! Leased messages stay.
 
+use std::ops::Range;
+
 use super::{Content, Death, Entry, Event, Fate, Occupancy, Overflow, Position, Queue, Usage, line::Line};
 use crate::{backlog::Left, limits::EXPIRY_SEEN_PER_MS, shares::PartyId};
 
@@ -55,9 +57,13 @@ impl<T: Content> Queue<T> {
             return self.has_room(cost);
         }
         if let Some(greedy) = self.greedy_party(cost) {
-            self.trim_while(fate, Some(greedy), |queue| queue.greedy_party(cost) == Some(greedy));
+            self.trim(fate, Some(greedy), |queue, each| {
+                // In small steps, because the party may lose its lead before the queue reaches the low watermark.
+                let step = if queue.greedy_party(cost) == Some(greedy) { 1 + queue.len as u64 / 1_024 } else { 0 };
+                queue.above_low_watermark(cost, each).min(step)
+            });
         }
-        self.trim_while(fate, None, |queue| queue.has_many_messages() || queue.has_many_bytes(cost));
+        self.trim(fate, None, |queue, each| queue.above_low_watermark(cost, each));
         true
     }
 
@@ -65,49 +71,64 @@ impl<T: Content> Queue<T> {
     pub fn thin_out(&mut self) {
         let greedy = self.byte_shares.greedy(self.bytes).or_else(|| self.len_shares.greedy(self.len as u64));
         let len_wanted = self.len - self.len.div_ceil(10);
-        self.trim_while(Fate::Trimmed, greedy.map(|(party, _)| party), |queue| queue.len > len_wanted);
+        self.trim(Fate::Trimmed, greedy.map(|(party, _)| party), |queue, _| {
+            queue.len.saturating_sub(len_wanted) as u64
+        });
     }
 
-    /// Returns true if the messages are not below their low watermark.
-    const fn has_many_messages(&self) -> bool {
-        self.len >= self.terms.messages_max - self.terms.messages_max / 10
+    /// Returns the number of messages that have to go until the rest is below their low watermark.
+    const fn excess_messages(&self) -> usize {
+        (self.len + 1).saturating_sub(self.terms.messages_max - self.terms.messages_max / 10)
     }
 
-    /// Returns true if the bytes are above their low watermark after a message of `cost` bytes.
-    fn has_many_bytes(&self, cost: usize) -> bool {
-        self.bytes + cost as u64 > self.terms.bytes_max - self.terms.bytes_max / 10
+    /// Returns the bytes above their low watermark after a message of `cost` bytes.
+    const fn excess_bytes(&self, cost: usize) -> u64 {
+        (self.bytes + cost as u64).saturating_sub(self.terms.bytes_max - self.terms.bytes_max / 10)
+    }
+
+    /// Returns the number of messages of `each` bytes that have to go for a message of `cost` bytes.
+    fn above_low_watermark(&self, cost: usize, each: u64) -> u64 {
+        self.excess_bytes(cost).div_ceil(each).max(self.excess_messages() as u64)
     }
 
     /// Returns the user with more than four fifths of the messages or bytes, while these are above the low watermark.
     fn greedy_party(&self, cost: usize) -> Option<PartyId> {
-        let by_len = self.len_shares.greedy(self.len as u64).filter(|_| self.has_many_messages());
-        let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.has_many_bytes(cost));
+        let by_len = self.len_shares.greedy(self.len as u64).filter(|_| self.excess_messages() > 0);
+        let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.excess_bytes(cost) > 0);
         by_len.or(by_bytes).map(|(party, _)| party)
     }
 
-    /// Ends the oldest messages of the lowest priority, of one party or of all, for as long as `must_trim` says so.
-    fn trim_while(&mut self, fate: Fate, party: Option<PartyId>, must_trim: impl Fn(&Self) -> bool) {
+    /// Ends the oldest messages of the lowest priority, of one party or of all. `excess` returns how many messages
+    /// of a given cost still have to go.
+    fn trim(&mut self, fate: Fate, party: Option<PartyId>, excess: impl Fn(&Self, u64) -> u64) {
         for line in (0..self.lines.len()).rev() {
             let mut after = 0;
-            while must_trim(self) {
-                let Some(position) = self.next_trimmable(line, after, party) else { break };
-                after = position + 1;
-                self.end(position, fate);
+            while let Some(entry) = self.next_trimmable(line, after, party) {
+                let each = u64::from(entry.cost).div_ceil(entry.count.into()).max(1);
+                let count = excess(self, each).min(entry.count.into());
+                if count == 0 {
+                    return;
+                }
+                after = entry.position + count;
+                self.end_all(entry.position..after, fate);
             }
         }
     }
 
-    /// Returns the first message of a line, at or after a position, that is not leased, of one party or of any.
-    fn next_trimmable(&self, line: usize, after: u64, party: Option<PartyId>) -> Option<u64> {
+    /// Returns the first entry of a line, at or after a position, that is not leased, of one party or of any.
+    fn next_trimmable(&self, line: usize, after: u64, party: Option<PartyId>) -> Option<&Entry<T>> {
         let line = self.lines.get(line)?;
-        let mut index = line.index(after);
-        while let Some(entry) = line.at(index) {
-            if !entry.is_gone() && party.is_none_or(|party| entry.party == party) && !self.is_leased(entry.position) {
-                return Some(entry.position);
+        let mut behind = line.entries.range(line.index(after)..).filter(|entry| !entry.is_gone());
+        behind.find(|entry| party.is_none_or(|party| entry.party == party) && !self.is_leased(entry.position))
+    }
+
+    /// Ends the messages of some entries, unless they are leased. A leased message has an entry of its own.
+    fn end_unleased(&mut self, entries: Vec<Range<u64>>, fate: Fate) {
+        for positions in entries {
+            if !self.is_leased(positions.start) {
+                self.end_all(positions, fate);
             }
-            index += 1;
         }
-        None
     }
 
     /// Drops expired unleased messages. Scans the queue only if a message may have expired, and scans a long queue so
@@ -131,7 +152,7 @@ impl<T: Content> Queue<T> {
         for entry in self.lines.iter().flat_map(Line::iter).filter(|entry| !entry.is_gone()) {
             seen += 1;
             if now_ms > entry.expires_at_ms {
-                expired.push(entry.position);
+                expired.push(entry.positions());
             } else {
                 soonest_ms = soonest_ms.min(entry.expires_at_ms);
             }
@@ -139,11 +160,7 @@ impl<T: Content> Queue<T> {
         // Expired messages under a lease end with the lease, or are checked again on their return.
         self.soonest_expiry_ms = soonest_ms;
         self.expiry_rest_ms = now_ms.saturating_add(seen / EXPIRY_SEEN_PER_MS);
-        for position in expired {
-            if !self.is_leased(position) {
-                self.end(position, Fate::Expired);
-            }
-        }
+        self.end_unleased(expired, Fate::Expired);
     }
 
     /// Returns true if messages can be dropped to make room on the disk. A queue that rejects new messages keeps
@@ -153,33 +170,26 @@ impl<T: Content> Queue<T> {
         self.terms.overflow != Overflow::Reject
     }
 
-    /// Calls `show` with the reference and the length of each stored message.
-    pub fn each_stored(&self, mut show: impl FnMut(u64, u32)) {
-        let all = self.lines.iter().flat_map(Line::iter).filter(|entry| !entry.is_gone());
-        all.filter_map(Entry::stub).for_each(|stub| show(stub.reference, stub.len));
+    /// Calls `show` with the probable reference and the length of each stored message. `show` returns false if it
+    /// needs no higher reference.
+    pub fn each_stored(&self, mut show: impl FnMut(u64, u32) -> bool) {
+        self.lines.iter().flat_map(Line::iter).filter_map(Entry::span).for_each(|span| span.show_each(&mut show));
     }
 
-    /// Drops the messages that are stored before `reference` and not leased.
+    /// Drops the messages that may be stored before `reference`, and are not leased.
     pub fn evict_below(&mut self, reference: u64) {
         if !self.may_evict() {
             return;
         }
-        let old = self.positions(|entry| entry.stub().is_some_and(|stub| stub.reference < reference));
-        for position in old {
-            if !self.is_leased(position) {
-                self.end(position, Fate::Evicted);
-            }
-        }
+        let spans = self.lines.iter().flat_map(Line::iter).filter_map(Entry::span);
+        let old = spans.map(|span| span.stored_before(reference)).filter(|positions| !positions.is_empty());
+        self.end_unleased(old.collect(), Fate::Evicted);
     }
 
     /// Removes all unleased messages. Returns the number of removed messages.
     pub fn purge(&mut self) -> usize {
         let before = self.len;
-        for position in self.positions(|_| true) {
-            if !self.is_leased(position) {
-                self.end(position, Fate::Removed);
-            }
-        }
+        self.end_unleased(self.positions(|_| true), Fate::Removed);
         before - self.len
     }
 
@@ -189,7 +199,7 @@ impl<T: Content> Queue<T> {
             return None;
         }
         let (_, entry) = self.find(position.0)?;
-        let left = entry.left();
+        let left = entry.left(position.0);
         self.end(position.0, Fate::Removed);
         left
     }
@@ -202,8 +212,8 @@ impl<T: Content> Queue<T> {
 
     /// Removes the messages that no group needs, after the first group has started with new messages only.
     pub(super) fn drop_unwanted(&mut self) {
-        for position in self.positions(|entry| entry.wanted == 0) {
-            self.end(position, Fate::Removed);
+        for positions in self.positions(|entry| entry.wanted == 0) {
+            self.end_all(positions, Fate::Removed);
         }
     }
 
@@ -211,10 +221,10 @@ impl<T: Content> Queue<T> {
         self.lines.iter_mut().flat_map(Line::iter_mut).filter(|entry| !entry.is_gone()).for_each(&mut change);
     }
 
-    /// Returns the positions of the messages for which `is` returns true.
-    pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<u64> {
+    /// Returns the positions of each entry for which `is` returns true.
+    pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Range<u64>> {
         let all = self.lines.iter().flat_map(Line::iter);
-        all.filter(|entry| !entry.is_gone() && is(entry)).map(|entry| entry.position).collect()
+        all.filter(|entry| !entry.is_gone() && is(entry)).map(Entry::positions).collect()
     }
 
     /// Removes the events of acknowledgements, which are of no use to the owner of a queue in memory.

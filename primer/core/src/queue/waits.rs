@@ -34,6 +34,10 @@ impl Waits {
         self.by_time.is_empty()
     }
 
+    pub(super) fn contains(&self, position: u64) -> bool {
+        self.until_ms.contains_key(&position)
+    }
+
     pub(super) fn insert(&mut self, until_ms: u64, position: u64, waiting: Waiting) {
         self.remove(position);
         self.by_time.insert((until_ms, position), waiting);

@@ -55,7 +55,7 @@ impl<W> QueueReplica<W> {
     /// disk leaves such holes. The missing message then goes to the end of the queue, out of its order.
     fn has_hole(&self, elsewhere: &MessageIdSet) -> bool {
         let is_overtaken =
-            |first: MessageId| self.positions.between(first, MessageId { number: u64::MAX, ..first }).next().is_some();
+            |first: MessageId| self.positions.runs(first..=MessageId { number: u64::MAX, ..first }).next().is_some();
         elsewhere.without(&self.seen).runs().any(|(first, _)| is_overtaken(first))
     }
 
@@ -120,21 +120,26 @@ impl<W> QueueReplica<W> {
         let mut bytes = 0;
         let mut is_last = false;
         if round.takes_messages() {
-            let rest = self.message_ids.iter_from(before.position);
-            let mut wanted = rest
-                .filter(|(position, message_id)| *position < round.horizon || message_id.writer == self.last.writer);
-            let stop = wanted.find(|(position, message_id)| {
-                if round.has.contains(*message_id) {
-                    return false;
+            let mut from = before.position;
+            let stop = loop {
+                let Some((position, run)) = self.message_ids.runs(from..=u64::MAX).next() else { break None };
+                let message_id = run.first_value;
+                let is_wanted = position < round.horizon || message_id.writer == self.last.writer;
+                let skipped = if is_wanted { round.has.run_len_from(message_id).min(run.len) } else { run.len };
+                from = position + skipped.max(1);
+                if skipped > 0 {
+                    continue;
                 }
-                let found = if bytes < PAGE_BYTES_MAX { look(*position, *message_id) } else { Lookup::Later };
-                if let Lookup::Sent(more) = found {
-                    bytes += more.max(1);
-                    round.has.insert(*message_id);
+                match if bytes < PAGE_BYTES_MAX { look(position, message_id) } else { Lookup::Later } {
+                    Lookup::Sent(more) => {
+                        bytes += more.max(1);
+                        round.has.insert(message_id);
+                    }
+                    Lookup::Later => break Some(position),
+                    Lookup::Withheld => {}
                 }
-                found == Lookup::Later
-            });
-            round.cursor.position = stop.map_or(self.end, |(position, _)| position);
+            };
+            round.cursor.position = stop.unwrap_or(self.end);
             is_last = stop.is_none();
         }
         round.cursor.wait = self.last_wait;

@@ -19,7 +19,10 @@ mod summary;
 mod waits;
 pub mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+};
 
 use self::{
     doubt::{Doubt, Situation},
@@ -36,20 +39,20 @@ use crate::{
     id::NodeId,
     limits::{FORMER_MAX, REFUSAL_MS},
     replica::{MessageId, MessageIdSet, View},
-    run_map::RunMap,
+    run_map::{Run, RunMap},
 };
 
 /// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Positions of messages that have left the queue.
-    pub gone: Vec<u64>,
+    pub gone: Vec<Range<u64>>,
     /// Removed groups. A new group may have the same name.
     pub removed: Vec<String>,
     /// True if the groups were removed by a deletion of the queue.
     pub is_deleted: bool,
     /// Positions of finished messages, by group.
-    pub finished: Vec<(String, Vec<u64>)>,
+    pub finished: Vec<(String, Vec<Range<u64>>)>,
     /// True if the host takes the messages of the update.
     pub takes_copies: bool,
 }
@@ -191,11 +194,46 @@ impl<W> QueueReplica<W> {
     pub fn remove(&mut self, position: u64) -> Option<MessageId> {
         let message_id = self.message_ids.remove(position)?;
         self.positions.remove(message_id);
-        if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
-            let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
-            ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
-        }
+        self.on_room();
         Some(message_id)
+    }
+
+    /// Like [`remove`](Self::remove), for many messages. Takes one step for each run of message IDs.
+    pub fn remove_all(&mut self, positions: &Range<u64>) -> MessageIdSet {
+        let mut removed = MessageIdSet::default();
+        for (position, run) in self.runs_at(positions).collect::<Vec<_>>() {
+            self.message_ids.remove_run(position, run.len);
+            self.positions.remove_run(run.first_value, run.len);
+            removed.insert_run(run.first_value, run.last_value().number);
+            self.on_room();
+        }
+        removed
+    }
+
+    /// Like [`finish`](Self::finish), for many messages.
+    pub fn finish_all(&mut self, message_ids: &MessageIdSet, group: Option<&str>) {
+        let new = message_ids.without(&self.summary.done);
+        if new.is_empty() {
+            return;
+        }
+        self.is_stored = false;
+        let Some(name) = group else {
+            self.summary.done.add(&new);
+            self.seen.add(&new);
+            self.summary.groups.values_mut().for_each(|group| group.done.subtract(&new));
+            return self.rounds.values_mut().for_each(|round| round.untold.done.add(&new));
+        };
+        let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
+        let new = new.without(&group.done);
+        group.done.add(&new);
+        for round in self.rounds.values_mut().filter(|_| !new.is_empty()) {
+            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.add(&new);
+        }
+    }
+
+    /// Like [`unsee`](Self::unsee), for many messages.
+    pub fn unsee_all(&mut self, message_ids: &MessageIdSet) {
+        self.seen.subtract(&message_ids.without(&self.summary.done));
     }
 
     /// Ends a message at all nodes: for one group, or for all groups.
@@ -273,8 +311,8 @@ impl<W> QueueReplica<W> {
         }
         self.seen.add(&news.done);
         let gone = self.find(&news.done);
-        for position in &gone {
-            self.remove(*position);
+        for positions in &gone {
+            self.remove_all(positions);
         }
         let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
         Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
@@ -304,6 +342,20 @@ impl<W> QueueReplica<W> {
     #[must_use]
     pub fn message_id_at(&self, position: u64) -> Option<MessageId> {
         self.message_ids.get(position)
+    }
+
+    /// Returns the IDs of the held messages at some positions.
+    #[must_use]
+    pub fn message_ids_at(&self, positions: &Range<u64>) -> MessageIdSet {
+        let mut message_ids = MessageIdSet::default();
+        self.runs_at(positions).for_each(|(_, run)| message_ids.insert_run(run.first_value, run.last_value().number));
+        message_ids
+    }
+
+    /// Returns the number of runs among the held messages, with which the memory of the replica grows.
+    #[must_use]
+    pub fn run_count(&self) -> usize {
+        self.message_ids.run_count()
     }
 
     /// Returns the position of a held message.
@@ -368,10 +420,24 @@ impl<W> QueueReplica<W> {
         nodes.into_iter().for_each(|node| self.begin_round(now_ms, node));
     }
 
-    fn find(&self, message_ids: &MessageIdSet) -> Vec<u64> {
+    /// Shortens the pause after a refusal, because a message has left.
+    fn on_room(&mut self) {
+        if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
+            let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
+            ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
+        }
+    }
+
+    fn runs_at(&self, positions: &Range<u64>) -> impl Iterator<Item = (u64, Run<MessageId>)> {
+        let last = positions.clone().next_back();
+        let first = positions.start;
+        last.into_iter().flat_map(move |last| self.message_ids.runs(first..=last))
+    }
+
+    fn find(&self, message_ids: &MessageIdSet) -> Vec<Range<u64>> {
         let held =
-            message_ids.runs().flat_map(|(first, number)| self.positions.between(first, MessageId { number, ..first }));
-        held.map(|(_, position)| position).collect()
+            message_ids.runs().flat_map(|(first, number)| self.positions.runs(first..=MessageId { number, ..first }));
+        held.map(|(_, run)| run.first_value..run.first_value + run.len).collect()
     }
 
     /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.

@@ -68,7 +68,7 @@ impl<W> QueueReplica<W> {
         let figures = self.figures.as_ref().filter(|_| self.needs_outline(to))?.clone();
         // Done messages fill the gaps between the held ones, which keeps the set small.
         let is_in_use = |&(first, number): &(MessageId, u64)| {
-            self.positions.between(first, MessageId { number, ..first }).next().is_some()
+            self.positions.runs(first..=MessageId { number, ..first }).next().is_some()
         };
         let mut message_ids = MessageIdSet::default();
         self.seen.runs().filter(is_in_use).for_each(|(first, last)| message_ids.insert_run(first, last));

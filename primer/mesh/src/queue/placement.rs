@@ -10,7 +10,7 @@
 //! A full node keeps its place in the queues whose messages it has. Another node in its place would fetch these too,
 //! and become full in turn. It *steps back* from a queue once it has refused a message, or if it holds none.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{borrow::Cow, collections::BTreeSet, ops::Range};
 
 use super::{QueueReplica, round::Round};
 use crate::{
@@ -183,7 +183,7 @@ impl<W> QueueReplica<W> {
     /// Two nodes never drop a message on each other's word, whatever their views. A confirmation counts only from a
     /// node that has chosen itself, in a round that began after the local node last did. The confirming node therefore
     /// needs a later confirmation than its own before it can drop the message, and no such chain is a cycle.
-    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> Vec<u64> {
+    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> Vec<Range<u64>> {
         let is_needed = self.is_holder(self.placement.own)
             || self.placement.keeps_surplus
             || has_leases
@@ -232,17 +232,18 @@ impl<W> QueueReplica<W> {
         one_of_each_writer.any(|message_id| !message_id.is_of(self.placement.own))
     }
 
-    fn drop_surplus(&mut self, now_ms: u64) -> Vec<u64> {
+    fn drop_surplus(&mut self, now_ms: u64) -> Vec<Range<u64>> {
         let own = self.placement.own;
-        let surplus: Vec<(u64, MessageId)> = self.messages().filter(|(_, message_id)| !message_id.is_of(own)).collect();
-        for (position, message_id) in &surplus {
-            self.remove(*position);
-            self.unsee(*message_id);
+        let foreign = self.message_ids.runs(0..=u64::MAX).filter(|(_, run)| !run.first_value.is_of(own));
+        let surplus: Vec<Range<u64>> = foreign.map(|(position, run)| position..position + run.len).collect();
+        for positions in &surplus {
+            let removed = self.remove_all(positions);
+            self.unsee_all(&removed);
         }
         // The other nodes have to learn what is missing here, before they send any later message.
         self.unbroken.clear();
         self.begin_all_rounds(now_ms);
         self.placement.shedding = None;
-        surplus.into_iter().map(|(position, _)| position).collect()
+        surplus
     }
 }

@@ -52,6 +52,11 @@ impl HeldMessages {
         self.by_position.len()
     }
 
+    /// Returns the number of entries in memory.
+    pub(super) fn entry_count(&self) -> usize {
+        self.by_position.run_count().max(self.index.len())
+    }
+
     /// Returns the held messages among `message_ids`. The order is that of the queue if each writer's messages are in
     /// order.
     pub(super) fn find(&self, message_ids: &MessageIdSet) -> impl Iterator<Item = (u64, MessageId)> {

@@ -183,6 +183,13 @@ impl MessageIdSet {
         self.run_up_to(message_id).is_some_and(|(_, last)| message_id.number <= last)
     }
 
+    /// Returns the number of consecutive IDs that the set has from `first` on.
+    #[must_use]
+    pub fn run_len_from(&self, first: MessageId) -> u64 {
+        let further = self.run_up_to(first).and_then(|(_, last)| last.checked_sub(first.number));
+        further.map_or(0, |further| further.saturating_add(1))
+    }
+
     /// Returns true if the set has no IDs.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -421,6 +421,12 @@ impl Replica {
         self.held.len()
     }
 
+    /// Returns the number of entries with which the memory of the replica grows. Consecutive messages share one.
+    #[must_use]
+    pub fn entry_count(&self) -> usize {
+        self.held.entry_count() + self.held_back()
+    }
+
     /// Returns the held messages among `message_ids`, in the order of the queue.
     pub fn find(&self, message_ids: &MessageIdSet) -> impl Iterator<Item = (u64, MessageId)> {
         self.held.find(message_ids)

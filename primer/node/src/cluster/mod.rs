@@ -45,6 +45,7 @@ pub use primer_mesh::{
     replica::{self, intake::UnderReplicated},
     retained,
     routes::{Audience, Interest, Reach},
+    run_map::RunMap,
     wall_clock::Skew,
 };
 use primer_mesh::{

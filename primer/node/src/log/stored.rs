@@ -157,9 +157,7 @@ impl Places {
             first.put(queue, key, &value);
         }
         for place in writes.deleted.iter().filter_map(|log| self.logs.remove(log)) {
-            first.changes.extend(
-                place.batches.into_iter().map(|(.., at)| Change::Release(at)).chain([Change::Drop(place.queue)]),
-            );
+            first.changes.push(Change::Drop(place.queue));
         }
         let mut commits = vec![first];
         for write in &writes.replicas {
@@ -221,7 +219,7 @@ impl Places {
         draft.set_patience(Patience::Impatient); // records are gathered once, by their appender
         for change in &mut commit.changes {
             draft.change(change.clone());
-            if let Change::Gone { at, .. } | Change::Release(at) = change {
+            if let Change::Gone { at, .. } = change {
                 *at = Whereabouts::Nowhere; // also a commit that fails releases the record
             }
         }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Envelope, Queue, at_leader::AtLeader, item::Shared, reading::read};
-use crate::journal::Want;
+use crate::journal::want;
 
 /// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,9 +227,7 @@ impl Queue {
         if stubs.is_empty() {
             return all;
         }
-        let want =
-            |stub: &primer_core::queue::Stub| Want { sequence: stub.reference, queue, position: stub.position.0 };
-        let wants: Vec<Want> = stubs.iter().map(|(_, stub)| want(stub)).collect();
+        let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
         let (tell, told) = oneshot::channel();
         journal.store().load(wants, move |loaded| {
             // The asker may have given up.
@@ -237,7 +235,7 @@ impl Queue {
         });
         let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
         for ((index, stub), one) in stubs.iter().zip(&loaded) {
-            let item = read(one, stub);
+            let item = read(&self.node.inner.clock, one, stub);
             if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
                 place.2 = Some(Envelope::new(Arc::new(item), stub.position));
             }

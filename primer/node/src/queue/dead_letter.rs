@@ -26,7 +26,7 @@ use super::{
 use crate::{
     drops::{Reason, reason_of},
     inner::Inner,
-    journal::{Change, CommitId, Draft, Move, QueueId, Want, Whereabouts},
+    journal::{Change, CommitId, Draft, Move, QueueId, Whereabouts, want},
 };
 
 /// Maximum length of the reason in a dead letter, in bytes.
@@ -97,9 +97,8 @@ impl SharedQueue {
         let leaves = state.leaves(position, verdict);
         // The store keeps a message that other groups still need.
         let at = match &left {
-            _ if !verdict.is_gone => Whereabouts::Nowhere,
-            Left::Item(item) => item.0.at.clone(),
-            Left::Stub(stub) => Whereabouts::At { sequence: stub.reference, len: stub.len },
+            Left::Item(item) if verdict.is_gone => item.0.at.clone(),
+            _ => Whereabouts::Nowhere,
         };
         if self.is_dead() {
             inner.drops.add(Reason::RejectedByConsumer, 1);
@@ -137,15 +136,15 @@ impl SharedQueue {
     fn dead_letter_stored(self: &Arc<Self>, inner: &Arc<Inner>, state: &QueueState, unread: UnreadDeadLetter) {
         let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
         let (Some(kept), Some(journal)) = (&state.kept, inner.journal()) else { return };
-        let want = Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
+        let wanted = want(kept.id, &stub);
         let inner = Arc::clone(inner);
         let origin = Arc::clone(self);
         let position = stub.position;
-        journal.store().load(vec![want], move |loaded| {
+        journal.store().load(vec![wanted], move |loaded| {
             let (Some(journal), Some(one)) = (inner.journal(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
-            match read(one, &stub) {
+            match read(&inner.clock, one, &stub) {
                 Some(item) => {
                     let item = Arc::new(item);
                     let of = Arc::clone(&origin);

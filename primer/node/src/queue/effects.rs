@@ -1,16 +1,17 @@
 //! Effects of a queue's state machine: puts deliveries into inboxes, writes changes to the store, counts dropped
 //! messages, moves dead letters, loads messages, and sets the timer for the next deadline.
 
-use std::{collections::VecDeque, sync::Arc, task::Waker};
+use std::{collections::VecDeque, ops::Range, sync::Arc, task::Waker};
 
 use primer_core::{
     commit::Refused,
+    limits::READY_HOT_BYTES,
     message::Message,
     queue::{Attempts, ConsumerId, Event, Fate, GroupId, Left, Position},
 };
 
 use super::{
-    cluster::replicated::MESSAGE_ID_BYTES,
+    cluster::replicated::RUN_BYTES,
     dead_letter::Verdict,
     deferred::Unwritten,
     inbox::{Inbox, Parcel},
@@ -27,6 +28,12 @@ use crate::{
 
 /// Divisor of the memory limit for the identifiers that one queue remembers to detect duplicates.
 const DEDUPE_MEMORY_PART: usize = 8;
+
+/// Divisor of the free memory for the messages that one queue keeps there although they are stored.
+const HOT_MEMORY_PART: usize = 4;
+
+/// Bytes of such messages that a queue may always keep: as many as it reads at once.
+const HOT_BYTES_MIN: usize = 256 << 10;
 
 /// Approximate memory of a queue without its messages, in bytes.
 const QUEUE_BYTES: usize = 2_048;
@@ -50,7 +57,7 @@ impl SharedQueue {
         let mut held: Vec<Held> = Vec::new();
         let mut events = std::mem::take(&mut state.events);
         state.machine.swap_events(&mut events);
-        if events.iter().any(|event| matches!(event, Event::Gone { fate: Fate::Trimmed | Fate::Evicted, .. })) {
+        if events.iter().any(is_for_lack_of_room) {
             state.trimmed_at_ms = Some(now_ms);
         }
         if state.replicated.is_some() {
@@ -65,7 +72,9 @@ impl SharedQueue {
         }
         self.load(inner, state);
         if state.kept.is_some() {
-            state.machine.chill_large();
+            state
+                .machine
+                .chill_above((inner.budget.free() / HOT_MEMORY_PART).clamp(HOT_BYTES_MIN, 2 * READY_HOT_BYTES));
         }
         state.forget_ids(inner);
         if let Some(deferred) = &mut state.deferred {
@@ -89,7 +98,7 @@ impl SharedQueue {
         let bytes = QUEUE_BYTES
             + self.name.len()
             + state.machine.memory()
-            + state.replicated.as_ref().map_or(0, |_| QUEUE_BYTES + state.machine.len() * MESSAGE_ID_BYTES);
+            + state.replicated.as_ref().map_or(0, |one| QUEUE_BYTES + one.replica.run_count() * RUN_BYTES);
         let bytes = if state.is_ended { 0 } else { bytes };
         let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
         state.charge.keep(&inner.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
@@ -135,7 +144,7 @@ impl SharedQueue {
                     self.dead_letter(inner, state, position, left, &verdict);
                 }
                 Event::Gone { group, position, fate, attempts, left } => {
-                    count(inner, fate);
+                    count(inner, fate, 1);
                     if let (Fate::Void, Left::Item(item)) = (fate, &left) {
                         state.unremember(&item.0, position);
                     }
@@ -148,6 +157,11 @@ impl SharedQueue {
                     if fate != Fate::Void {
                         state.note_gone(inner, position, &left);
                     }
+                }
+                Event::AllDone { group, positions, .. } => state.note_all_gone(Some(group), positions),
+                Event::AllGone { positions, fate } => {
+                    count(inner, fate, positions.end - positions.start);
+                    state.note_all_gone(None, positions);
                 }
             }
         }
@@ -214,6 +228,15 @@ impl QueueState {
         };
         kept.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
         self.draft.change(Change::Gone { queue: kept.id, position, floor, at });
+    }
+
+    /// Removes stored messages from the store: for one group, or for all.
+    fn note_all_gone(&mut self, group: Option<GroupId>, positions: Range<u64>) {
+        let floor = self.floor();
+        let Some(kept) = &mut self.kept else { return };
+        let Some(queue) = group.map_or(Some(kept.id), |group| kept.groups.get(&group).copied()) else { return };
+        kept.has_stored_gone = true;
+        self.draft.change(Change::AllGone { queue, positions, floor });
     }
 
     fn group_is_done(&mut self, group: GroupId, position: Position) {
@@ -424,7 +447,12 @@ impl SharedQueue {
     }
 }
 
-fn count(inner: &Inner, fate: Fate) {
+const fn is_for_lack_of_room(event: &Event<Shared>) -> bool {
+    let (Event::Gone { fate, .. } | Event::AllGone { fate, .. }) = event else { return false };
+    matches!(fate, Fate::Trimmed | Fate::Evicted)
+}
+
+fn count(inner: &Inner, fate: Fate, messages: u64) {
     let reason = match fate {
         Fate::Expired => Reason::Expired,
         Fate::Trimmed => Reason::QueueOverflow,
@@ -432,7 +460,7 @@ fn count(inner: &Inner, fate: Fate) {
         Fate::Lost => Reason::Damaged,
         Fate::Acked | Fate::Removed | Fate::Void | Fate::Dead(_) => return,
     };
-    inner.drops.add(reason, 1);
+    inner.drops.add(reason, messages);
 }
 
 /// Writes deferred messages, and answers the waiting publishers after the commit.

@@ -199,7 +199,7 @@ impl Queue {
             let position = position.0;
             let at = match &left {
                 Left::Item(item) => item.0.at.clone(),
-                Left::Stub(stub) => Whereabouts::At { sequence: stub.reference, len: stub.len },
+                Left::Stub(_) => Whereabouts::Nowhere,
             };
             draft.when_durable(Move::Gone { queue, position, at });
             state.hold_floor(Position(position));

@@ -10,8 +10,9 @@ use super::{
     shared_queue::{QueueState, SharedQueue},
 };
 use crate::{
+    clock::Clock,
     inner::Inner,
-    journal::{Loaded, Want, Whereabouts, content},
+    journal::{Loaded, LoadedMessage, Whereabouts, content, want},
 };
 
 /// Delay before a failed read is retried, in milliseconds.
@@ -29,15 +30,15 @@ impl SharedQueue {
             return;
         }
         state.is_loading = true;
-        let want = |stub: &Stub| Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
-        let wants: Vec<Want> = stubs.iter().map(want).collect();
+        let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
+        let clock = inner.clock.clone();
         let me = Arc::clone(self);
         let inner = Arc::clone(inner);
         let mut last = None;
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
         journal.store().load_with(
             wants,
-            move |index, one| decode(one.note, one.content, &stubs[index], &mut last).map(Arc::new),
+            move |index, one| decode(&clock, &one, &stubs[index], &mut last).map(Arc::new),
             move |loaded| {
                 me.with(&inner, |state, now_ms| {
                     state.is_loading = false;
@@ -62,15 +63,20 @@ impl SharedQueue {
 }
 
 /// Decodes a message that was read from the store.
-pub(crate) fn read(loaded: &Loaded, stub: &Stub) -> Option<Item> {
-    let message = loaded.message.as_ref()?;
-    decode(&message.note, &message.content, stub, &mut None)
+pub(crate) fn read(clock: &Clock, loaded: &Loaded, stub: &Stub) -> Option<Item> {
+    decode(clock, loaded.message.as_ref()?, stub, &mut None)
 }
 
 /// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
-fn decode(note: &[u8], content: &[u8], stub: &Stub, last: &mut Option<Arc<str>>) -> Option<Item> {
-    let note = record::read_note_after(note, last)?;
-    let message = content::message(content, stub.expires_at_ms)?;
-    let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
+fn decode(
+    clock: &Clock,
+    loaded: &LoadedMessage<impl AsRef<[u8]>>,
+    stub: &Stub,
+    last: &mut Option<Arc<str>>,
+) -> Option<Item> {
+    let note = record::read_note_after(loaded.note.as_ref(), last)?;
+    let expires_at_ms = stub.deadline_ms(note.expires_at_ms(clock, loaded.expires_unix_ms));
+    let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
+    let at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
     Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))
 }

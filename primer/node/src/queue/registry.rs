@@ -268,9 +268,7 @@ impl Registry {
                 inbox.close(&mut wakers);
             }
             if let Some(kept) = state.kept.take() {
-                for (_, one) in &left {
-                    state.draft.change(Change::Release(super::shared_queue::whereabouts(one)));
-                }
+                left.iter().for_each(|item| crate::journal::release(&item.0.at));
                 for group in kept.groups.into_values().chain([kept.id]) {
                     state.draft.change(Change::Drop(group));
                 }

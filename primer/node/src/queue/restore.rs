@@ -6,13 +6,14 @@ use std::{
 };
 
 use primer_core::{
-    queue::{GroupId, Idle, Position, Stub},
+    queue::{GroupId, Idle, Position, Queue, Stub},
     shares::PartyId,
 };
-use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
+use primer_mesh::queue::replicated::FoundReplica;
 
 use super::{
-    item, record,
+    item::{self, Shared},
+    record::{self, Note},
     shared_queue::{SharedQueue, StoredQueue},
 };
 use crate::{
@@ -20,28 +21,81 @@ use crate::{
     definition::Definition,
     drops::Reason,
     inner::Inner,
-    journal::{Change, Draft, Journal, QueueId, QueueState, StoreState, Stored, Whereabouts, content},
+    journal::{Change, Draft, Intervals, Journal, QueueId, QueueState, StoreState, Stored, content},
     keyed::content::FoundRows,
     log::stored::FoundBatches,
 };
 
-/// A message found in the store.
-#[derive(Debug)]
-struct Found {
-    stub: Stub,
-    priority: u8,
-    party: PartyId,
-    due_unix_ms: Option<u64>,
-    message_id: Option<MessageId>,
-}
-
 /// Messages of queues, collected while the store is opened.
 #[derive(Debug, Default)]
 pub struct FoundQueues {
-    messages: HashMap<QueueId, Vec<Found>>,
+    queues: HashMap<QueueId, FoundQueue>,
+    /// Groups in the store, by their queues; `None` until the first queue needs them.
+    groups: Option<BTreeMap<QueueId, Vec<QueueId>>>,
     left_out: u64,
     pub(crate) of_logs: FoundBatches,
     pub(crate) rows: FoundRows,
+}
+
+/// Queue whose messages are being found. They go straight into its machine, which keeps little for each of them.
+#[derive(Debug)]
+struct FoundQueue {
+    machine: Queue<Shared>,
+    groups: BTreeMap<GroupId, FoundGroup>,
+    /// Number of messages, also of those that all groups have finished.
+    messages: u64,
+    /// Positions of the messages that all groups have finished.
+    finished: Intervals,
+    replica: FoundReplica,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct FoundGroup {
+    /// Number of the group in the store, which has its settled positions.
+    id: QueueId,
+    /// First position that the group receives.
+    from: u64,
+}
+
+impl FoundQueue {
+    fn new(state: &StoreState, group_ids: Vec<QueueId>) -> Self {
+        let mut machine = Queue::new(Definition::default().terms(false));
+        let mut groups = BTreeMap::new();
+        for (id, known) in group_ids.into_iter().filter_map(|id| Some((id, state.queue(id)?))) {
+            let Some((_, name)) = record::read_group_name(&known.name) else { continue };
+            let (options, from) = known.entries.get(record::OPTIONS).and_then(record::read_options).unwrap_or_default();
+            let Some((group, _)) = machine.add_group(name, options, false) else { continue };
+            groups.insert(group, FoundGroup { id, from });
+            for (position, attempts) in &known.leases {
+                machine.restore_attempts(group, Position(*position), u32::from(*attempts));
+            }
+        }
+        Self { machine, groups, messages: 0, finished: Intervals::default(), replica: FoundReplica::default() }
+    }
+
+    fn take(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>, note: &Note) {
+        let position = stored.position;
+        let cost = u32::try_from(item::cost(stored.content.len())).unwrap_or(u32::MAX);
+        let expires_at_ms = note.expires_at_ms(clock, stored.expires_unix_ms);
+        let stub = Stub::exact(Position(position), (stored.sequence, stored.len), cost, expires_at_ms);
+        let due_ms =
+            note.extra.due_unix_ms.map(|due| clock.from_steady_ms(Some(due))).filter(|at| *at > clock.now_ms());
+        let wants = |group| {
+            let FoundGroup { id, from } = self.groups[&group];
+            position >= from && state.queue(id).is_some_and(|known| known.holds(position))
+        };
+        let len = self.machine.len();
+        if !self.machine.restore(note.priority, due_ms, &stub, PartyId::of_user(note.extra.user.as_deref()), wants) {
+            return;
+        }
+        self.messages += 1;
+        if self.machine.len() == len {
+            self.finished.insert(position, position);
+            self.replica.finished.extend(note.message_id);
+        } else if let Some(message_id) = note.message_id {
+            self.replica.message_ids.insert(position, message_id);
+        }
+    }
 }
 
 impl FoundQueues {
@@ -51,64 +105,39 @@ impl FoundQueues {
         if queue.name.first() != Some(&record::QUEUE) {
             return self.of_logs.take(state, stored) || self.rows.take(state, stored);
         }
-        let note = record::read_note(stored.note);
-        let (Some(note), Some(_)) = (note, content::parts(stored.content, 0)) else {
-            self.left_out += 1;
-            return true;
-        };
-        let stub = Stub {
-            position: Position(stored.position),
-            reference: stored.sequence,
-            len: stored.len,
-            cost: u32::try_from(item::cost(stored.content.len())).unwrap_or(u32::MAX),
-            // The record contains the expiry of the message itself, and the note that of the queue, if earlier.
-            expires_at_ms: clock.from_steady_ms(note.extra.expires_unix_ms.or(stored.expires_unix_ms)),
-        };
-        let due_unix_ms = note.extra.due_unix_ms;
-        self.messages.entry(stored.queue).or_default().push(Found {
-            stub,
-            priority: note.priority,
-            party: PartyId::of_user(note.extra.user.as_deref()),
-            due_unix_ms,
-            message_id: note.message_id,
-        });
+        match record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some()) {
+            Some(note) => {
+                let begin = || FoundQueue::new(state, take_groups(&mut self.groups, state, stored.queue));
+                self.queues.entry(stored.queue).or_insert_with(begin).take(clock, state, stored, &note);
+            }
+            None => self.left_out += 1,
+        }
         true
     }
 
     /// Restores all queues. Call this before the first push.
     pub(crate) fn restore(mut self, inner: &Arc<Inner>, journal: &Journal, state: &StoreState) {
         let mut draft = Draft::default();
-        let mut groups: BTreeMap<QueueId, Vec<(QueueId, &str, &QueueState)>> = BTreeMap::new();
-        for (id, known) in state.queues() {
-            if let Some((queue, name)) = record::read_group_name(&known.name) {
-                groups.entry(queue).or_default().push((id, name, known));
-            }
-        }
         for (id, known) in state.queues() {
             let Some((&record::QUEUE, name)) = known.name.split_first() else { continue };
-            let messages = self.messages.remove(&id).unwrap_or_default();
+            let found = self.queues.remove(&id);
+            let found = found.unwrap_or_else(|| FoundQueue::new(state, take_groups(&mut self.groups, state, id)));
             let shared_queue = std::str::from_utf8(name).ok().and_then(|name| {
                 let definition = known.entries.get(record::DEFINITION);
                 let definition = definition.and_then(|json| serde_json::from_slice::<Definition>(json).ok());
                 inner.registry.restore(name, definition).ok()
             });
             match shared_queue.filter(|shared_queue| !shared_queue.is_known()) {
-                Some(shared_queue) => {
-                    let its = groups.remove(&id).unwrap_or_default();
-                    restore_one(inner, &shared_queue, id, known, its, messages);
-                }
+                Some(shared_queue) => restore_one(inner, &shared_queue, state, (id, known), found),
                 None => {
-                    // The name is invalid or occurs twice, so the messages cannot be reached and are released.
-                    inner.drops.add(Reason::Damaged, messages.len() as u64);
-                    for found in messages {
-                        let Stub { reference, len, .. } = found.stub;
-                        draft.change(Change::Release(Whereabouts::At { sequence: reference, len }));
-                    }
-                    draft.change(Change::Drop(id));
+                    // The name is invalid or occurs twice, so the messages cannot be reached.
+                    inner.drops.add(Reason::Damaged, found.messages);
+                    let with_groups = found.groups.values().map(|group| group.id).chain([id]);
+                    with_groups.for_each(|id| draft.change(Change::Drop(id)));
                 }
             }
         }
-        for (orphan, ..) in groups.into_values().flatten() {
+        for orphan in self.groups.unwrap_or_else(|| groups_by_queue(state)).into_values().flatten() {
             draft.change(Change::Drop(orphan));
         }
         inner.drops.add(Reason::Damaged, self.left_out);
@@ -116,73 +145,66 @@ impl FoundQueues {
     }
 }
 
+fn groups_by_queue(state: &StoreState) -> BTreeMap<QueueId, Vec<QueueId>> {
+    let mut groups: BTreeMap<QueueId, Vec<QueueId>> = BTreeMap::new();
+    for (id, known) in state.queues() {
+        if let Some((queue, _)) = record::read_group_name(&known.name) {
+            groups.entry(queue).or_default().push(id);
+        }
+    }
+    groups
+}
+
+/// Removes and returns the groups of a queue. Those that are left in the end have no queue.
+fn take_groups(all: &mut Option<BTreeMap<QueueId, Vec<QueueId>>>, state: &StoreState, queue: QueueId) -> Vec<QueueId> {
+    all.get_or_insert_with(|| groups_by_queue(state)).remove(&queue).unwrap_or_default()
+}
+
 fn restore_one(
     inner: &Arc<Inner>,
     shared_queue: &Arc<SharedQueue>,
-    id: QueueId,
-    known: &QueueState,
-    groups: Vec<(QueueId, &str, &QueueState)>,
-    mut messages: Vec<Found>,
+    store: &StoreState,
+    (kept_id, known): (QueueId, &QueueState),
+    FoundQueue { mut machine, groups, messages, finished, mut replica }: FoundQueue,
 ) {
-    put_in_order(&mut messages);
+    if inner.journal().is_some_and(|journal| journal.is_damaged) {
+        let missing = count_missing(known, machine.next_position().0, messages);
+        machine.count_lost(missing);
+        inner.drops.add(Reason::Damaged, missing);
+    }
+    let groups = || groups.iter().filter_map(|(group, found)| Some((*group, found, store.queue(found.id)?)));
     // Groups may have settled messages that never reached the disk. A new message at such a position would be lost for
     // those groups at the next start.
-    let of_groups = groups.iter().map(|(_, _, group)| {
-        let options = group.entries.get(record::OPTIONS).and_then(record::read_options);
-        group.next_free().max(options.map_or(0, |(_, from)| from))
-    });
-    let next = messages.last().map_or(0, |last| last.stub.position.0 + 1).max(known.next_free());
-    let next = of_groups.fold(next, u64::max);
-    let kept_id = id;
+    let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
+    let next = of_groups.fold(machine.next_position().0.max(known.next_free()), u64::max);
+    machine.skip_to(Position(next));
     let steady_ms = inner.clock.stamp().steady_ms;
     shared_queue.with(inner, |state, now_ms| {
-        let mut kept = StoredQueue::new(id, next);
-        // Settled positions and first position of each group.
-        let mut progress: BTreeMap<GroupId, (&QueueState, u64)> = BTreeMap::new();
-        for (queue, name, group) in groups {
-            let options = group.entries.get(record::OPTIONS).and_then(record::read_options);
-            let (options, from) = options.unwrap_or_default();
-            if let Some((added, _)) = state.machine.add_group(name, options, false) {
-                kept.groups.insert(added, queue);
-                if let Some((since, has_worked)) = group.entries.get(record::IDLE).and_then(record::read_idle) {
-                    // A wall clock that is ahead must not end a group with its messages.
-                    let since_ms = since + inner.clock.doubtful_off_ms();
-                    if since_ms != since {
-                        let value = record::idle(since_ms, has_worked);
-                        state.draft.change(Change::Put { queue, key: record::IDLE.into(), value });
-                    }
-                    state.machine.restore_idle(Idle { group: added, since_ms, has_worked });
-                    kept.noted.insert(added);
-                } else {
-                    // The group had a consumer until the process ended, or shortly before.
-                    state.machine.restore_idle(Idle { group: added, since_ms: steady_ms, has_worked: true });
-                }
-                progress.insert(added, (group, from));
-                for (position, attempts) in &group.leases {
-                    state.machine.restore_attempts(added, Position(*position), u32::from(*attempts));
-                }
+        machine.set_terms(*state.machine.terms());
+        state.machine = machine;
+        let mut kept = StoredQueue::new(kept_id, next);
+        for (group, FoundGroup { id: queue, .. }, known) in groups() {
+            kept.groups.insert(group, *queue);
+            let Some((since, has_worked)) = known.entries.get(record::IDLE).and_then(record::read_idle) else {
+                // The group had a consumer until the process ended, or shortly before.
+                state.machine.restore_idle(Idle { group, since_ms: steady_ms, has_worked: true });
+                continue;
+            };
+            // A wall clock that is ahead must not end a group with its messages.
+            let since_ms = since + inner.clock.doubtful_off_ms();
+            if since_ms != since {
+                let value = record::idle(since_ms, has_worked);
+                state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
             }
-        }
-        for Found { stub, priority, party, due_unix_ms, .. } in &messages {
-            let due_ms = due_unix_ms.filter(|due| *due > steady_ms).map(|due| inner.clock.from_steady_ms(Some(due)));
-            state.machine.restore(*priority, due_ms, stub, *party, |group| {
-                progress
-                    .get(&group)
-                    .is_none_or(|(group, from)| stub.position.0 >= *from && group.holds(stub.position.0))
-            });
-        }
-        state.machine.skip_to(Position(next));
-        if inner.journal().is_some_and(|journal| journal.is_damaged) {
-            let missing = count_missing(known, &messages);
-            state.machine.count_lost(missing);
-            inner.drops.add(Reason::Damaged, missing);
+            state.machine.restore_idle(Idle { group, since_ms, has_worked });
+            kept.noted.insert(group);
         }
         for (key, value) in known.entries.iter() {
             if let Some((&record::ID, id)) = key.split_first()
                 && let Some((until_unix_ms, position)) = record::read_id(value)
                 && key.len() > 1
             {
-                let is_here = messages.binary_search_by_key(&position, |found| found.stub.position.0).is_ok();
+                let is_here = finished.contains(position) || state.machine.get(Position(position)).is_some();
                 if !is_here && (position >= next || known.holds(position)) {
                     // The message never reached the disk and was not acknowledged. Its publisher may send it again, and
                     // another message may get its position.
@@ -197,54 +219,18 @@ fn restore_one(
             state.machine.pause();
         }
         state.kept = Some(Box::new(kept));
-        state.found_replica = found_replica(known, &messages, |position| state.machine.get(position).is_none());
+        replica.entry = known.entries.get(record::REPLICA).unwrap_or_default().into();
+        let was_replicated =
+            !(replica.entry.is_empty() && replica.message_ids.is_empty() && replica.finished.is_empty());
+        state.found_replica = was_replicated.then(|| Box::new(replica));
         shared_queue.make_known(inner, state);
     });
 }
 
-/// Returns the number of messages that a queue holds and the store lacks. Those behind the last message leave no trace.
-fn count_missing(known: &QueueState, messages: &[Found]) -> u64 {
-    let Some(last) = messages.last().map(|last| last.stub.position.0) else { return 0 };
+/// Returns the number of messages that a queue holds and the store lacks. `found` messages are below the position
+/// `end`. Missing ones behind the last of them leave no trace.
+fn count_missing(known: &QueueState, end: u64, found: u64) -> u64 {
+    let Some(last) = end.checked_sub(1) else { return 0 };
     let gone: u64 = known.gone().overlapping(0, last).map(|(first, end)| end.min(last) + 1 - first).sum();
-    (last + 1).saturating_sub(known.floor() + gone + messages.len() as u64)
-}
-
-/// Sorts messages by position. Of two records for one position, which a damaged store can have, the first one stays.
-fn put_in_order(messages: &mut Vec<Found>) {
-    messages.sort_by_key(|found| found.stub.position);
-    messages.dedup_by_key(|found| found.stub.position);
-}
-
-fn found_replica(
-    known: &QueueState,
-    messages: &[Found],
-    is_gone: impl Fn(Position) -> bool,
-) -> Option<Box<FoundReplica>> {
-    let message_ids: BTreeMap<_, _> =
-        messages.iter().filter_map(|found| Some((found.stub.position.0, found.message_id?))).collect();
-    let finished =
-        message_ids.iter().filter(|(at, _)| is_gone(Position(**at))).map(|(_, message_id)| *message_id).collect();
-    let entry = known.entries.get(record::REPLICA).map(Box::from);
-    (entry.is_some() || !message_ids.is_empty())
-        .then(|| Box::new(FoundReplica { message_ids, finished, entry: entry.unwrap_or_default() }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_position_has_one_message() {
-        let found = |position, reference| Found {
-            message_id: None,
-            stub: Stub { position: Position(position), reference, len: 1, cost: 1, expires_at_ms: u64::MAX },
-            priority: 4,
-            party: PartyId::NOBODY,
-            due_unix_ms: None,
-        };
-        let mut messages = vec![found(5, 1), found(2, 3), found(5, 2)];
-        put_in_order(&mut messages);
-        let places: Vec<_> = messages.iter().map(|found| (found.stub.position.0, found.stub.reference)).collect();
-        assert_eq!(places, [(2, 3), (5, 1)]);
-    }
+    end.saturating_sub(known.floor() + gone + found)
 }

@@ -635,10 +635,10 @@ impl QueueState {
     }
 }
 
-/// Returns the place in the store of a message that has left its queue.
+/// Releases a message that has left its queue. Returns the place that the change about its end has to name.
 pub(crate) fn whereabouts(left: &primer_core::queue::Left<Shared>) -> Whereabouts {
     match left {
         primer_core::queue::Left::Item(item) => journal::done_with(item.0.at.clone()),
-        primer_core::queue::Left::Stub(stub) => Whereabouts::At { sequence: stub.reference, len: stub.len },
+        primer_core::queue::Left::Stub(_) => Whereabouts::Nowhere,
     }
 }

@@ -17,7 +17,7 @@ use super::shared_queue::QueueKey;
 use crate::{
     clock::Clock,
     inner::Inner,
-    journal::{Intervals, Journal},
+    journal::{Journal, Positions},
     room,
 };
 
@@ -169,9 +169,12 @@ fn handle_damage(inner: &Arc<Inner>) {
     }
 }
 
-/// Removes the messages with these sequence numbers from all queues. A replica fetches them from other nodes.
-pub(crate) fn lose(inner: &Arc<Inner>, lost: &Intervals) {
+/// Removes the lost messages from their queues. A replica fetches them from other nodes.
+pub(crate) fn lose(inner: &Arc<Inner>, lost: &Positions) {
     for shared_queue in inner.registry.all() {
-        shared_queue.with(inner, |state, _| state.machine.lose_all(|sequence| lost.contains(sequence)));
+        shared_queue.with(inner, |state, _| {
+            let Some(positions) = state.kept.as_ref().and_then(|kept| lost.get(&kept.id)) else { return };
+            positions.iter().for_each(|(first, last)| state.machine.lose_all(first..last + 1));
+        });
     }
 }

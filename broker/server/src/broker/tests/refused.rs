@@ -246,16 +246,17 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     draft.message(Arc::clone(&ticket), &destinations, None, &[&schema::content_head("jobs", &[]), b"jobs", b"work"]);
     assert!(store.ended(store.submit(draft)).await);
     let (reference, len) = ticket.written().unwrap();
-    let stub = Stub { position: Position(0), reference, len, cost: 1, expires_at_ms: NEVER_MS };
+    let mut stubs = primer_core::backlog::Stubs::default();
+    stubs.insert(Stub::exact(Position(0), (reference, len), 1, NEVER_MS));
 
     let queue = durable.queue;
     let mut draft = Draft::default();
-    let rest =
-        handover::end(hub, &mut draft, StoredRest { durable, stubs: vec![stub], is_shared: true, has_will: false })
-            .unwrap();
+    let rest = handover::end(hub, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false }).unwrap();
     assert!(store.ended(store.submit(draft)).await);
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    store.load(vec![Want { sequence: reference, queue, position: 0 }], move |loaded| sender.send(loaded).unwrap());
+    store.load(vec![Want { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
+        sender.send(loaded).unwrap()
+    });
     let mut batch = Batch::begin(hub);
     spoil(&mut batch);
     handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());

@@ -11,10 +11,10 @@ use primer::{
         },
     },
     drops::Reason,
-    journal::{Loaded, Want},
+    journal::{Loaded, QueueId},
 };
 use primer_core::{
-    backlog::{Item, Left, Position},
+    backlog::{Left, Position, Stub},
     message::Message,
 };
 use tokio::sync::oneshot;
@@ -30,8 +30,8 @@ use crate::{
 enum Source {
     /// Message and note.
     Memory(Message, Vec<u8>),
-    /// Record, and deadline of the message.
-    Store(Want, u64),
+    /// Queue in the store, and the message in it.
+    Store(QueueId, Stub),
 }
 
 /// Sends the oldest of the wanted messages, and then the report that ends the page.
@@ -88,9 +88,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
     let mut page = Vec::new();
     let mut bytes = 0;
     for (position, message_id) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
-        let stored = |sequence, expires_at_ms| {
-            Some(Source::Store(Want { sequence, queue: state.durable.as_ref()?.queue, position }, expires_at_ms))
-        };
+        let stored = || Some(Source::Store(state.durable.as_ref()?.queue, state.stub_at(Position(position))?));
         let (source, cost) = match state.queue.peek(Position(position)) {
             Some(Left::Item(Queued {
                 message: Some(message), qos, retain, was_retained, ids, share, cost, ..
@@ -100,10 +98,8 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
                 schema::set_was_retained(&mut note, *was_retained);
                 (Some(Source::Memory(message.clone(), note)), *cost)
             }
-            Some(Left::Item(item)) if !item.is_withdrawn() => {
-                (item.stub().and_then(|(sequence, _)| stored(sequence, item.expires_at_ms)), item.cost)
-            }
-            Some(Left::Stub(stub)) => (stored(stub.reference, stub.expires_at_ms), stub.cost),
+            Some(Left::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
+            Some(Left::Stub(stub)) => (stored(), stub.cost),
             _ => continue,
         };
         let Some(source) = source else { return Some(page).filter(|page| !page.is_empty()) };
@@ -122,7 +118,10 @@ async fn read(
     session: &SharedSession,
     page: Vec<(MessageId, Source)>,
 ) -> Vec<(MessageId, Message, Vec<u8>)> {
-    let want = |(_, source): &(MessageId, Source)| if let Source::Store(want, _) = source { Some(*want) } else { None };
+    let want = |(_, source): &(MessageId, Source)| match source {
+        Source::Store(queue, stub) => Some(primer::journal::want(*queue, stub)),
+        Source::Memory(..) => None,
+    };
     let wants = page.iter().filter_map(want).collect::<Vec<_>>();
     let mut loaded = Vec::new();
     if let Some(journal) = hub.plane.journal().filter(|_| !wants.is_empty()) {
@@ -135,11 +134,12 @@ async fn read(
     for (message_id, source) in page {
         match source {
             Source::Memory(message, note) => messages.push((message_id, message, note)),
-            Source::Store(Want { position, .. }, expires_at_ms) => {
+            Source::Store(_, stub) => {
+                let Position(position) = stub.position;
                 let Some(Loaded { message, is_unreadable: false, .. }) = loaded.next() else { break };
-                match message
-                    .and_then(|one| Some((message_id, schema::message(&one.content, expires_at_ms)?, one.note)))
-                {
+                match message.and_then(|one| {
+                    Some((message_id, schema::loaded_message(&hub.plane.clock, &stub, &one)?, one.note))
+                }) {
                     Some(message) => messages.push(message),
                     None => {
                         let mut state = session.lock();

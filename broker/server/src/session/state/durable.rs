@@ -4,12 +4,15 @@
 use std::sync::{Arc, Weak};
 
 use primer::{
-    frontend::Journal,
-    journal::{Change, CommitId, Draft, Intervals, Loaded, Promptness, QueueId, Store, Want, Whereabouts},
+    frontend::{Clock, Journal},
+    journal::{
+        Change, CommitId, Draft, Loaded, LoadedMessage, Positions, Promptness, QueueId, Store, Whereabouts, want,
+    },
 };
 use primer_core::{
     backlog::{Item as _, Left, Position, Stub},
     commit::Refused,
+    message::NEVER_MS,
     pending::{Decided, Pending},
 };
 use primer_mqtt::{Violation, codec::packet::Packet, session::Step};
@@ -104,7 +107,21 @@ impl Durable {
             other => other,
         };
         self.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
-        self.changes.push(Change::Gone { queue: self.queue, position: position.0, floor: floor.0, at });
+        let Position(position) = position;
+        match (self.changes.last_mut(), at) {
+            // A trim removes any number of stored messages at once.
+            (Some(Change::AllGone { positions, floor: last_floor, .. }), Whereabouts::Nowhere)
+                if positions.end == position =>
+            {
+                positions.end += 1;
+                *last_floor = floor.0.max(*last_floor);
+            }
+            (_, Whereabouts::Nowhere) => {
+                let positions = position..position + 1;
+                self.changes.push(Change::AllGone { queue: self.queue, positions, floor: floor.0 });
+            }
+            (_, at) => self.changes.push(Change::Gone { queue: self.queue, position, floor: floor.0, at }),
+        }
     }
 
     /// Submits the changes, for a caller that waits for their commit.
@@ -230,14 +247,13 @@ enum Wanted {
     /// One of the next messages to send.
     Ready(Stub),
     /// Message in flight that has to be retransmitted.
-    Leased { position: Position, sequence: u64, len: u32 },
+    Leased(Stub),
 }
 
 impl Wanted {
-    const fn place(&self) -> (Position, u64) {
+    const fn stub(&self) -> &Stub {
         match self {
-            Self::Ready(stub) => (stub.position, stub.reference),
-            Self::Leased { position, sequence, .. } => (*position, *sequence),
+            Self::Ready(stub) | Self::Leased(stub) => stub,
         }
     }
 }
@@ -326,16 +342,14 @@ impl SessionState {
     }
 
     /// Gives up the waiting messages whose records the store has lost.
-    pub(crate) fn lose_all(&mut self, hub: &Hub, lost: &Intervals) {
-        let stubs = self.queue.stubs().filter(|stub| lost.contains(stub.reference));
-        let positions: Vec<Position> = stubs.map(|stub| stub.position).collect();
-        if positions.is_empty() {
-            return;
-        }
-        for position in positions {
-            self.lose(hub, position);
-            let was_there = self.queue.lose(position);
-            self.count_damaged(was_there);
+    pub(crate) fn lose_all(&mut self, hub: &Hub, lost: &Positions) {
+        let Some(lost) = self.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
+        for position in lost.iter().flat_map(|(first, last)| first..=last).map(Position) {
+            if let Some(Left::Stub(_)) = self.queue.peek(position) {
+                self.lose(hub, position);
+                let was_there = self.queue.lose(position);
+                self.count_damaged(was_there);
+            }
         }
         self.count_dropped(hub);
     }
@@ -349,21 +363,24 @@ impl SessionState {
     /// Returns the messages to load, if the next one for the client has no content in memory.
     fn next_stubs(&mut self, hub: &Hub, messages_max: usize) -> Vec<Stub> {
         if self.replica.is_none() {
-            return self.queue.to_load().take(messages_max).copied().collect();
+            return self.queue.to_load().take(messages_max).collect();
         }
         let Some(next) = self.next_to_send(hub.plane.clock.now_ms()) else { return Vec::new() };
         // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
         if self.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
             self.queue.chill();
         }
-        let stub = |position| match self.queue.peek(position)? {
-            Left::Stub(stub) => Some(stub),
-            Left::Item(item) => {
-                let (reference, len) = item.stub().filter(|_| item.message.is_none())?;
-                Some(Stub { position, reference, len, cost: item.cost, expires_at_ms: item.expires_at_ms })
-            }
-        };
+        let stub = |position| self.stub_at(position);
         self.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
+    }
+
+    /// Returns the stub of a message whose content is only in the store.
+    pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
+        match self.queue.peek(position)? {
+            Left::Stub(stub) => Some(stub),
+            Left::Item(item) if item.message.is_some() => None,
+            Left::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
+        }
     }
 
     /// Loads messages that are only in the store and can be sent next: up to `messages_max` new ones, or those in
@@ -377,7 +394,10 @@ impl SessionState {
         if self.machine.has_resends() {
             let leased = self.queue.leased().filter(|(_, item)| item.message.is_none());
             let place = |(position, item): (Position, &Queued)| match item.at {
-                Whereabouts::At { sequence, len } => Some(Wanted::Leased { position, sequence, len }),
+                // A message in flight does not expire.
+                Whereabouts::At { sequence, len } => {
+                    Some(Wanted::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
+                }
                 _ => None,
             };
             wanted.extend(leased.filter_map(place).take(LOAD_MESSAGES_MAX));
@@ -396,33 +416,29 @@ impl SessionState {
         }
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
         durable.is_loading = true;
-        let queue = durable.queue;
-        let want = |wanted: &Wanted| {
-            let (position, sequence) = wanted.place();
-            Want { sequence, queue, position: position.0 }
-        };
-        let wants = wanted.iter().map(want).collect();
+        let wants = wanted.iter().map(|wanted| want(durable.queue, wanted.stub())).collect();
+        let clock = hub.plane.clock.clone();
         let session = Weak::clone(&durable.session);
         let hub = hub.me();
         journal.store().load(wants, move |loaded| {
             if let Some(session) = session.upgrade() {
-                take_loaded(hub.as_deref(), &session, &wanted, loaded);
+                take_loaded(hub.as_deref(), &clock, &session, &wanted, loaded);
             }
         });
     }
 }
 
 /// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
-fn take_loaded(hub: Option<&Hub>, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
+fn take_loaded(hub: Option<&Hub>, clock: &Clock, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
     // Messages that cannot be read now stay in the store and are requested again.
     let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
-        (wanted, loaded.message.and_then(|message| read(hub, session, wanted, &message.note, &message.content)))
+        (wanted, loaded.message.and_then(|message| read(hub, clock, session, wanted.stub(), &message)))
     });
     let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
     let mut state = session.lock();
     for (wanted, item) in read {
         if let Some(hub) = hub.filter(|_| item.is_none()) {
-            state.lose(hub, wanted.place().0); // another node may have a sound copy
+            state.lose(hub, wanted.stub().position); // another node may have a sound copy
         }
         match (wanted, item) {
             (Wanted::Ready(stub), Some(item)) => state.queue.fill(stub.position, item),
@@ -430,12 +446,12 @@ fn take_loaded(hub: Option<&Hub>, session: &SharedSession, wanted: &[Wanted], lo
                 let was_there = state.queue.lose(stub.position);
                 state.count_damaged(was_there);
             }
-            (Wanted::Leased { position, .. }, Some(item)) => {
+            (Wanted::Leased(Stub { position, .. }), Some(item)) => {
                 if let Some(leased) = state.queue.get_mut(*position) {
                     *leased = item;
                 }
             }
-            (Wanted::Leased { position, .. }, None) => {
+            (Wanted::Leased(Stub { position, .. }), None) => {
                 let was_there = state.take_out(*position).is_some();
                 state.count_damaged(was_there);
             }
@@ -448,21 +464,24 @@ fn take_loaded(hub: Option<&Hub>, session: &SharedSession, wanted: &[Wanted], lo
     state.wake();
 }
 
-fn read(hub: Option<&Hub>, session: &SharedSession, wanted: &Wanted, note: &[u8], content: &[u8]) -> Option<Queued> {
+fn read(
+    hub: Option<&Hub>,
+    clock: &Clock,
+    session: &SharedSession,
+    stub: &Stub,
+    loaded: &LoadedMessage,
+) -> Option<Queued> {
+    let note = &loaded.note[..];
     let mut item = Queued::of_note(schema::read_note(note)?);
-    let (expires_at_ms, sequence, len) = match wanted {
-        Wanted::Ready(stub) => (stub.expires_at_ms, stub.reference, stub.len),
-        Wanted::Leased { sequence, len, .. } => (primer_core::message::NEVER_MS, *sequence, *len),
-    };
-    let message = schema::message(content, expires_at_ms)?;
+    let message = schema::loaded_message(clock, stub, loaded)?;
     if let Some(hub) = hub.filter(|_| schema::has_many_ids(note)) {
         item.ids = Ids::from_slice(&ids_of(hub, session, message.topic()));
     }
     item.cost = crate::session::delivery::cost(message.len(), &item.ids);
     item.was_retained = schema::was_retained(note);
-    item.expires_at_ms = expires_at_ms;
+    item.expires_at_ms = message.expires_at_ms();
     item.message = Some(message);
-    item.at = Whereabouts::At { sequence, len };
+    item.at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
     Some(item)
 }
 
@@ -477,10 +496,10 @@ pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32
     ids
 }
 
-/// Returns the location of a message that has left its queue.
+/// Returns the place that the change about the end of a message has to name.
 pub(crate) fn whereabouts(left: Left<Queued>) -> Whereabouts {
     match left {
         Left::Item(item) => item.at,
-        Left::Stub(stub) => Whereabouts::At { sequence: stub.reference, len: stub.len },
+        Left::Stub(_) => Whereabouts::Nowhere,
     }
 }

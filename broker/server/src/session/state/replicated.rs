@@ -11,12 +11,12 @@ use primer::{
             wire::{Message as _, Runs, SessionReport},
         },
     },
-    journal::{Change, Whereabouts},
+    journal::Change,
     limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{
     address::SHARE,
-    backlog::{Left, OverflowPolicy, Position},
+    backlog::{Item as _, Left, OverflowPolicy, Position},
 };
 use primer_mqtt::ReasonCode;
 
@@ -254,13 +254,13 @@ impl SessionState {
         for (position, left) in self.queue.take_left() {
             let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
-            let expires_at_ms = match &left {
-                Left::Item(item) => item.expires_at_ms,
-                Left::Stub(stub) => stub.expires_at_ms,
+            let (expires_at_ms, sequence) = match &left {
+                Left::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
+                Left::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
             };
             let at = durable::whereabouts(left);
             let dropped = match now_ms > expires_at_ms {
-                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(hub, &at) },
+                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(hub, sequence) },
                 false if is_evicted => Dropped::Evicted,
                 false => Dropped::ByPolicy,
             };
@@ -357,7 +357,7 @@ fn store_done(durable: &mut Option<Box<durable::Durable>>, writer: u64, done: &M
 }
 
 /// Returns true if a message was stored before a pause of the node whose length is in doubt.
-fn is_from_before_long_pause(hub: &Hub, at: &Whereabouts) -> bool {
-    let (Whereabouts::At { sequence, .. }, Some(journal)) = (at, hub.plane.journal()) else { return false };
-    journal.is_restored(*sequence) && hub.plane.clock.doubtful_off_ms() > 0
+fn is_from_before_long_pause(hub: &Hub, sequence: Option<u64>) -> bool {
+    let (Some(sequence), Some(journal)) = (sequence, hub.plane.journal()) else { return false };
+    journal.is_restored(sequence) && hub.plane.clock.doubtful_off_ms() > 0
 }

@@ -33,7 +33,7 @@ fn check_sums(queue: &Queue<Letter>) {
     let mut hot = 0;
     let mut hot_bytes = 0;
     for entry in queue.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
-        len += 1;
+        len += usize::from(entry.count);
         bytes += u64::from(entry.cost);
         if let Slot::Hot(_) = entry.place {
             hot += 1;
@@ -70,12 +70,15 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
     let mut pending = 0;
     for (line, cursor) in queue.lines.iter().zip(&group.cursors) {
         for entry in line.entries.iter().filter(|entry| entry.wanted & (1 << slot) != 0) {
-            pending += 1;
-            let mut at = places.remove(&entry.position).unwrap_or_default();
-            if entry.position >= *cursor {
-                at.push("fresh");
+            for position in entry.positions() {
+                pending += 1;
+                let mut at = places.remove(&position).unwrap_or_default();
+                if position >= *cursor {
+                    at.push("fresh");
+                }
+                assert_eq!(at.len(), 1, "{position} stands in {at:?}");
+                assert!(entry.count == 1 || at == ["fresh"] || at == ["aside"], "{position} is in a span, and {at:?}");
             }
-            assert_eq!(at.len(), 1, "{} stands in {at:?}", entry.position);
         }
     }
     assert_eq!(group.pending, pending);

@@ -196,8 +196,9 @@ impl Model {
 
     /// Applies the events of the queue, and checks that the cause permits them.
     fn take(&mut self, events: Vec<Event<Letter>>, cause: Cause) {
-        for event in events {
+        for event in one_by_one(events) {
             match event {
+                Event::AllDone { .. } | Event::AllGone { .. } => unreachable!("they are taken one by one"),
                 Event::Deliver { group, consumer, lease, position, attempts, item } => {
                     assert_eq!(cause, Cause::Dispatch);
                     self.delivered(Given { group, consumer, lease, position, attempts, id: item.id });

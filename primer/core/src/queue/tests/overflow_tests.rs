@@ -117,7 +117,7 @@ fn a_queue_that_ends_says_what_was_in_it() {
     dispatch(&mut queue, 0);
     let all = queue.drain();
     assert_eq!(all.len(), 20);
-    assert!(all.iter().is_sorted_by_key(|(position, _)| *position));
+    assert!(all.iter().is_sorted_by_key(|letter| letter.id));
     check(&queue);
     assert_eq!((queue.len(), queue.bytes(), queue.memory()), (0, 0, 0));
 }

@@ -21,8 +21,7 @@ fn pages_show_everything_once_in_both_directions_over_several_priorities() {
                 queue.remove_one(Position(position));
             }
         }
-        let mut all = queue.positions(|_| true);
-        all.sort_unstable();
+        let all: Vec<u64> = queue.all_positions().into_iter().flatten().collect();
         let mut seen = Vec::new();
         let mut from = 0;
         while let [.., last] = page(&queue, from, false)[..] {

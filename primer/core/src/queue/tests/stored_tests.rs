@@ -4,7 +4,7 @@ use super::*;
 use crate::limits::{LOAD_WINDOW, READY_HOT_MAX};
 
 fn stub(position: u64) -> Stub {
-    Stub { position: Position(position), reference: position, len: 1, cost: 1, expires_at_ms: u64::MAX }
+    Stub::exact(Position(position), (position, 1), 1, u64::MAX)
 }
 
 /// Loads the requested messages and dispatches.

@@ -238,7 +238,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) = (answer, message_id, queue.name_of(group)) {
             self.replica.finish(message_id, Some(name));
             if let Some(here) = self.replica.position_of(message_id) {
-                queue.settle(Some(group), Position(here));
+                queue.settle(Some(group), here..here + 1);
             }
         }
     }

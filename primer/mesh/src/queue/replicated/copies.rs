@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_core::queue::{GroupId, Left, Position, Queue, Stub};
+use primer_core::queue::{GroupId, Left, Position, Queue, Stub, is_among};
 
 use super::{Replicable, ReplicatedQueue};
 use crate::{
@@ -221,10 +221,10 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let surplus = self.replica.take_surplus(now_ms, self.has_leases(queue));
         if !surplus.is_empty() {
             // The duplicates of these messages must not end with them.
-            self.duplicates.retain(|original, _| surplus.binary_search(original).is_err());
+            self.duplicates.retain(|original, _| !is_among(&surplus, *original));
             queue.give_away(&surplus);
         }
-        surplus.len()
+        surplus.into_iter().map(Iterator::count).sum()
     }
 
     /// Returns true while a page from the store takes memory for a node, or is about to.

@@ -1,5 +1,7 @@
 //! Events of the queue go to the replica, and the merges of the replica go to the queue.
 
+use std::ops::Range;
+
 use primer_core::queue::{Event, Fate, GroupId, GroupOptions, Left, Overflow, Position, Queue, Role};
 
 use super::{Replicable, ReplicatedQueue, roles::has_at_most_once_group};
@@ -31,12 +33,29 @@ pub enum GroupChange {
     Pause,
 }
 
+/// Nodes at which a message ends that has left the local queue.
+#[derive(Debug, Clone, Copy)]
+enum Extent {
+    Everywhere,
+    /// Only at this node. The next round may bring the message again.
+    Here,
+    /// Only at this node, which asks for the message again after a pause.
+    Lost,
+}
+
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Passes the ends of messages to the replica. `awaits_store` is true if publishers learn of a failed commit.
     pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[Event<C>], awaits_store: bool) {
         for event in events {
             match event {
-                Event::Deliver { .. } | Event::Done { fate: Fate::Removed, .. } => {}
+                Event::Deliver { .. }
+                | Event::Done { fate: Fate::Removed, .. }
+                | Event::AllDone { fate: Fate::Removed, .. } => {}
+                Event::AllDone { group, positions, .. } => {
+                    let Some(name) = queue.name_of(*group) else { continue };
+                    self.replica.finish_all(&self.replica.message_ids_at(positions), Some(name));
+                }
+                Event::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
                 Event::Done { group, position, fate, .. } => {
                     let Some((message_id, name)) = self.replica.message_id_at(position.0).zip(queue.name_of(*group))
                     else {
@@ -64,8 +83,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         read_options: fn(&[u8]) -> GroupOptions,
     ) -> Vec<GroupChange> {
         let mut made = Vec::new();
-        for position in &changes.gone {
-            queue.settle(None, Position(*position));
+        for positions in &changes.gone {
+            queue.settle(None, positions.clone());
         }
         self.add_missing_groups(queue, read_options, &mut made);
         for name in &changes.removed {
@@ -80,10 +99,10 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             queue.drop_finished();
             self.change_consumers();
         }
-        for (name, positions) in &changes.finished {
+        for (name, finished) in &changes.finished {
             let Some(group) = queue.group_named(name) else { continue };
-            for position in positions {
-                queue.settle(Some(group), Position(*position));
+            for positions in finished {
+                queue.settle(Some(group), positions.clone());
             }
         }
         let is_paused = self.replica.summary().is_paused();
@@ -108,9 +127,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) {
         let Some((_, name, options)) = queue.groups().find(|(one, ..)| *one == group) else { return };
         self.replica.add_group(cluster_ms, name, encode_options(options));
-        let skipped = self.replica.messages().filter(|(at, _)| !queue.is_pending(group, Position(*at)));
-        for (_, message_id) in skipped.collect::<Vec<_>>() {
-            self.replica.finish(message_id, Some(name));
+        for positions in queue.finished_by(group) {
+            self.replica.finish_all(&self.replica.message_ids_at(&positions), Some(name));
         }
     }
 
@@ -174,21 +192,48 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             self.replica.message_id_at(position.0).is_some_and(|message_id| message_id.writer == self.writer());
         // Other nodes remember an identifier, and would take the publisher's next attempt for a duplicate.
         let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
-        match fate {
-            Fate::Lost => self.lose(now_ms, position.0),
-            Fate::Void if !is_refused => self.lose(now_ms, position.0),
-            Fate::Evicted if !self.is_leader() => self.lose(now_ms, position.0),
-            // The local clock may have jumped while the node was off.
-            Fate::Expired if queue.role() == Role::Follower => {
+        match self.extent_of(queue, fate) {
+            Extent::Lost => self.lose(now_ms, position.0),
+            Extent::Everywhere if fate == Fate::Void && !is_refused => self.lose(now_ms, position.0),
+            Extent::Here => {
                 self.duplicates.remove(&position.0);
                 if let Some(message_id) = self.replica.remove(position.0) {
                     self.replica.unsee(message_id);
                 }
             }
-            _ => {
+            Extent::Everywhere => {
                 let window_ms = queue.window_left_ms(now_ms, id, position);
                 self.finish(position.0, id.filter(|_| fate == Fate::Acked), window_ms);
             }
+        }
+    }
+
+    /// Like [`on_gone`](Self::on_gone), for stored messages.
+    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Range<u64>, fate: Fate) {
+        self.withheld.retain(|position| !positions.contains(position));
+        let duplicates: Vec<_> = self.duplicates.extract_if(positions.clone(), |_, _| true).collect();
+        let mut message_ids = self.replica.remove_all(positions);
+        match self.extent_of(queue, fate) {
+            Extent::Everywhere => {
+                duplicates.into_iter().flat_map(|(_, all)| all).for_each(|duplicate| message_ids.insert(duplicate));
+                self.replica.finish_all(&message_ids, None);
+            }
+            Extent::Here => self.replica.unsee_all(&message_ids),
+            Extent::Lost => {
+                self.has_lost = true;
+                self.replica.unsee_all(&message_ids);
+                self.replica.refuse(now_ms);
+            }
+        }
+    }
+
+    fn extent_of(&self, queue: &Queue<C>, fate: Fate) -> Extent {
+        match fate {
+            Fate::Lost => Extent::Lost,
+            Fate::Evicted if !self.is_leader() => Extent::Lost,
+            // The local clock may have jumped while the node was off.
+            Fate::Expired if queue.role() == Role::Follower => Extent::Here,
+            _ => Extent::Everywhere,
         }
     }
 

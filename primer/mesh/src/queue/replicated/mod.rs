@@ -27,7 +27,7 @@ use std::{
 
 use primer_core::{
     commit::Refused,
-    queue::{Content, Position, Queue},
+    queue::{Content, Queue},
 };
 
 use self::{consumers::RemoteConsumers, copies::CopyStream};
@@ -46,6 +46,7 @@ use crate::{
     limits::{SLOW_MS, SUMMARY_BYTES_MAX, SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS},
     membership::Membership,
     replica::{MessageId, View, intake::UnderReplicated},
+    run_map::RunMap,
 };
 
 /// Message of a replicated queue.
@@ -60,7 +61,7 @@ pub trait Replicable: Content {
 #[derive(Debug, Default)]
 pub struct FoundReplica {
     /// IDs of the stored messages, by position.
-    pub message_ids: BTreeMap<u64, MessageId>,
+    pub message_ids: RunMap<u64, MessageId>,
     /// Messages finished by all groups just before the end of the last process.
     pub finished: Vec<MessageId>,
     /// Last [`SummaryEntry::value`].
@@ -290,11 +291,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 
     fn number_messages(&mut self, queue: &mut Queue<C>, found: &FoundReplica) {
-        for position in queue.all_positions() {
+        for position in queue.all_positions().into_iter().flatten() {
             let undotted = MessageId { writer: self.first_writer, number: position + 1 };
-            let message_id = found.message_ids.get(&position).copied().unwrap_or(undotted);
+            let message_id = found.message_ids.get(position).unwrap_or(undotted);
             if self.replica.has_seen(message_id) {
-                queue.settle(None, Position(position)); // a failed commit has left a record behind
+                queue.settle(None, position..position + 1); // a failed commit has left a record behind
             } else {
                 self.replica.insert(position, message_id);
             }

@@ -17,7 +17,7 @@ use super::{outbox::Outbox, replicated::Machine};
 use crate::{
     cluster::Forwarded,
     inner::Inner,
-    journal::{self, Want, Whereabouts, content},
+    journal::{self, Whereabouts, content},
     limits::{COPIES_BUFFER_BYTES, COPIES_DISK_PERCENT, COPY_HEAD_BYTES},
     queue::{
         item::{Item, PushOptions, Shared},
@@ -99,8 +99,7 @@ impl SharedQueue {
         {
             replicated.permits.insert(to, permit);
             let stubs = replicated.begin_load(&state.machine, to, from);
-            let want = |stub: &Stub| Want { sequence: stub.reference, queue: kept.id, position: stub.position.0 };
-            let wants = stubs.iter().map(want).collect();
+            let wants = stubs.iter().map(|stub| journal::want(kept.id, stub)).collect();
             let me = Arc::clone(self);
             let inner = Arc::clone(inner);
             journal.store().load(wants, move |loaded| me.end_load(&inner, to, &stubs, &loaded));
@@ -110,7 +109,7 @@ impl SharedQueue {
 
     fn end_load(self: &Arc<Self>, inner: &Arc<Inner>, to: NodeId, stubs: &[Stub], loaded: &[journal::Loaded]) {
         let results = stubs.iter().zip(loaded).map(|(stub, one)| {
-            let result = match reading::read(one, stub) {
+            let result = match reading::read(&inner.clock, one, stub) {
                 Some(item) => Loaded::Message(Shared(Arc::new(item))),
                 None if one.is_unreadable => Loaded::Unreadable,
                 None => Loaded::Damaged,
@@ -215,7 +214,8 @@ impl SharedQueue {
                 state.draft.sync_soon();
             }
         }
-        finished.into_iter().for_each(|group| state.machine.settle(Some(group), taken.position));
+        let position = taken.position.0;
+        finished.into_iter().for_each(|group| state.machine.settle(Some(group), position..position + 1));
         Ok(true)
     }
 }

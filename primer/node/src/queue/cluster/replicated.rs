@@ -12,8 +12,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{cluster::Confirmation, queue::item::Shared};
 
-/// Approximate memory of a replica for each message, in bytes.
-pub(crate) const MESSAGE_ID_BYTES: usize = 96;
+/// Approximate memory of a replica for each run of consecutive message IDs, in bytes.
+pub(crate) const RUN_BYTES: usize = 96;
 
 pub(super) type Machine = ReplicatedQueue<Shared, Arc<Confirmation>>;
 

@@ -148,7 +148,8 @@ impl Pair {
                     self.model.ids.push((id, now_ms + terms.dedupe_window_ms, position));
                 }
                 let is_within = self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max;
-                let unleased = self.queue.all_positions().into_iter().filter(|one| !self.queue.is_leased(*one));
+                let unleased =
+                    self.queue.all_positions().into_iter().flatten().filter(|one| !self.queue.is_leased(*one));
                 assert!(is_within || terms.overflow != Overflow::Reject && unleased.eq([position.0]));
             }
             Err(_) => {

@@ -177,7 +177,7 @@ impl World {
             let Letter { id, cost, expires_at_ms, key, .. } = record.letter;
             let position = *position;
             let cost = cost as u32;
-            let stub = Stub { position: Position(position), reference: id, len: 1, cost, expires_at_ms };
+            let stub = Stub::exact(Position(position), (id, 1), cost, expires_at_ms);
             let done = &self.store.done;
             let wants = |group: GroupId| !done.contains(&(usize::from(group.0), position));
             self.queue.restore(record.priority, record.due_ms, &stub, PartyId::NOBODY, wants);
@@ -361,8 +361,9 @@ impl World {
     }
 
     fn keep_events(&mut self) {
-        for event in self.queue.take_events() {
+        for event in one_by_one(self.queue.take_events()) {
             match event {
+                Event::AllDone { .. } | Event::AllGone { .. } => unreachable!("they are taken one by one"),
                 Event::Deliver { group, consumer, lease, position, attempts, item } => {
                     self.deliver(Given { group, consumer, lease, position, attempts, id: item.id });
                 }

@@ -1,0 +1,292 @@
+#!/usr/bin/env python3
+"""Long backlogs beside NATS JetStream: backlog.py PRIMER NATS-SERVER [MILLIONS,...] [KIND,...]
+
+Each backlog is filled with readings of 86 bytes of JSON while nobody takes them. The broker is then killed, started with
+a cold page cache, and drained. The order of all messages is checked. Primer has a memory limit of 64M, and otherwise its
+defaults; only the session's own limits are lifted. In a `pair`, the second node loses its disk, is refilled, and is
+drained. Memory is the peak of anonymous resident memory. Needs Linux.
+"""
+import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
+
+PRIMER, NATS = sys.argv[1], sys.argv[2]
+MILLIONS = [float(one) for one in (sys.argv[3:4] or ["1,5,20"])[0].split(",")]
+PORT, CLUSTER_PORT, REMOTE_PORT = 24100, 24200, 24300
+BATCH, DIGITS, PAYLOAD_BYTES, TOPIC = 2_000, 8, 86, b"van/17/engine"
+NUMBER_AT = len('{"seq":1')
+PATIENCE_S = 600
+
+
+def reading():
+    """Returns a payload whose sequence number is still to be filled in."""
+    values = [random.randrange(100), *(random.uniform(10, 99) for _ in range(3))]
+    text = '{"seq":1%s,"device":"pump-%02d","celsius":%.2f,"bar":%.2f,"volts":%.2f,"ok":1}' % ("0" * DIGITS, *values)
+    return text.encode().ljust(PAYLOAD_BYTES)
+
+
+def digits(first, count):
+    return b"".join(b"%0*d" % (DIGITS, number) for number in range(first, first + count))
+
+
+def numbered(frames, size, payload_at, first):
+    """Writes the sequence numbers from `first` on into frames of one size."""
+    numbers = digits(first, len(frames) // size)
+    for digit in range(DIGITS):
+        frames[payload_at + NUMBER_AT + digit :: size] = numbers[digit::DIGITS]
+    return frames
+
+
+def insist(attempt):
+    end = time.monotonic() + PATIENCE_S
+    while time.monotonic() < end:
+        try:
+            return attempt()
+        except (OSError, AssertionError, subprocess.CalledProcessError):
+            time.sleep(0.01)
+    raise TimeoutError
+
+
+def receive(link, count):
+    data = bytearray()
+    while len(data) < count:
+        more = link.recv(count - len(data))
+        if not more:
+            raise ConnectionError(bytes(data[-200:]))
+        data += more
+    return data
+
+
+def text(value):
+    return len(value).to_bytes(2, "big") + value
+
+
+def packet(first_byte, body):
+    return bytes([first_byte, len(body)]) + body
+
+
+def dial(port):
+    link = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
+    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return link
+
+
+def mqtt(at, client=b""):
+    """Connects with MQTT 3.1.1. A client with a name has a persistent session."""
+    link = dial(PORT + at)
+    link.sendall(packet(0x10, text(b"MQTT") + bytes([4, 0 if client else 2, 0, 0]) + text(client)))
+    assert receive(link, 4)[3] == 0
+    return link
+
+
+def subscribe(link, topic_filter):
+    link.sendall(packet(0x82, b"\0\1" + text(topic_filter) + b"\1"))
+    answer = receive(link, 5)
+    assert answer[4] == 1, answer
+    return link
+
+
+def drain_mqtt(link, count):
+    """Acknowledges `count` publishes of one size, and checks their order."""
+    data = receive(link, 2)
+    size, taken = 2 + data[1], 0
+    payload_at = size - PAYLOAD_BYTES
+    while taken < count:
+        data += link.recv(1 << 20) or sys.exit(f"the connection has ended after {taken} messages")
+        whole = len(data) // size
+        frames, data = data[: whole * size], data[whole * size :]
+        assert numbered(frames[:], size, payload_at, taken) == frames, f"out of order after {taken}"
+        acks = bytearray(b"\x40\2\0\0" * whole)
+        acks[2::4], acks[3::4] = frames[payload_at - 2 :: size], frames[payload_at - 1 :: size]
+        link.sendall(acks)
+        taken += whole
+
+
+class Process:
+    """A broker's process, whose memory is sampled."""
+
+    def __init__(self, command):
+        self.process, self.peak_kib = subprocess.Popen(command, stderr=subprocess.DEVNULL), 0
+        threading.Thread(target=self.sample, daemon=True).start()
+
+    def figure(self, file, name):
+        with open(f"/proc/{self.process.pid}/{file}") as lines:
+            return next((int(line.split()[1]) for line in lines if line.startswith(name)), 0)
+
+    def sample(self):
+        try:
+            while self.process.returncode is None:
+                self.peak_kib = max(self.peak_kib, self.figure("status", "RssAnon"))
+                time.sleep(0.02)
+        except OSError:
+            pass  # the process has ended
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+
+class Queue:
+    nodes, config = 1, ""
+
+    def __init__(self, folder):
+        self.folder = folder
+        with open(f"{folder}/primer.toml", "w") as file:
+            file.write(self.config)
+
+    def command(self, at):
+        words = f"serve --no-http -c {self.folder}/primer.toml -p {PORT + at} --data {self.folder}/{at} --memory-limit 64M"
+        seeds = ",".join(f"127.0.0.1:{CLUSTER_PORT + one}" for one in range(self.nodes))
+        cluster = f" --node {at} --join a-secret-for-the-benchmark@{seeds} --cluster-bind 127.0.0.1:{CLUSTER_PORT + at}"
+        return [PRIMER, *(words + cluster * (self.nodes > 1)).split()]
+
+    def ask(self, words, at=0):
+        command = [PRIMER, *words.split(), "-p", str(PORT + at), "--json"]
+        return json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))
+
+    def greet(self):
+        return mqtt(0)
+
+    def create(self):
+        self.ask(f"queue create q --bind {TOPIC.decode()}")
+
+    def frame(self, number):
+        return packet(0x32, text(TOPIC) + (number + 1).to_bytes(2, "big") + reading())
+
+    def await_acks(self, link):
+        receive(link, 4 * BATCH)
+
+    def drain(self, count):
+        drain_mqtt(subscribe(mqtt(self.nodes - 1), b"$queue/q"), count)
+
+
+class Pair(Queue):
+    nodes = 2
+
+    def create(self):
+        super().create()
+        insist(lambda: self.ask("cluster ready"))
+
+
+class Session(Queue):
+    config = '[sessions]\nmax_queued_messages = 100_000_000\nmax_queued_bytes = "100G"\n'
+
+    def create(self):
+        subscribe(mqtt(0, b"office"), TOPIC).close()
+
+    def drain(self, count):
+        drain_mqtt(mqtt(0, b"office"), count)
+
+
+class Outbox(Queue):
+    config = f"""
+        [bridges.office]
+        address = "mqtt://127.0.0.1:{REMOTE_PORT}"
+        version = "3.1.1"
+        retry = ["1s"]
+        out = [{{ topic = "van/#" }}]"""
+
+    def create(self):
+        time.sleep(1)
+
+    def drain(self, count):
+        with socket.create_server(("127.0.0.1", REMOTE_PORT)) as remote:
+            link, _ = remote.accept()
+            receive(link, receive(link, 2)[1])
+            link.sendall(b"\x20\2\0\0")
+            drain_mqtt(link, count)
+
+
+class JetStream(Queue):
+    def command(self, at):
+        return [NATS, "-a", "127.0.0.1", "-p", str(PORT), "-js", "-sd", f"{self.folder}/{at}"]
+
+    def greet(self):
+        link = dial(PORT)
+        link.sendall(b'CONNECT {"verbose":false}\r\nSUB reply 1\r\nPING\r\n')
+        self.await_marks(link, b"PONG", 1)
+        return link
+
+    def create(self):
+        with self.greet() as link:
+            stream = json.dumps({"name": "q", "subjects": ["van.>"]}).encode()
+            link.sendall(b"PUB $JS.API.STREAM.CREATE.q reply %d\r\n%s\r\n" % (len(stream), stream))
+            self.await_marks(link, b'"created"', 1)
+
+    def frame(self, number):
+        return b"\r\nPUB %s reply %d\r\n%s" % (TOPIC.replace(b"/", b"."), PAYLOAD_BYTES, reading())
+
+    def await_acks(self, link):
+        link.sendall(b"\r\nPONG")  # ends the last payload; each frame begins with the end of a line
+        self.await_marks(link, b'"seq"', BATCH)
+
+    def await_marks(self, link, mark, count):
+        rest = b""
+        while count > 0:
+            data = rest + (link.recv(1 << 20) or sys.exit("NATS has closed the connection"))
+            count, rest = count - data.count(mark), data[len(data) - len(mark) + 1 :]
+
+    drain = None  # only what a backlog costs is compared
+
+
+def fill(kind, count):
+    batches = [bytearray().join(kind.frame(number) for number in range(BATCH)) for _ in range(10)]
+    size = len(batches[0]) // BATCH
+    with kind.greet() as link:
+        if isinstance(kind, JetStream):
+            link.sendall(b"PONG")
+        for first in range(0, count, BATCH):
+            link.sendall(numbered(batches[first // BATCH % 10], size, size - PAYLOAD_BYTES, first))
+            kind.await_acks(link)
+
+
+def files(folder):
+    return [os.path.join(parent, name) for parent, _, names in os.walk(folder) for name in names]
+
+
+def forget_cached_pages(folder):
+    os.sync()
+    for path in files(folder):
+        with open(path, "rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def timed(work):
+    began = time.monotonic()
+    work()
+    return time.monotonic() - began
+
+
+def measure(kind, count):
+    running = [Process(kind.command(at)) for at in range(kind.nodes)]
+    ever = running[:]
+    try:
+        insist(kind.greet).close()
+        insist(kind.create)
+        filling_s = timed(lambda: fill(kind, count))
+        for process in running:
+            process.kill()
+        disk_bytes = sum(os.stat(path).st_blocks * 512 for path in files(f"{kind.folder}/0"))
+        forget_cached_pages(kind.folder)
+        ever.append(Process(kind.command(0)))
+        start_s = timed(lambda: insist(kind.greet).close())
+        read_bytes = ever[-1].figure("io", "read_bytes")
+        if kind.nodes > 1:
+            shutil.rmtree(f"{kind.folder}/1")
+            ever.append(Process(kind.command(1)))
+            insist(lambda: kind.ask("cluster ready"))
+        drained = f"{count / timed(lambda: kind.drain(count)):,.0f}" if kind.drain else ""
+        peak_mib = max(process.peak_kib for process in ever) >> 10
+        per_byte = disk_bytes / count / PAYLOAD_BYTES
+        return f"{peak_mib} | {per_byte:.2f} | {read_bytes >> 20} MiB; {start_s:.1f} s | {count / filling_s:,.0f} | {drained}"
+    finally:
+        for process in ever:
+            process.kill()
+
+
+KINDS = {kind.__name__.lower(): kind for kind in (Queue, Outbox, Session, Pair, JetStream)}
+print("| | messages | memory, MiB | disk for a payload byte | a start reads | filled/s | drained/s |")
+print("|---|---:|---:|---:|---:|---:|---:|")
+for millions in MILLIONS:
+    for name in (sys.argv[4:5] or [",".join(KINDS)])[0].split(","):
+        with tempfile.TemporaryDirectory() as folder:
+            count = int(millions * 1e6)
+            print(f"| {name} | {count:,} | {measure(KINDS[name](folder), count)} |", flush=True)

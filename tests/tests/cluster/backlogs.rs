@@ -1,0 +1,93 @@
+//! Backlogs that only the disk bounds, alone and in a pair. `tests/scale/backlog.py` measures longer ones.
+
+use std::{ops::Range, time::Duration};
+
+use primer_harness::{
+    Broker, Client, ScratchDir,
+    ran::against,
+    wire::{self, Ack, Version},
+};
+
+use crate::cluster::fixture::{
+    Cluster, DATA, await_messages, await_ready, eventually, json, queue_info, resume, subscribe_and_leave, worker,
+};
+use crate::durable::fixture::await_that;
+
+/// An entry of 32 bytes for each of the messages would take more than this limit.
+const SMALL_BOX: &[&str] = &["--memory-limit", "8M"];
+const MESSAGES: u32 = 300_000;
+const WINDOW: u16 = 500;
+
+fn reading(number: u32) -> String {
+    let noise = number.wrapping_mul(2_654_435_761);
+    let [pump, celsius, bar] = [noise % 97, noise % 8_999, noise % 7_919];
+    format!(r#"{{"seq":{number},"device":"pump-{pump}","celsius":{celsius},"bar":{bar},"state":"running","ok":true}}"#)
+}
+
+fn publish_readings(node: &Broker, numbers: Range<u32>) {
+    let mut client = Client::v5(node.addr(), "van");
+    for first in numbers.step_by(WINDOW.into()) {
+        let packet =
+            |(pid, number)| wire::publish(Version::V5, "van/engine", reading(number).as_bytes()).qos(1, pid).build();
+        client.send(&(1..=WINDOW).zip(first..).flat_map(packet).collect::<Vec<u8>>());
+        (1..=WINDOW).for_each(|pid| assert_eq!(client.await_ack(Ack::Puback, pid), 0, "after {first}"));
+    }
+}
+
+fn expect_readings(mut client: Client, numbers: Range<u32>) {
+    numbers.for_each(|number| assert_eq!(client.recv().text(), reading(number)));
+}
+
+fn segment_bytes(node: &Broker) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    let files = std::fs::read_dir(node.dir().join("data")).expect("a data directory").flatten();
+    let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "redb"));
+    segments.map(|file| file.metadata().expect("a file").blocks() * 512).sum()
+}
+
+/// Regression: the outbox kept one message for each 256 bytes of the memory limit, and a start needed an entry for each.
+#[test]
+#[ignore = "slow"]
+fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
+    let site = ScratchDir::new("backlog");
+    let bridge = "[bridges.office]\naddress = \"mqtt://127.0.0.1:1\"\nout = [{ topic = \"van/#\" }]\n";
+    site.write("primer.toml", bridge);
+    let mut node = Broker::with_args(&[DATA, SMALL_BOX, &["--config", &site.arg("primer.toml")]].concat());
+    json(&node, &["queue", "create", "q", "--bind", "van/#"]);
+    subscribe_and_leave(&node, "office", "van/#");
+    publish_readings(&node, 0..MESSAGES);
+    eventually("a forecast", || against(&node, "status").stdout.contains("at the present rate"));
+
+    node.kill9();
+    node.start_again();
+    await_messages(&node, "bridge/office", MESSAGES);
+    expect_readings(resume(&node, "office"), 0..MESSAGES);
+    expect_readings(worker(&node, "$queue/q"), 0..MESSAGES);
+    json(&node, &["queue", "purge", "bridge/office", "--yes"]);
+    node.restart();
+    assert_eq!(queue_info(&node, "bridge/office")["messages"], 0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
+    let mut nodes = Cluster::start_with(2, &[DATA, SMALL_BOX].concat()).nodes;
+    json(&nodes[0], &["queue", "create", "q", "--bind", "van/#"]);
+    publish_readings(&nodes[0], 0..MESSAGES);
+    let payload_bytes: usize = (0..MESSAGES).map(|number| reading(number).len()).sum();
+    assert!(segment_bytes(&nodes[0]) < payload_bytes as u64, "{} of {payload_bytes}", segment_bytes(&nodes[0]));
+
+    nodes[1].kill9();
+    std::fs::remove_dir_all(nodes[1].dir().join("data")).expect("a data directory");
+    nodes[1].start_again();
+    await_that("the refill", Duration::from_secs(120), || against(&nodes[0], "cluster ready").code == Some(0));
+    nodes[0].kill9();
+    expect_readings(worker(&nodes[1], "$queue/q"), 0..MESSAGES / 3);
+
+    nodes[0].start_again();
+    await_ready(&nodes[1]);
+    json(&nodes[0], &["queue", "purge", "q", "--yes"]);
+    await_ready(&nodes[1]);
+    nodes[1].kill9();
+    await_messages(&nodes[0], "q", 0);
+}
