@@ -19,7 +19,7 @@ use primer_mesh::log::{
     GROUP,
     dispatching::group_key,
     limits::{GROUPS_MAX, WINDOW_RECORDS_MAX},
-    query::{Answer, GroupStatus, Pull, Query},
+    query::{Answer, GroupStatus, Pull, Query, Status},
     wire::{Bytes, Entry, Message, Progress},
 };
 use tokio::{
@@ -180,7 +180,7 @@ impl LogGroup {
         let is_full = |log: Arc<SharedLog>| {
             let state = log.state.lock();
             let is_new = state.is_member && !state.groups.contains_key(&self.key());
-            is_new && to_replace(&state.status().groups, party).is_err()
+            is_new && to_replace(&state.status(), party).is_err()
         };
         let log = self.logs.catalog.borrow().named(&self.log);
         if log.is_some_and(is_full) { Err(LogError::TooMany("groups")) } else { Ok(()) }
@@ -188,12 +188,12 @@ impl LogGroup {
 
     /// Removes an abandoned group if this one is new, and needs its place.
     async fn make_room(&self, log: &SharedLog, party: PartyId) -> Result<(), LogError> {
-        let groups = self.logs.status(log).await?.groups;
-        if groups.iter().any(|group| group.name == self.key()) {
+        let status = self.logs.status(log).await?;
+        if status.groups.iter().any(|group| group.name == self.key()) {
             return Ok(());
         }
-        let Some(abandoned) = to_replace(&groups, party)? else { return Ok(()) };
-        tracing::info!("The group {:?} of the log {:?} ends: it was never used", abandoned.name, self.log);
+        let Some(abandoned) = to_replace(&status, party)? else { return Ok(()) };
+        tracing::info!("The group {:?} of the log {:?} ends: it is not in use", abandoned.name, self.log);
         let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
         self.logs.put(log, removal, Some(abandoned.progress.clone())).await.map(drop)
     }
@@ -225,9 +225,11 @@ impl LogGroup {
 
 /// Returns the group that makes way for a new group of `party`; `None` if there is room.
 ///
-/// As in a queue, that is a group without consumers that has never acknowledged a record. A party that has its share of
-/// the groups can only replace its own. Otherwise the party with the most groups loses one.
-fn to_replace(groups: &[GroupStatus], party: PartyId) -> Result<Option<&GroupStatus>, LogError> {
+/// That is a group without consumers that has never acknowledged a record, as in a queue, or whose position retention
+/// has passed. A party that has its share of the groups can only replace its own. Otherwise the party with the most
+/// groups loses one.
+fn to_replace(status: &Status, party: PartyId) -> Result<Option<&GroupStatus>, LogError> {
+    let groups = &status.groups;
     let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
     let creator = |group: &GroupStatus| PartyId::from_bits(progress(group).creator);
     let has_share = has_share_of(party, GROUPS_MAX, groups.iter().map(creator));
@@ -237,8 +239,11 @@ fn to_replace(groups: &[GroupStatus], party: PartyId) -> Result<Option<&GroupSta
     let is_abandoned = |group: &&GroupStatus| {
         let Progress { first, next, pending, .. } = progress(group);
         // A rule has no consumer for a moment when the head changes.
-        let is_in_use = group.consumers > 0 || group.name.starts_with(name::GROUP_OF_RULE);
-        !is_in_use && first.is_some_and(|first| next <= first + pending.len() as u64)
+        let is_of_rule = group.name.starts_with(name::GROUP_OF_RULE);
+        let is_unused = !is_of_rule && first.is_some_and(|first| next <= first + pending.len() as u64);
+        // Such a position says no more than that of a new group.
+        let is_passed = next < status.first;
+        group.consumers == 0 && (is_unused || is_passed)
     };
     let eligible = groups.iter().filter(is_abandoned).filter(|group| !has_share || creator(group) == party);
     let found = eligible.max_by_key(|group| groups.iter().filter(|other| creator(other) == creator(group)).count());
@@ -453,6 +458,22 @@ mod tests {
     fn the_party_with_the_most_groups_makes_way_and_a_rule_never_does() {
         let mut groups = vec![unused("of-ann".into(), "ann"), unused("of-eve".into(), "eve")];
         groups.extend((2..GROUPS_MAX).map(|number| unused(format!("rule.{number}"), "eve")));
-        assert_eq!(to_replace(&groups, PartyId::named("bob")).unwrap().unwrap().name, "of-eve");
+        let status = Status { groups, ..Status::default() };
+        assert_eq!(to_replace(&status, PartyId::named("bob")).unwrap().unwrap().name, "of-eve");
+    }
+
+    /// Regression: 64 groups that had worked once closed a log to new groups for good.
+    #[test]
+    fn a_group_that_retention_has_passed_makes_way() {
+        let group = |number: usize| {
+            let progress = Progress { next: 100 + number as u64, first: Some(0), ..Progress::default() };
+            GroupStatus { name: format!("g{number}"), progress: progress.encode_to_vec().into(), consumers: 0 }
+        };
+        let mut status = Status { first: 100, groups: (0..GROUPS_MAX).map(group).collect(), ..Status::default() };
+        assert!(to_replace(&status, PartyId::NOBODY).is_err());
+        status.first = 101;
+        assert_eq!(to_replace(&status, PartyId::NOBODY).unwrap().unwrap().name, "g0");
+        status.groups[0].consumers = 1;
+        assert!(to_replace(&status, PartyId::NOBODY).is_err());
     }
 }
