@@ -98,7 +98,7 @@ fn five_nodes_get_each_row_from_its_writer() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "takes minutes, and is run by hand"]
 fn two_hundred_nodes_in_ten_zones_get_a_row_once_also_when_a_tenth_dies() {
     let mut world = cluster(200, 10);
     let healthy = world.spread(0);
