@@ -45,7 +45,7 @@ fn main() -> ExitCode {
 fn open(path: &Path) -> (Store, u64) {
     let folder = Folder::take(path).unwrap_or_else(|error| panic!("{error}"));
     let mut seen = 0;
-    let opened = Store::open(Arc::new(folder), Options::default(), &mut |_, _| seen += 1);
+    let opened = Store::open(Arc::new(folder), Options::default(), None, &mut |_, _| seen += 1);
     let (store, _, report) = opened.unwrap_or_else(|error| panic!("{error}"));
     println!("{report:?}");
     (store, seen)

@@ -25,7 +25,7 @@ pub(crate) struct Counting {
 pub(crate) struct FileSize {
     pub(crate) len: AtomicU64,
     pub(crate) bound: AtomicU64,
-    /// True if the disk takes no writes. The file was then opened for reading, and writes would stay in memory.
+    /// True if the file was opened for reading. Writes then stay in memory.
     pub(crate) is_read_only: AtomicBool,
     /// True once a read-only file is open. Writes then fail, because redb would treat them as durable.
     pub(crate) is_frozen: AtomicBool,
@@ -35,6 +35,11 @@ impl Counting {
     pub(crate) fn new(inner: Box<dyn StorageBackend>, stats: Arc<Stats>, size: Arc<FileSize>) -> Self {
         size.len.store(inner.len().unwrap_or(0), Relaxed);
         Self { inner, stats, size }
+    }
+
+    /// Returns the part of some traffic that reaches the disk.
+    fn on_disk(&self, amount: u64) -> u64 {
+        if self.size.is_read_only.load(Relaxed) { 0 } else { amount }
     }
 
     fn check(&self) -> io::Result<()> {
@@ -65,15 +70,15 @@ impl StorageBackend for Counting {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        Stats::add(&self.stats.syncs, 1);
         self.check()?;
+        Stats::add(&self.stats.syncs, self.on_disk(1));
         self.inner.sync_data().inspect_err(|_| Stats::add(&self.stats.failed_syncs, 1))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
         self.inner.write(offset, data)?;
-        self.stats.count_written(data.len() as u64);
+        self.stats.count_written(self.on_disk(data.len() as u64));
         Ok(())
     }
 

@@ -9,10 +9,12 @@ use crate::{
     cost::row_cost,
     draft::Patience,
     journal::RowMap,
-    limits::{ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, JOURNAL_COMMIT_BYTES_MAX, SEGMENTS_RESERVED},
+    limits::{
+        ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, JOURNAL_COMMIT_BYTES_MAX, ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED,
+    },
     message::is_wanted,
     record::{Kind, Numbered},
-    segment::{About, Rows, Segment, SegmentError},
+    segment::{About, Rows, Segment, SegmentError, room_of},
     state::StoreState,
     stats::Cause,
     writer::Writer,
@@ -44,7 +46,7 @@ impl Writer {
         let is_small = prepared.cost <= JOURNAL_COMMIT_BYTES_MAX;
         let is_below_watermark = self.journal_cost() + prepared.cost <= CHECKPOINT_BYTES;
         // On a full disk, the rest of the reserve may have no room for another checkpoint.
-        let has_room = !self.reserve.lacks_room() && self.stream_bytes() + prepared.cost <= self.rotate_at();
+        let has_room = !self.reserve.lacks_room() && self.stream_bytes() + prepared.cost <= self.leave_at();
         let may_append = is_small && is_below_watermark && has_room && self.journal.takes(prepared);
         // After a failure, the whole state has to be written.
         !self.is_ahead && (may_append || prepared.is_empty())
@@ -72,7 +74,7 @@ impl Writer {
     }
 
     fn write_to_segment(&mut self, prepared: &mut Prepared) -> Result<(), SegmentError> {
-        let is_full = self.stream_bytes() + prepared.cost > self.rotate_at();
+        let is_full = self.stream_bytes() + prepared.cost > self.leave_at();
         if self.is_ahead || is_full || self.is_doubtful {
             self.drop_dead();
             match self.rotate(prepared) {
@@ -186,7 +188,7 @@ impl Writer {
         self.ledger.add_segment(number, base);
         self.shared.segments.write().insert(number, Arc::clone(&segment));
         self.active = Some(segment);
-        // The previous segment is reopened with the small cache of a read-only segment.
+        // The reopening seals the previous segment.
         self.shared.report_broken(std::mem::replace(&mut self.active_number, number));
         self.reopen_at = None;
         self.mirror.follow_rotation(self.now);
@@ -244,9 +246,19 @@ impl Writer {
         self.active_bytes + self.journal_cost()
     }
 
-    /// Returns the bytes of rows at which the writer leaves the active segment for the next one.
+    /// Returns the bytes of rows at which the writer leaves the active segment. That is long before the segment is
+    /// full, if the budget has room for another one, so that a start has little to read.
+    pub(crate) fn leave_at(&self) -> u64 {
+        if self.free_slots() <= SEGMENTS_RESERVED {
+            return self.rotate_at();
+        }
+        let for_snapshot = self.begun_bytes * ROWS_PER_SNAPSHOT_MIN;
+        room_of(self.usual_segment_bytes).max(for_snapshot).min(self.rotate_at())
+    }
+
+    /// Returns the bytes of rows at which the active segment is full.
     pub(crate) fn rotate_at(&self) -> u64 {
-        let room = self.active.as_ref().map_or(self.opener.len_max / 20 * 17, |segment| segment.room());
+        let room = self.active.as_ref().map_or(room_of(self.opener.len_max), |segment| segment.room());
         // Without a free slot for the next segment, the writer fills the file as far as possible.
         if self.free_slots() == 0 { room } else { room.min(self.learned_room) }
     }

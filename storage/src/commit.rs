@@ -67,7 +67,7 @@ impl Prepared {
             prepared.places.push(places);
         }
         prepared.drafts = drafts;
-        let bodies = prepared.condense(changes, state).all;
+        let bodies = prepared.condense(&changes, state).all;
         prepared.add_deltas(&bodies, seal);
         prepared.moves = moves.condense(state);
         prepared.add_moves(seal);
@@ -135,12 +135,12 @@ impl Prepared {
     }
 
     /// Reduces the changes to their net effect on each queue, applies the result to the state, and encodes it.
-    fn condense(&mut self, changes: Vec<Change>, state: &mut StoreState) -> Bodies {
+    fn condense(&mut self, changes: &[Change], state: &mut StoreState) -> Bodies {
         let mut bodies = Bodies::default();
         let mut floors: BTreeMap<QueueId, u64> = BTreeMap::new();
         let mut gone: Vec<Ended> = Vec::new();
         let mut leases: BTreeMap<(QueueId, u64), u16> = BTreeMap::new();
-        for change in &changes {
+        for change in changes {
             let written = match change {
                 Change::Define { queue, name } => Written::Define { queue: *queue, name },
                 Change::Drop(queue) => {

@@ -14,7 +14,7 @@ use crate::{
     draft::Draft,
     limits::{
         CLEAN_ATTEMPTS, CLEAN_REST, DRAIN_PAUSE_MAX, FORECAST_INTERVAL, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
-        ROOM_PATIENCE, ROOM_REST, SEGMENTS_RESERVED,
+        ROOM_PATIENCE, ROOM_REST, SEGMENTS_RESERVED, SPARSE_SHARE,
     },
     message,
     record::Numbered,
@@ -61,23 +61,34 @@ impl Writer {
         is_refused
     }
 
-    /// Returns the number of further segments that fit into the budget. A longer segment than usual counts as
-    /// several. A segment of an earlier, larger budget does not count if evictions are allowed, because its
-    /// messages need the room to move.
+    /// Returns the number of further segments of the maximum length that fit into the budget.
     pub(crate) fn free_slots(&self) -> u64 {
+        self.free_bytes() / self.opener.len_max
+    }
+
+    /// Returns the bytes of the budget that no segment takes. A segment of an earlier, larger budget does not count if
+    /// evictions are allowed, because its messages need the room to move.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let options = self.shared.options.load();
         let segments = self.shared.segments.read();
-        let broken = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
-        let slots = |segment: &Arc<Segment>| match segment.len().div_ceil(self.opener.len_max) {
-            _ if self.shared.options.load().evicts && self.is_oversized(segment) => 0,
-            slots => slots.max(1),
-        };
-        let used: u64 = segments.values().map(slots).sum();
-        self.shared.options.load().slots().saturating_sub(used + broken as u64)
+        let closed = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
+        let counted = segments.values().filter(|segment| !(options.evicts && self.is_oversized(segment)));
+        let used: u64 = counted.map(|segment| self.charge(segment)).sum();
+        (options.slots() * self.opener.len_max).saturating_sub(used + closed as u64 * self.usual_segment_bytes)
+    }
+
+    /// Returns the bytes of the budget that a segment takes. The active one may still grow. Summaries are short, and
+    /// fit into the reserved segment.
+    pub(crate) fn charge(&self, segment: &Segment) -> u64 {
+        let least =
+            if segment.about.number == self.active_number { self.opener.len_max } else { self.usual_segment_bytes };
+        least.max(segment.len())
     }
 
     /// Returns true if the segment was created under a larger budget.
     pub(crate) fn is_oversized(&self, segment: &Segment) -> bool {
-        !segment.is_salvaged() && segment.len() > self.opener.bound(segment.about.parts)
+        let is_long = segment.len() > self.opener.len_max;
+        is_long && !segment.is_salvaged() && segment.len() > self.opener.bound(segment.about.parts)
     }
 
     pub(crate) fn has_oversized(&self) -> bool {
@@ -127,14 +138,18 @@ impl Writer {
         self.manifest.write(&*self.opener.disk, self.opener.salt, &numbers, self.next_sequence)
     }
 
+    /// Syncs the journal. A record may be dead only because a commit without a sync has replaced it.
+    pub(crate) fn sync_releases(&mut self) -> std::io::Result<()> {
+        // After a failure, a checkpoint takes the place of the sync.
+        self.journal.sync().inspect_err(|_| self.journal.sync_at = Some(self.now))
+    }
+
     fn drop_segments(&mut self, numbers: &[u64]) {
         if numbers.is_empty() || (self.is_ahead && self.active.is_none()) {
             return; // the deltas in these segments may be needed to rebuild the state
         }
-        // A record may be dead only because a commit without a sync has replaced it.
-        if let Err(error) = self.journal.sync() {
+        if let Err(error) = self.sync_releases() {
             tracing::warn!(?numbers, %error, "segments that are not wanted stay: the journal cannot be synced");
-            self.journal.sync_at = Some(self.now); // a checkpoint takes the place of the sync
             return;
         }
         // Update the manifest first: a listed segment without a file counts as missing.
@@ -155,6 +170,7 @@ impl Writer {
             self.suspects.remove(number);
             self.clean_failures.remove(number);
             self.ledger.remove_segment(*number);
+            self.remove_summary(*number);
             match self.opener.disk.remove(&name_of(*number)) {
                 Ok(()) => tracing::debug!(number, "a segment is gone"),
                 Err(error) => tracing::warn!(number, %error, "a segment that is not wanted cannot be removed"),
@@ -190,6 +206,7 @@ impl Writer {
             self.evict_oldest();
         }
         self.choose_cleaning();
+        self.choose_summary();
         // The oldest segments may hold messages that must stay. The next request is then for newer messages, but only
         // after the owner has answered: a slow owner would otherwise evict more with every second.
         if self.is_pressed() && self.shared.has_evicted() && self.cleaning.is_none() {
@@ -216,6 +233,8 @@ impl Writer {
         if may_wait && self.now < until {
             self.spared = Some(Spared { number, cost, until });
         } else {
+            // A start then prefers the moved records to their originals.
+            self.remove_summary(number);
             self.cleaning = Some(Cleaning::of(number));
         }
     }
@@ -241,26 +260,32 @@ impl Writer {
             return (self.making_room_until.is_none()).then_some(Candidate { number: *oversized, may_wait: false });
         }
         drop(segments);
-        let emptiest = numbers.iter().filter(may_be).min_by_key(|number| self.ledger.cost(**number))?;
         // Cleaning is worthwhile for up to an eighth of a segment at any time, and for up to half a segment when space
         // is needed and no eviction is in progress.
         let is_needed = self.is_pressed() && self.making_room_until.is_none();
-        let worth = if is_needed { self.opener.len_max / 2 } else { self.opener.len_max / 8 };
-        let sparse = numbers.iter().filter(may_be).filter(|number| self.ledger.cost(**number) <= worth).count();
-        let may_wait = sparse == 1 && !self.is_pressed() && !self.reserve.lacks_room();
-        (sparse > 0).then_some(Candidate { number: *emptiest, may_wait })
+        let share = if is_needed { 2 } else { SPARSE_SHARE };
+        let sparse = || numbers.iter().filter(may_be).filter(|number| self.is_emptier_than(**number, share));
+        let emptiest = sparse().min_by_key(|number| self.ledger.cost(**number))?;
+        let may_wait = sparse().count() == 1 && !self.is_pressed() && !self.reserve.lacks_room();
+        Some(Candidate { number: *emptiest, may_wait })
+    }
+
+    /// Returns true if the live records take at most the segment's size divided by `share`.
+    pub(crate) fn is_emptier_than(&self, number: u64, share: u64) -> bool {
+        let size = self.ledger.weight_of(number).file_bytes.clamp(self.usual_segment_bytes, self.opener.len_max);
+        self.ledger.cost(number) <= size / share
     }
 
     /// Returns true at the high watermark of the budget: one segment is left for messages, or two if a few large
     /// commits can fill a segment.
     pub(crate) fn is_pressed(&self) -> bool {
-        self.missing_slots() > 0
+        self.missing_bytes() > 0
     }
 
-    /// Returns the number of segments to free until the store is below the high watermark.
-    fn missing_slots(&self) -> usize {
-        let missing = usize::try_from(self.wanted_slots().saturating_sub(self.free_slots())).unwrap_or(usize::MAX);
-        missing.max(usize::from(self.has_oversized() && self.oversized_excess() > 0))
+    /// Returns the bytes to free until the store is below the high watermark.
+    fn missing_bytes(&self) -> u64 {
+        let missing = (self.wanted_slots() * self.opener.len_max).saturating_sub(self.free_bytes());
+        missing.max(u64::from(self.has_oversized() && self.oversized_excess() > 0))
     }
 
     /// Returns the number of slots that are free just below the high watermark.
@@ -296,7 +321,12 @@ impl Writer {
         if segments.len() < self.ledger.segments().count() {
             return; // the oldest segment is known only when all are open
         }
-        let first_to_stay = self.missing_slots().min(segments.len() - 1);
+        let mut missing_bytes = self.missing_bytes();
+        let mut first_to_stay = 0;
+        for segment in segments.values().take(segments.len() - 1) {
+            first_to_stay += usize::from(missing_bytes > 0);
+            missing_bytes = missing_bytes.saturating_sub(self.charge(segment));
+        }
         let mut base = segments.values().nth(first_to_stay).map(|segment| segment.about.base);
         let mut wanted: u64 = segments.keys().take(first_to_stay).map(|number| self.ledger.live(*number).bytes).sum();
         if let Some((number, oldest)) = segments.first_key_value().filter(|(_, oldest)| self.is_oversized(oldest)) {
@@ -384,6 +414,11 @@ impl Writer {
                 self.clean_failures.insert(number, CLEAN_ATTEMPTS);
                 self.tend();
             }
+            // The file has hidden some of its rows.
+            Ok(()) if step.next.is_none() && self.ledger.held_in(number) > 0 => {
+                self.shared.report_error(number, &SegmentError::damaged_row());
+                self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+            }
             Ok(()) if step.next.is_none() => {
                 self.drop_segments(&[number]);
                 self.tend();
@@ -423,7 +458,7 @@ impl Writer {
         let cost: u64 = rows.iter().map(|(_, row)| row_cost(row.len())).sum();
         let rows = Rows { stream: &[], kept: &rows };
         self.shared.stats.set_cause(Cause::Cleaning);
-        if self.stream_bytes() + cost > self.rotate_at() {
+        if self.stream_bytes() + cost > self.leave_at() {
             self.begin_next()?;
         }
         let weight = match self.active()?.append(rows) {

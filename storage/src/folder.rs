@@ -12,8 +12,8 @@ use redb::{StorageBackend, backends::FileBackend};
 
 use crate::{
     disk::Disk,
-    offline::{Overlay, View},
     segment,
+    view::{Overlay, View},
 };
 
 /// A folder of the file system, used by one process at a time.

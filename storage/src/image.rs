@@ -6,7 +6,7 @@
 //! need more room than is free, the image is abandoned.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     io,
     sync::{Arc, atomic::Ordering::Relaxed, mpsc::sync_channel},
     time::{Duration, Instant},
@@ -20,8 +20,10 @@ use crate::{
     history,
     image_hold::{Held, ImageHold},
     limits::{IMAGE_REREADS, REREAD_PAUSE},
+    message::Stored,
     record::Seal,
-    recover::{OpenError, Report, Stored},
+    recover::{OpenError, Report},
+    run::Shown,
     segment::{Segment, name_of},
     show::{Cursor, Files, Show},
     state::StoreState,
@@ -93,7 +95,8 @@ impl Image {
         let Self { shared, hold, seal, state, report, cursors, held } = self;
         let mut unseen = *held;
         let mut counted = None;
-        let mut visit = |state: &StoreState, stored: Stored<'_>| {
+        let mut visit = |state: &StoreState, shown: Shown<'_>| {
+            let Shown::Message(stored) = shown else { return }; // only summaries have runs
             if counted.replace(stored.sequence) != Some(stored.sequence) {
                 hold.read_bytes.fetch_add(stored.len.into(), Relaxed);
             }
@@ -161,7 +164,7 @@ impl Writer {
         let tail = self.journal.tail.read();
         // A later checkpoint writes only some rows of the journal to the segment.
         let end = tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first);
-        let cursors = Cursor::all(&self.ledger, &tail, end);
+        let cursors = Cursor::all(&self.ledger, &BTreeMap::new(), &tail, end);
         drop(tail);
         let state = self.state.clone();
         let paused_until = Some(self.now + pause);
@@ -196,6 +199,7 @@ impl Writer {
         for hold in &self.images {
             let mut held = hold.held.lock();
             if held.unread.contains(&segment.about.number) {
+                segment.pin();
                 held.removed.insert(segment.about.number, Arc::clone(segment));
             }
         }
@@ -207,10 +211,12 @@ impl Writer {
         if self.images.is_empty() {
             return;
         }
-        let mut removed = BTreeSet::<u64>::new();
-        self.images.iter().for_each(|hold| removed.extend(hold.held.lock().removed.keys()));
+        let mut removed = BTreeMap::new();
+        for hold in &self.images {
+            removed.extend(hold.held.lock().removed.iter().map(|(number, segment)| (*number, self.charge(segment))));
+        }
         let is_disk_full = self.reserve.lacks_room();
-        if !is_disk_full && removed.len() as u64 <= self.free_slots() {
+        if !is_disk_full && removed.values().sum::<u64>() <= self.free_bytes() {
             return;
         }
         let names = is_disk_full.then(|| self.opener.disk.list().ok()).flatten();

@@ -163,6 +163,15 @@ impl Ledger {
         self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(Live::of_record(len)));
     }
 
+    /// Counts the records of a segment at free positions of a queue. `bytes` is their length together.
+    pub(crate) fn write_all(&mut self, number: u64, queue: QueueId, positions: Range<u64>, bytes: u64) {
+        let live = Live { records: positions.end - positions.start, bytes };
+        let Some(tally) = self.tally(number) else { return };
+        tally.held.add(live);
+        tally.ceiling.add(live);
+        self.insert(queue, positions.start, Extent { end: positions.end, place: number, bytes });
+    }
+
     /// Removes positions that a queue no longer holds. `len` is the length of the record at a single position, if
     /// known. Other records count with the mean length of their extent.
     pub(crate) fn remove(&mut self, queue: QueueId, positions: Range<u64>, len: Option<u32>) {
@@ -195,6 +204,16 @@ impl Ledger {
     /// Returns true if the record at a position of a queue is known.
     pub(crate) fn has(&self, queue: QueueId, position: u64) -> bool {
         self.last_overlapping(queue, &(position..position.saturating_add(1))).is_some()
+    }
+
+    /// Returns the end of the positions from `first` on whose records are all known, or all unknown.
+    pub(crate) fn alike_until(&self, queue: QueueId, first: u64) -> u64 {
+        match self.last_overlapping(queue, &(first..first.saturating_add(1))) {
+            Some((_, extent)) => extent.end,
+            None => {
+                self.extents.range((queue, first)..(queue, u64::MAX)).next().map_or(u64::MAX, |((_, next), _)| *next)
+            }
+        }
     }
 
     /// Returns true if the record at a position of a queue is in this segment.
@@ -239,6 +258,11 @@ impl Ledger {
         self.tallies_of(number).map(Tally::cost).sum()
     }
 
+    /// Returns the rows of a segment, live or not.
+    pub(crate) fn weight_of(&self, number: u64) -> Weight {
+        self.segments.get(&number).map(|segment| segment.tally.weight).unwrap_or_default()
+    }
+
     /// Returns the rows of all places, live or not.
     pub(crate) fn weight(&self) -> Weight {
         let mut weight = self.journal.weight;
@@ -249,6 +273,11 @@ impl Ledger {
     /// Returns the number of all positions.
     pub(crate) fn held(&self) -> u64 {
         self.journal.held.records + self.segments.values().map(|segment| segment.tally.held.records).sum::<u64>()
+    }
+
+    /// Returns the number of positions whose records are in a segment.
+    pub(crate) fn held_in(&self, number: u64) -> u64 {
+        self.segments.get(&number).map_or(0, |segment| segment.tally.held.records)
     }
 
     pub(crate) fn total(&self) -> Live {

@@ -3,7 +3,8 @@
 //! The store keeps messages and state. A **message** is stored once, in commit order, with the list of its destinations
 //! (a queue and a position in the queue). The **state** consists of the queues, their removed and leased positions, and
 //! small entries of each queue's owner. Changes of state are written to the same stream as deltas, one per commit.
-//! Every segment file begins with a complete snapshot of the state.
+//! Every segment file begins with a complete snapshot of the state. A start reads the newest segment, and summaries of
+//! the others.
 //!
 //! A [submitted](Store::submit) draft is durable once its [`CommitId`] is. Drafts that arrive during a commit share the
 //! next commit and its fsync. Unawaited drafts are written without an fsync. Small commits cost one page of the
@@ -53,6 +54,7 @@ mod reserve;
 mod riders;
 mod room;
 mod row_index;
+mod run;
 mod salvage;
 mod scrub;
 mod segment;
@@ -62,8 +64,11 @@ mod state;
 pub mod stats;
 mod steps;
 mod store;
+mod summary;
 mod ticket;
 mod varint;
+mod view;
+mod walks;
 mod wear;
 mod writer;
 
@@ -76,11 +81,13 @@ pub use self::{
     intervals::Intervals,
     ledger::Positions,
     loader::{Loaded, LoadedMessage, Loader, Want},
+    message::Stored,
     options::{Options, Sync},
     packed::PackedMap,
     promptness::Promptness,
-    recover::{OpenError, Report, Stored},
+    recover::{OpenError, Report},
     room::{Held, Reach, Room},
+    run::{Outline, Outliner, Run, Shown},
     state::{QueueState, StoreState},
     stats::{Cause, Figures, Trimmed},
     steps::Step,

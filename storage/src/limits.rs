@@ -30,9 +30,15 @@ pub const fn segment_bytes(doublings: u32) -> u64 {
 /// longer, because otherwise no room would be left to write after the snapshot.
 pub const PICTURE_SHARE: u64 = 4;
 
-/// Doublings of the largest segments (143 MB). The length of a segment limits the time of recovery, the loss by a
-/// damaged file, and the data that cleaning moves.
+/// Rows of a segment, as a multiple of its snapshot, below which it is not left early. A large state would otherwise
+/// be written more often than the messages.
+pub(crate) const ROWS_PER_SNAPSHOT_MIN: u64 = 16;
+
+/// Doublings of the largest segments (143 MB), which only a large record or a large state needs.
 pub const DOUBLINGS_MAX: u32 = 11;
+/// Doublings of a usual segment (18 MB). Its length limits what a start reads, the loss by a missing file, and the data
+/// that cleaning moves.
+pub const DOUBLINGS_USUAL: u32 = 8;
 /// Doublings of the smallest segments (4.5 MB).
 pub const DOUBLINGS_MIN: u32 = 6;
 
@@ -90,8 +96,9 @@ pub(crate) const UNREADABLE_SHARE: u64 = 4;
 /// Length after which the index of a damaged file begins another entry. A read takes all rows of an entry.
 pub(crate) const RUN_BYTES_MAX: u32 = 16 << 10;
 
-/// Bytes that the scrub reads at once, and its pause after them: a hundredth of what an SD card can read.
-pub(crate) const SCRUB_BYTES: usize = 256 << 10;
+/// Bytes that a walk through a segment reads at once, and the scrub's pause after them: a hundredth of what an SD card
+/// can read.
+pub(crate) const WALK_BYTES: usize = 256 << 10;
 pub(crate) const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 /// Rest after a round of the scrub, at least and as a multiple of the round. One GiB is thus read twice a day.
@@ -171,7 +178,31 @@ pub(crate) const OPEN_RETRIES: usize = 3;
 pub const ACTIVE_CACHE_BYTES: usize = 8 << 20;
 
 /// Size of redb's cache for a read-only segment.
-pub const READ_CACHE_BYTES: usize = 1 << 20;
+pub const READ_CACHE_BYTES: usize = 512 << 10;
+
+/// Sealed segments that stay open after a read.
+pub(crate) const OPEN_SEGMENTS_MAX: usize = 8;
+
+/// Divisors of a segment's length: the most that its summary may take on the disk, and in memory while it is made.
+pub(crate) const SUMMARY_SHARE: u64 = 16;
+pub(crate) const SUMMARY_MEMORY_SHARE: u64 = 4;
+
+/// Maximum length of any summary, so that a damaged file cannot use up the memory.
+pub(crate) const SUMMARY_BYTES_MAX: u64 = segment_bytes(DOUBLINGS_MAX) / SUMMARY_SHARE;
+
+/// Most messages and bytes of a run in a summary. They bound the error of the mean size.
+pub(crate) const RUN_MESSAGES_MAX: u16 = 512;
+pub(crate) const RUN_CONTENT_BYTES_MAX: u32 = 128 << 10;
+
+/// Maximum number of other rows among those of a run. A read may have to pass over all of them.
+pub(crate) const RUN_SLACK_MAX: u16 = 4_096;
+
+/// Maximum time between the expiries in a run.
+pub(crate) const RUN_EXPIRY_SLACK_MS_MAX: u16 = 60_000;
+
+/// Runs of a queue in one summary after which several users share runs, and the length of a run that stays its user's.
+pub(crate) const UNMIXED_RUNS: usize = 256;
+pub(crate) const UNMIXED_RUN_MIN: u16 = 256;
 
 /// Sequence numbers that are skipped when a store opens. A lost commit may have used some of them, and with a second
 /// use salvage could mistake one record for another.
@@ -194,6 +225,9 @@ pub(crate) const IMAGE_REREADS: usize = 200;
 
 /// Bytes that a start or an image reads in one transaction, and keeps in memory for each table of a segment.
 pub(crate) const CURSOR_BYTES: usize = 64 << 10;
+
+/// Divisor of a segment: one whose live records take less is cleaned at any time.
+pub(crate) const SPARSE_SHARE: u64 = 8;
 
 /// Bytes that cleaning moves in one commit.
 pub const CLEAN_BYTES: usize = 512 << 10;

@@ -238,28 +238,35 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
     if which.is_empty() {
         return false;
     }
-    let segments: Vec<Arc<Segment>> = shared.segments.read().values().map(Arc::clone).collect();
+    // Only the segment that is being read is held, because the writer waits for its readers when it closes one.
+    let segment = |number: u64| shared.segments.read().get(&number).map(Arc::clone);
+    let streams = streams(shared);
     let mut has_erred = shared.is_any_broken();
-    let mut look = |segment: &Segment, part, loaded: &mut [Loaded<M>], which: &[usize]| {
-        if let Err(error) = read_from(&Source::Segment(segment, part), loaded, which, decode) {
-            tracing::debug!(%error, segment = segment.about.number, "messages could not be read");
-            shared.report_error(segment.about.number, &error);
+    let mut look = |number: u64, part, loaded: &mut [Loaded<M>], which: &[usize]| {
+        let Some(segment) = segment(number) else {
+            has_erred = true;
+            return;
+        };
+        if let Err(error) = read_from(&Source::Segment(&segment, part), loaded, which, decode) {
+            tracing::debug!(%error, segment = number, "messages could not be read");
+            shared.report_error(number, &error);
             has_erred = true;
         }
     };
-    let streams: Vec<(&Segment, Range<u64>)> = (0..segments.len()).map(|at| stream_at(&segments, at)).collect();
-    for (segment, stream) in &streams {
+    for (number, stream) in &streams {
         let overlaps = |sequences: Range<u64>| sequences.start < stream.end && stream.start < sequences.end;
         let may_be_here = |index: &usize| loaded[*index].message.is_none() && overlaps(loaded[*index].want.sequences());
         let here: Vec<usize> = which.iter().copied().filter(may_be_here).collect();
-        look(segment, Part::Stream, loaded, &here);
+        if !here.is_empty() {
+            look(*number, Part::Stream, loaded, &here);
+        }
     }
-    for segment in segments.iter().rev() {
+    for (number, _) in streams.iter().rev() {
         let missing: Vec<usize> = which.iter().copied().filter(|index| loaded[*index].message.is_none()).collect();
         if missing.is_empty() {
             break;
         }
-        look(segment, Part::Kept, loaded, &missing);
+        look(*number, Part::Kept, loaded, &missing);
     }
     if has_erred {
         return true;
@@ -268,7 +275,8 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
     for one in which.iter().map(|index| &loaded[*index]).filter(|one| one.message.is_none()) {
         let sequences = one.want.sequences();
         let home = streams.iter().find(|(_, stream)| stream.contains(&sequences.start));
-        if let Some((home, _)) = home.filter(|(home, _)| should_have(home, sequences.end - 1)) {
+        let home = home.and_then(|(number, _)| segment(*number));
+        if let Some(home) = home.filter(|home| should_have(home, sequences.end - 1)) {
             shared.report_error(home.about.number, &SegmentError::damaged_row());
             return true;
         }
@@ -276,10 +284,11 @@ fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], deco
     false
 }
 
-/// Returns a segment with the sequence numbers from its base to that of the next one.
-fn stream_at(segments: &[Arc<Segment>], at: usize) -> (&Segment, Range<u64>) {
-    let end = segments.get(at + 1).map_or(u64::MAX, |next| next.about.base);
-    (&segments[at], segments[at].about.base..end)
+/// Returns the number of each segment, with the sequence numbers from its base to that of the next one.
+fn streams(shared: &Shared) -> Vec<(u64, Range<u64>)> {
+    let segments = shared.segments.read();
+    let ends = segments.values().skip(1).map(|next| next.about.base).chain([u64::MAX]);
+    segments.iter().zip(ends).map(|((number, segment), end)| (*number, segment.about.base..end)).collect()
 }
 
 /// Returns true if a record was written to the stream of a segment that is not known to be damaged. The record of a

@@ -9,9 +9,11 @@
 //!
 //! The store does not interpret the notes and the content. Both belong to the owner.
 
+use std::borrow::Cow;
+
 use crate::{
     change::QueueId,
-    record::{HEADER_BYTES, Kind},
+    record::{HEADER_BYTES, Kind, Row, record_len},
     state::StoreState,
     varint::{self, VarintReader},
 };
@@ -27,6 +29,91 @@ pub(crate) struct Destination<'a> {
     pub(crate) queue: QueueId,
     pub(crate) position: u64,
     pub(crate) note: &'a [u8],
+}
+
+/// A message that a queue holds.
+#[derive(Debug, Clone, Copy)]
+pub struct Stored<'a> {
+    /// Queue that holds the message.
+    pub queue: QueueId,
+    /// Position of the message in the queue.
+    pub position: u64,
+    /// Sequence number of the record.
+    pub sequence: u64,
+    /// Length of the record in bytes.
+    pub len: u32,
+    /// Expiry in steady milliseconds; `None` if the message does not expire.
+    pub expires_unix_ms: Option<u64>,
+    /// The note of this destination.
+    pub note: &'a [u8],
+    /// Content of the message.
+    pub content: &'a [u8],
+}
+
+/// A whole record.
+#[derive(Debug)]
+pub(crate) struct Record<'r> {
+    /// Sequence number of the first row.
+    pub(crate) sequence: u64,
+    pub(crate) rows: u32,
+    pub(crate) body: Cow<'r, [u8]>,
+}
+
+/// Joiner of ascending rows to records.
+#[derive(Debug, Default)]
+pub(crate) struct Assembler {
+    /// Beginning of a record with several rows, and the number of chunks that it lacks.
+    partial: Option<(Record<'static>, u16)>,
+}
+
+impl Record<'_> {
+    /// Returns the length of the rows together.
+    pub(crate) fn len(&self) -> u32 {
+        record_len(self.body.len(), self.rows)
+    }
+
+    /// Passes the message to `visit` once for each destination, held or not. Returns false for a malformed body.
+    pub(crate) fn each_destination(&self, mut visit: impl FnMut(Stored<'_>)) -> bool {
+        let Some((expires_unix_ms, content)) = split(&self.body, |_| {}) else { return false };
+        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+        let len = self.len();
+        split(&self.body, |Destination { queue, position, note }| {
+            visit(Stored { queue, position, sequence: self.sequence, len, expires_unix_ms, note, content });
+        });
+        true
+    }
+
+    pub(crate) fn into_owned(self) -> Record<'static> {
+        Record { body: self.body.into_owned().into(), ..self }
+    }
+}
+
+impl Assembler {
+    /// Takes the next sound row. Returns the record that the row completes.
+    pub(crate) fn take<'r>(&mut self, row: &Row<'r>) -> Option<Record<'r>> {
+        let partial = self.partial.take();
+        let (record, missing) = match row.kind {
+            Kind::Message => return Some(Record { sequence: row.sequence, rows: 1, body: row.body.into() }),
+            Kind::Head => {
+                let (count, first) = row.body.split_first_chunk()?;
+                (Record { sequence: row.sequence, rows: 1, body: first.to_vec().into() }, u16::from_le_bytes(*count))
+            }
+            Kind::Chunk => {
+                let is_next =
+                    |(record, _): &(Record<'_>, u16)| row.sequence == record.sequence + u64::from(record.rows);
+                let (mut record, missing) = partial.filter(is_next)?;
+                record.body.to_mut().extend_from_slice(row.body);
+                record.rows += 1;
+                (record, missing - 1)
+            }
+            _ => return None,
+        };
+        if missing == 0 {
+            return Some(record);
+        }
+        self.partial = Some((record, missing));
+        None
+    }
 }
 
 /// Appends one destination to an encoded list.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::limits::{BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, SEGMENTS_PER_BUDGET, segment_bytes};
+use crate::limits::{
+    BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, DOUBLINGS_USUAL, SEGMENTS_PER_BUDGET, segment_bytes,
+};
 
 /// Point at which a submitted draft counts as durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,6 +25,9 @@ pub struct Options {
     pub sync: Sync,
     /// Maximum length of all files together, in bytes.
     pub budget_bytes: u64,
+    /// Length in bytes at which the store begins another file, unless a small budget needs shorter files. A start reads
+    /// one or two files.
+    pub rotation_bytes: u64,
     /// Longest time from the write of an unawaited draft to the sync, and so the longest loss in a power cut.
     pub sync_interval: Duration,
     /// Longest wait for [prompt](crate::Promptness) destinations, whose release of a message replaces the write. The
@@ -43,6 +48,7 @@ impl Default for Options {
         Self {
             sync: Sync::Group,
             budget_bytes: 4 << 30,
+            rotation_bytes: segment_bytes(DOUBLINGS_USUAL),
             sync_interval: Duration::from_secs(5),
             delivery_wait: Duration::from_millis(20),
             gather: Duration::ZERO,
@@ -60,7 +66,12 @@ impl Options {
         fitting.unwrap_or(segment_bytes(DOUBLINGS_MIN))
     }
 
-    /// Returns the number of segments that fit into the budget.
+    /// Returns the length of a usual segment in bytes.
+    pub(crate) fn usual_segment_bytes(&self) -> u64 {
+        self.rotation_bytes.min(self.segment_bytes())
+    }
+
+    /// Returns the number of segments of the maximum length that fit into the budget.
     pub(crate) fn slots(&self) -> u64 {
         (self.budget_bytes.max(BUDGET_BYTES_MIN) - BESIDE_BYTES) / self.segment_bytes()
     }

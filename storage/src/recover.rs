@@ -1,7 +1,7 @@
 //! Recovery: opens a store from its files, whatever their condition.
 //!
 //! 1. Unfinished segments are removed. No data depends on them.
-//! 2. Every segment is opened and verified; see `sources`.
+//! 2. Every segment without a usable summary is verified; see `sources` and `summary`.
 //! 3. The state is rebuilt from the newest complete snapshot and all later deltas, of which the journal has the last;
 //!    see `rebuild` and `journal`. After damage, the second copy fills the gaps; see `mirror`.
 //! 4. Salvaged records are written to a fresh segment. Only then are files that did not open renamed: if a crash comes
@@ -12,13 +12,12 @@ use std::{collections::BTreeMap, io, iter::Peekable, sync::Arc};
 
 use crate::{
     block::Weight,
-    change::QueueId,
     cost::row_cost,
     disk::Disk,
     identity::{self, Identity},
     journal::{self, Replayed, RowMap},
     ledger::Ledger,
-    limits::{ACTIVE_CACHE_BYTES, QUEUE_GAP, SEQUENCE_GAP},
+    limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, QUEUE_GAP, SEQUENCE_GAP},
     manifest::{self, Manifest},
     mirror,
     options::Options,
@@ -26,12 +25,14 @@ use crate::{
     record::Kind,
     rescue::Rescue,
     reserve,
+    run::Shown,
     salvage::Salvaged,
     segment::{self, About, Opener, Rows, Segment},
     show::{Cursor, Files, Show},
     sources::{self, Refused, Sources},
     state::StoreState,
     stats::Stats,
+    summary::{self, Head},
 };
 
 /// Reason why a store does not open.
@@ -113,25 +114,6 @@ impl Report {
     }
 }
 
-/// A message that a queue holds.
-#[derive(Debug, Clone, Copy)]
-pub struct Stored<'a> {
-    /// Queue that holds the message.
-    pub queue: QueueId,
-    /// Position of the message in the queue.
-    pub position: u64,
-    /// Sequence number of the record.
-    pub sequence: u64,
-    /// Length of the record in bytes.
-    pub len: u32,
-    /// Expiry in steady milliseconds; `None` if the message does not expire.
-    pub expires_unix_ms: Option<u64>,
-    /// The note of this destination.
-    pub note: &'a [u8],
-    /// Content of the message.
-    pub content: &'a [u8],
-}
-
 /// Result of the recovery, from which the writer continues.
 pub(crate) struct Recovered {
     pub(crate) opener: Opener,
@@ -152,6 +134,8 @@ pub(crate) struct Recovered {
     fresh_weight: Weight,
     /// Segments with damaged rows, and the number of these rows.
     pub(crate) suspects: BTreeMap<u64, u64>,
+    /// Segments that were not read, because they have a summary.
+    pub(crate) summaries: BTreeMap<u64, Head>,
 }
 
 /// Result of the recovery before any message is visited.
@@ -167,9 +151,16 @@ pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     options: &Options,
     stats: &Arc<Stats>,
-    visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+    takes_runs: bool,
+    visit: &mut dyn FnMut(&StoreState, Shown<'_>),
 ) -> Result<Recovered, OpenError> {
-    let Gathered { mut recovered, is_fresh, known_damaged } = gather(disk, options, stats)?;
+    let names = disk.list().map_err(OpenError::Disk)?;
+    let summarized: Vec<u64> =
+        names.iter().filter(|_| takes_runs).filter_map(|name| summary::number_of(name)).collect();
+    let Gathered { mut recovered, is_fresh, known_damaged } = gather(disk, options, stats, &summarized)?;
+    if let Err(error) = remove_summaries(&**disk, &recovered.summaries) {
+        tracing::debug!(%error, "summaries that were not used cannot be removed");
+    }
     recovered.show(visit)?;
     if !is_fresh && recovered.report.damaged > known_damaged {
         recovered.report.incarnation += 1;
@@ -186,19 +177,22 @@ pub(crate) fn recover(
     Ok(recovered)
 }
 
-/// Performs all steps of the recovery but the last.
-pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>) -> Result<Gathered, OpenError> {
-    let len_max = options.segment_bytes();
-    let mut opener = Opener { disk: Arc::clone(disk), stats: Arc::clone(stats), len_max, salt: 0 };
+/// Performs all steps of the recovery but the last. Tries the summaries of the `summarized` segments.
+pub(crate) fn gather(
+    disk: &Arc<dyn Disk>,
+    options: &Options,
+    stats: &Arc<Stats>,
+    summarized: &[u64],
+) -> Result<Gathered, OpenError> {
+    let mut opener = Opener::new(Arc::clone(disk), Arc::clone(stats), options.segment_bytes(), 0);
     let names = disk.list().map_err(OpenError::Disk)?;
     let numbers = segment_numbers(&names);
-    let known = match identity::read(&**disk) {
-        Ok(Identity::Salt(salt)) => Some(salt),
-        Ok(Identity::Missing) => None,
-        Ok(Identity::UnknownFormat(found)) => return Err(sources::unknown_format(identity::NAME, found)),
-        Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
-    };
-    let Sources { opened, mut refused } = sources::open_all(&mut opener, known, &numbers)?;
+    let known = read_salt(&**disk)?;
+    opener.salt = known.unwrap_or(0);
+    let is_sealed = |number: &&u64| numbers.binary_search(number).is_ok_and(|index| index + 1 < numbers.len());
+    let read_head = |number: &u64| Some((*number, summary::read(&opener, *number).ok()?.head));
+    let mut summaries = summarized.iter().filter(is_sealed).filter_map(read_head).collect();
+    let Sources { opened, mut refused } = sources::open_all(&mut opener, known, &numbers, &mut summaries)?;
     // Only now is the folder known to be of this format.
     remove_unfinished(&**disk, &names);
     if known.is_none() {
@@ -222,6 +216,16 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     let useful_mirror = Some(&mirror).filter(|mirror| has_lost && !is_superseded(mirror, &opened, &refused));
     let found: Vec<&Salvaged> = refused.iter().map(|file| &file.found).chain(useful_mirror).collect();
     let state = rebuild(&opened, &found, &tail, opener.seal(), &mut report);
+    if has_lost {
+        // The state may hold messages again that the summaries have left out as done.
+        remove_summaries(&**disk, &BTreeMap::new()).map_err(|error| OpenError::Unwritable(error.to_string()))?;
+    }
+    let is_usable = |number: &u64| summary::read(&opener, *number).is_ok_and(|summary| !summary.is_outdated(&state));
+    let usable: Vec<u64> = summaries.keys().copied().filter(is_usable).collect();
+    if usable.len() < summaries.len() {
+        drop((opened, refused, mirror, state));
+        return gather(disk, options, stats, &usable);
+    }
     let last = last.max(lacks_commits.then(|| mirror.last_sequence()));
     let needs_fresh = opened.is_empty() || has_lost;
     let abouts = || opened.values().map(|segment| &segment.about).chain(found.iter().flat_map(|file| &file.about));
@@ -245,6 +249,7 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
         active_bytes: 0,
         fresh_weight: Weight::default(),
         suspects: BTreeMap::new(),
+        summaries,
     };
     let newest = numbers.last().max(listed.numbers.last()).copied().unwrap_or(0);
     if needs_fresh {
@@ -253,6 +258,24 @@ pub(crate) fn gather(disk: &Arc<dyn Disk>, options: &Options, stats: &Arc<Stats>
     recovered.set_aside(refused)?;
     recovered.report.segments = recovered.segments.len() as u64;
     Ok(Gathered { recovered, is_fresh: needs_fresh, known_damaged })
+}
+
+/// Removes all summaries but those that `stay`.
+fn remove_summaries(disk: &dyn Disk, stay: &BTreeMap<u64, Head>) -> io::Result<()> {
+    let mut names = disk.list()?;
+    names.retain(|name| summary::number_of(name).is_some_and(|number| !stay.contains_key(&number)));
+    names.iter().try_for_each(|name| disk.remove(name))?;
+    if names.is_empty() { Ok(()) } else { disk.sync() }
+}
+
+/// Returns the salt of the store; `None` if no file vouches for it.
+pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
+    match identity::read(disk) {
+        Ok(Identity::Salt(salt)) => Ok(Some(salt)),
+        Ok(Identity::Missing) => Ok(None),
+        Ok(Identity::UnknownFormat(found)) => Err(sources::unknown_format(identity::NAME, found)),
+        Err(source) => Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
+    }
 }
 
 /// Returns true if a later segment than that of the second copy has a whole snapshot. Such a snapshot may have changes
@@ -430,14 +453,20 @@ impl Recovered {
         }
     }
 
-    pub(crate) fn show(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+    pub(crate) fn show(&mut self, visit: &mut dyn FnMut(&StoreState, Shown<'_>)) -> Result<(), OpenError> {
         for (number, segment) in &self.segments {
             self.ledger.add_segment(*number, segment.about.base);
         }
         self.ledger.checkpointed(self.journal_from());
-        let mut cursors = Cursor::all(&self.ledger, &self.tail, self.journal_from());
+        let mut cursors = Cursor::all(&self.ledger, &self.summaries, &self.tail, self.journal_from());
+        let files = StoppedFiles { opener: &self.opener, segments: &self.segments };
         let show = Show::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
-        self.suspects = show.all(&mut cursors, &self.segments, self.opener.seal())?;
+        self.suspects = show.all(&mut cursors, &files, self.opener.seal())?;
+        for (number, head) in &self.summaries {
+            self.ledger.weigh(*number, head.weight);
+            self.ledger.recount(*number, head.live);
+        }
+        self.report.messages = self.ledger.total().records;
         cursors.iter().for_each(|cursor| self.ledger.weigh(cursor.number, cursor.weight));
         let of_newest = cursors.iter().filter(|cursor| Some(cursor.number) == self.ledger.segments().last());
         self.active_bytes = of_newest.map(|cursor| cursor.weight.file_bytes).sum();
@@ -445,10 +474,24 @@ impl Recovered {
     }
 }
 
-impl Files for BTreeMap<u64, Arc<Segment>> {
+/// Files of a store that does not run yet.
+struct StoppedFiles<'r> {
+    opener: &'r Opener,
+    segments: &'r BTreeMap<u64, Arc<Segment>>,
+}
+
+impl Files for StoppedFiles<'_> {
     fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError> {
+        if cursor.is_of_summary() {
+            let unreadable = |source| OpenError::Unreadable { file: summary::name_of(cursor.number), source };
+            // The start has read the file before, and found it sound.
+            let read = || summary::read(self.opener, cursor.number);
+            let summary = (0..OPEN_RETRIES).fold(read(), |result, _| result.or_else(|_| read()));
+            cursor.take_entries(summary.map_err(unreadable)?.entries);
+            return Ok(());
+        }
         let file = segment::name_of(cursor.number);
-        let read = cursor.read(&self[&cursor.number]);
+        let read = cursor.read(&self.segments[&cursor.number]);
         read.map_err(|error| OpenError::Unreadable { file, source: io::Error::other(error.to_string()) })
     }
 }

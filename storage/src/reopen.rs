@@ -7,8 +7,8 @@ use std::{
 
 use crate::{
     commit::Prepared,
-    limits::{ACTIVE_CACHE_BYTES, READ_CACHE_BYTES, RETRY_PAUSE, SEGMENTS_RESERVED},
-    segment::{Segment, SegmentError},
+    limits::{ACTIVE_CACHE_BYTES, RETRY_PAUSE, SEGMENTS_RESERVED},
+    segment::{Opener, Segment, SegmentError},
     store::Health,
     writer::Writer,
 };
@@ -103,10 +103,13 @@ impl Writer {
     fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
         self.close_segment(number);
         let is_active = number == self.active_number;
-        let cache_bytes = if is_active { ACTIVE_CACHE_BYTES } else { READ_CACHE_BYTES };
+        let open = |opener: &Opener| match is_active {
+            true => opener.open(number, ACTIVE_CACHE_BYTES),
+            false => opener.close(opener.open_to_read(number)?),
+        };
         let mut result = Ok(());
         for _ in 0..REOPENINGS {
-            match self.opener.open(number, cache_bytes).map(Arc::new) {
+            match open(&self.opener).map(Arc::new) {
                 Ok(segment) => {
                     if is_active {
                         self.active = Some(Arc::clone(&segment));
@@ -146,6 +149,10 @@ impl Writer {
                 continue;
             }
             if self.try_repair(number) {
+                continue;
+            }
+            if self.shared.segments.read().get(&number).is_some_and(|segment| segment.is_unverified()) {
+                self.shared.broken.lock().remove(&number); // nothing is open, and the next read tries again
                 continue;
             }
             if number == self.active_number {

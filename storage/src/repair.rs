@@ -133,13 +133,14 @@ impl Writer {
     /// Lets readers use the sound rows of a damaged segment.
     fn use_index(&mut self, number: u64, index: RowIndex) {
         let file = name_of(number);
-        tracing::error!("The file {file} of the store is damaged. Its sound records are saved. Replace the disk");
+        tracing::error!("The file {file} of the store is damaged. Its intact records are saved. Replace the disk");
         let about = self.about(number, self.ledger.range(number).start, &[]);
         let segment = Segment::of_index(about, index);
         self.shared.segments.write().insert(number, Arc::new(segment));
         self.shared.symptoms.lock().entry(number).or_default().is_corrupt = true;
         self.shared.broken.lock().remove(&number);
         self.suspects.entry(number).or_default();
+        self.remove_summary(number);
         self.clean_failures.remove(&number);
         self.cleaning.take_if(|cleaning| cleaning.number == number);
         // A disk that has damaged one file may have damaged this one.
@@ -147,21 +148,5 @@ impl Writer {
         Stats::add(&self.shared.stats.damaged_files, 1);
         self.shared.call();
         self.tend();
-    }
-
-    /// Performs one step of the scrub.
-    pub(crate) fn scrub(&mut self) {
-        let next = self.shared.segments.read().range(self.scrub.number..).next().map(|(_, one)| Arc::clone(one));
-        let Some(segment) = next else { return self.scrub.rest(self.now) };
-        let number = segment.about.number;
-        match self.scrub.step(&segment, &self.state, number == self.active_number, self.now) {
-            Ok(None) => {}
-            Ok(Some(found)) => {
-                drop(segment);
-                self.ledger.recount(number, found);
-                self.tend();
-            }
-            Err(error) => self.shared.report_error(number, &error),
-        }
     }
 }

@@ -10,6 +10,7 @@
 //! other key of the table lies between its first and its last row.
 
 mod error;
+mod sealed;
 
 use std::{
     collections::BTreeMap,
@@ -18,20 +19,27 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
-pub(crate) use self::error::{FORMAT, SegmentError, Symptoms, of_io};
-use self::error::{Failure, guarded};
+pub(crate) use self::{
+    error::{FORMAT, SegmentError, Symptoms, of_io},
+    sealed::Bounds,
+};
+use self::{
+    error::{Failure, guarded},
+    sealed::{Handle, OpenFiles, Sealed},
+};
 use crate::{
     backend::{Counting, FileSize},
     block::{self, Unpacker, Weight},
     cost::row_cost,
     disk::Disk,
-    limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, segment_bytes},
+    limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, READ_CACHE_BYTES, segment_bytes},
     record::{self, Kind, Numbered, Seal},
     row_index::RowIndex,
     stats::Stats,
     varint::{self, VarintReader},
+    view::Overlay,
 };
 
 const STREAM: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
@@ -154,29 +162,34 @@ pub(crate) struct Opener {
     pub(crate) len_max: u64,
     /// Salt of the store, which seals the rows.
     pub(crate) salt: u64,
+    pub(crate) open_files: Arc<OpenFiles>,
 }
 
-/// An open segment.
+/// A segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) about: About,
     pub(crate) seal: Seal,
-    /// The redb database; `None` for a damaged file, and during the drop.
-    database: Option<Database>,
-    /// Sound rows of a damaged file, which is read without redb and takes no commits.
-    index: Option<RowIndex>,
+    file: File,
     size: Arc<FileSize>,
 }
 
+/// Way to the rows of a segment.
+#[derive(Debug)]
+enum File {
+    Open(Arc<Handle>),
+    Sealed(Box<Sealed>),
+    /// Sound rows of a damaged file, which is read without redb and takes no commits.
+    Salvaged(RowIndex),
+}
+
 /// Way in which a file is opened.
-#[derive(Debug, Clone, Copy)]
-enum Access {
-    Create,
-    /// For writing, unless the file system is read-only.
-    Write,
-    /// Like `Write`, after a check of all pages.
-    VerifiedWrite,
-    Read,
+#[derive(Debug, Clone, Copy, Default)]
+struct Access {
+    is_read_only: bool,
+    /// True if all pages are checked first. A check after the opening would be too late: redb would have followed
+    /// unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/decisions/0087).
+    verifies: bool,
 }
 
 /// Rows of one commit, for the tables `stream` and `kept`, in ascending order.
@@ -196,6 +209,10 @@ pub(crate) struct Scanned {
 }
 
 impl Opener {
+    pub(crate) fn new(disk: Arc<dyn Disk>, stats: Arc<Stats>, len_max: u64, salt: u64) -> Self {
+        Self { disk, stats, len_max, salt, open_files: Arc::default() }
+    }
+
     pub(crate) fn seal(&self) -> Seal {
         Seal::new(self.salt)
     }
@@ -207,35 +224,33 @@ impl Opener {
         fitting.unwrap_or(u64::MAX).max(self.len_max)
     }
 
+    /// Opens a file whose writes stay in memory.
+    fn file_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+        match self.disk.open(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => self.disk.open_to_read(name),
+            opened => Ok(Box::new(Overlay::alone(opened?)?)),
+        }
+    }
+
     fn database(
         &self,
-        name: &str,
+        file: Box<dyn StorageBackend>,
         access: Access,
         cache_bytes: usize,
         parts: u32,
-    ) -> Result<(Database, Arc<FileSize>), SegmentError> {
+    ) -> Result<(Arc<Handle>, Arc<FileSize>), SegmentError> {
         let size = Arc::new(FileSize::default());
         size.bound.store(self.bound(parts), Relaxed);
-        guarded(|| {
-            let to_read = || {
-                size.is_read_only.store(true, Relaxed);
-                self.disk.open_to_read(name)
-            };
-            let inner = match access {
-                Access::Create => self.disk.open(name, true),
-                Access::Write | Access::VerifiedWrite => match self.disk.open(name, false) {
-                    Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => to_read(),
-                    opened => opened,
-                },
-                Access::Read => to_read(),
-            }?;
-            let backend = Counting::new(inner, Arc::clone(&self.stats), Arc::clone(&size));
+        size.is_read_only.store(access.is_read_only, Relaxed);
+        let database = guarded(|| {
+            let backend = Counting::new(file, Arc::clone(&self.stats), Arc::clone(&size));
             let mut builder = Database::builder();
             builder.set_cache_size(cache_bytes);
-            builder.set_check_integrity_on_open(matches!(access, Access::VerifiedWrite));
+            builder.set_check_integrity_on_open(access.verifies);
             Ok(builder.create_with_backend(backend)?)
-        })
-        .map(|database| (database, Arc::clone(&size)))
+        })?;
+        size.is_frozen.store(access.is_read_only, Relaxed);
+        Ok((Handle::new(database), size))
     }
 
     /// Creates a segment with its first rows. The segment is then complete and durable, or does not exist; the only
@@ -252,8 +267,9 @@ impl Opener {
         let unfinished = format!("{name}{UNFINISHED}");
         // An interrupted attempt may have left this file.
         let _ = self.disk.remove(&unfinished);
-        let made = self.database(&unfinished, Access::Create, cache_bytes, about.parts).and_then(|(database, size)| {
-            let segment = Segment { about, seal: self.seal(), database: Some(database), index: None, size };
+        let made = self.disk.open(&unfinished, true).map_err(|error| of_io(&error)).and_then(|file| {
+            let (handle, size) = self.database(file, Access::default(), cache_bytes, about.parts)?;
+            let segment = Segment { about, seal: self.seal(), file: File::Open(handle), size };
             let weight = segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
             Ok((segment, weight))
@@ -265,26 +281,41 @@ impl Opener {
         made
     }
 
-    /// Opens a segment.
+    /// Opens a segment for writing, unless the file system is read-only.
     pub(crate) fn open(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        let (database, size) = self.database(&name_of(number), Access::Write, cache_bytes, 0)?;
-        self.named(database, size)
+        self.open_as(number, Access::default(), cache_bytes)
     }
 
     /// Opens a segment without a write to the disk. The segment refuses commits.
     pub(crate) fn open_to_read(&self, number: u64) -> Result<Segment, SegmentError> {
-        let (database, size) = self.database(&name_of(number), Access::Read, crate::limits::READ_CACHE_BYTES, 0)?;
-        self.named(database, size)
+        self.open_as(number, Access { is_read_only: true, verifies: false }, READ_CACHE_BYTES)
     }
 
-    /// Verifies all pages of a segment, and opens it. A check after the opening would be too late: redb would have
-    /// followed unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/decisions/0087).
+    /// Verifies all pages of a segment, and opens it as [`open`](Self::open) does.
     pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        let (database, size) = self.database(&name_of(number), Access::VerifiedWrite, cache_bytes, 0)?;
-        self.named(database, size)
+        self.open_as(number, Access { is_read_only: false, verifies: true }, cache_bytes)
     }
 
-    fn named(&self, database: Database, size: Arc<FileSize>) -> Result<Segment, SegmentError> {
+    /// Returns a sealed segment of which a summary knows enough. The first read verifies its pages.
+    pub(crate) fn trust(&self, about: About, bounds: Bounds, len: u64) -> Segment {
+        let file = File::Sealed(Box::new(Sealed::new(self, about.number, bounds, true)));
+        Segment::unopened(about, file, len)
+    }
+
+    /// Closes a segment that gets no more rows, until it is read.
+    pub(crate) fn close(&self, segment: Segment) -> Result<Segment, SegmentError> {
+        let bounds = Bounds { last: segment.last()?, kept: segment.kept()? };
+        let file = File::Sealed(Box::new(Sealed::new(self, segment.about.number, bounds, false)));
+        Ok(Segment { file, ..segment })
+    }
+
+    fn open_as(&self, number: u64, access: Access, cache_bytes: usize) -> Result<Segment, SegmentError> {
+        let name = name_of(number);
+        let file = if access.is_read_only { self.file_to_read(&name) } else { self.disk.open(&name, false) };
+        if !access.is_read_only && file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem) {
+            return self.open_as(number, Access { is_read_only: true, ..access }, cache_bytes);
+        }
+        let (database, size) = self.database(file.map_err(|error| of_io(&error))?, access, cache_bytes, 0)?;
         let bytes = guarded(|| {
             let transaction = database.begin_read()?;
             let table = transaction.open_table(STATE)?;
@@ -298,8 +329,7 @@ impl Opener {
             Ok(Some(about)) => {
                 let seal = Seal::new(about.salt);
                 size.bound.store(self.bound(about.parts), Relaxed);
-                size.is_frozen.store(size.is_read_only.load(Relaxed), Relaxed);
-                Ok(Segment { about, seal, database: Some(database), index: None, size })
+                Ok(Segment { about, seal, file: File::Open(database), size })
             }
             Ok(None) => Err(SegmentError::Failed("what it says of itself makes no sense".to_owned())),
             Err(found) => Err(SegmentError::UnknownFormat { found }),
@@ -310,14 +340,43 @@ impl Opener {
 impl Segment {
     /// Returns the segment for the sound rows of a damaged file.
     pub(crate) fn of_index(about: About, index: RowIndex) -> Self {
+        let len = index.file_len();
+        Self::unopened(about, File::Salvaged(index), len)
+    }
+
+    fn unopened(about: About, file: File, len: u64) -> Self {
         let size = Arc::new(FileSize::default());
-        size.len.store(index.file_len(), Relaxed);
-        Self { seal: Seal::new(about.salt), about, database: None, index: Some(index), size }
+        size.len.store(len, Relaxed);
+        Self { seal: Seal::new(about.salt), about, file, size }
     }
 
     /// Returns true if the file is damaged, and has only the rows that a search has found.
     pub(crate) const fn is_salvaged(&self) -> bool {
-        self.index.is_some()
+        matches!(self.file, File::Salvaged(_))
+    }
+
+    const fn sealed(&self) -> Option<&Sealed> {
+        if let File::Sealed(sealed) = &self.file { Some(sealed) } else { None }
+    }
+
+    /// Returns the bounds of a sealed segment; `None` for any other.
+    pub(crate) fn sealed_bounds(&self) -> Option<&Bounds> {
+        self.sealed().map(|sealed| &sealed.bounds)
+    }
+
+    /// Returns true if the file has not been opened since the start, so that the next read verifies its pages.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.sealed().is_some_and(Sealed::is_unverified)
+    }
+
+    /// Keeps the file readable after its removal.
+    pub(crate) fn pin(&self) {
+        self.sealed().into_iter().for_each(Sealed::pin);
+    }
+
+    /// Brings some bytes into the kernel's cache if the next read would verify the whole file. Returns false otherwise.
+    pub(crate) fn prefetch(&self, bytes: Range<u64>) -> bool {
+        self.sealed().is_some_and(|sealed| sealed.prefetch(bytes))
     }
 
     /// Returns the keys that a table can have. Cleaning moves only records that are older than the base.
@@ -328,8 +387,12 @@ impl Segment {
         }
     }
 
-    fn database(&self) -> Result<&Database, Failure> {
-        self.database.as_ref().ok_or_else(|| Failure(SegmentError::Failed("it is closed".to_owned())))
+    fn database(&self) -> Result<Arc<Handle>, Failure> {
+        match &self.file {
+            File::Open(handle) => Ok(Arc::clone(handle)),
+            File::Sealed(sealed) => sealed.handle().map_err(Failure),
+            File::Salvaged(_) => Err(Failure(SegmentError::Failed("it is closed".to_owned()))),
+        }
     }
 
     fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<Weight, SegmentError> {
@@ -432,7 +495,11 @@ impl Segment {
         ranges: &[Range<u64>],
         mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
     ) -> Result<Scanned, SegmentError> {
-        if let Some(index) = &self.index {
+        let overlaps = |kept: &Range<u64>| ranges.iter().any(|range| range.start < kept.end && kept.start < range.end);
+        if part == Part::Kept && self.sealed_bounds().is_some_and(|bounds| !overlaps(&bounds.kept)) {
+            return Ok(Scanned::default());
+        }
+        if let File::Salvaged(index) = &self.file {
             for range in ranges {
                 let next = index.scan(self.keys(part, range), &mut take).map_err(|error| of_io(&error))?;
                 if next.is_some() {
@@ -442,7 +509,8 @@ impl Segment {
             return Ok(Scanned::default());
         }
         guarded(|| {
-            let transaction = self.database()?.begin_read()?;
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
             let table = transaction.open_table(part.table())?;
             let mut unpacker = Unpacker::new(self.seal);
             let mut weight = Weight::default();
@@ -495,7 +563,8 @@ impl Segment {
     /// Returns the parts of the snapshot, or `None` if a part is damaged.
     pub(crate) fn snapshot(&self) -> Result<Option<Vec<Vec<u8>>>, SegmentError> {
         guarded(|| {
-            let transaction = self.database()?.begin_read()?;
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
             let table = transaction.open_table(STATE)?;
             let mut bodies = Vec::new();
             for part in 1..=self.about.parts {
@@ -513,8 +582,12 @@ impl Segment {
 
     /// Returns the sequence number of the last sound row in the stream, and the kind of this row.
     pub(crate) fn last(&self) -> Result<Option<(u64, Kind)>, SegmentError> {
+        if let Some(bounds) = self.sealed_bounds() {
+            return Ok(bounds.last);
+        }
         guarded(|| {
-            let transaction = self.database()?.begin_read()?;
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
             let table = transaction.open_table(STREAM)?;
             for entry in table.iter()?.rev() {
                 let (key, row) = entry?;
@@ -526,30 +599,31 @@ impl Segment {
         })
     }
 
+    /// Returns the sequence numbers from the first row that cleaning has moved here to the last.
+    fn kept(&self) -> Result<Range<u64>, SegmentError> {
+        guarded(|| {
+            let database = self.database()?;
+            let table = database.begin_read()?.open_table(KEPT)?;
+            let Some(((key, first), (last_key, _))) = table.first()?.zip(table.last()?) else { return Ok(0..0) };
+            let start = self.seal.read(first.value(), key.value()).map_or(0, |row| block::first_sequence(&row));
+            Ok(start..last_key.value().saturating_add(1))
+        })
+    }
+
     /// Returns the length of the file in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.size.len.load(Relaxed)
     }
 
-    /// Returns the bytes of rows at which the segment counts as full: 85 % of the maximum length,
-    /// because redb needs the rest.
+    /// Returns the bytes of rows at which the segment counts as full.
     pub(crate) fn room(&self) -> u64 {
-        self.size.bound.load(Relaxed) / 20 * 17
+        room_of(self.size.bound.load(Relaxed))
     }
 }
 
-/// Catches panics, because redb may also panic when it closes a damaged file.
-impl Drop for Segment {
-    fn drop(&mut self) {
-        if let Some(database) = self.database.take()
-            && let Err(error) = guarded(|| {
-                drop(database);
-                Ok(())
-            })
-        {
-            tracing::warn!(%error, number = self.about.number, "a segment was not closed");
-        }
-    }
+/// Returns the bytes of rows that fit into a file of this length: 85 %, because redb needs the rest.
+pub(crate) const fn room_of(len: u64) -> u64 {
+    len / 20 * 17
 }
 
 /// Returns the body of a snapshot row.

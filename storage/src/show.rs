@@ -1,7 +1,7 @@
 //! Shows the owner all messages that its queues hold, oldest first, and counts the messages in the ledger.
 //!
-//! One cursor reads each table. Their rows are merged by sequence number, so that the records which cleaning has moved
-//! are shown in their original order.
+//! One cursor reads each table or summary. Their rows are merged by sequence number, so that the records which cleaning
+//! has moved are shown in their original order.
 
 use std::{
     cmp::Reverse,
@@ -13,20 +13,25 @@ use crate::{
     block::Weight,
     change::QueueId,
     journal::RowMap,
-    ledger::Ledger,
+    ledger::{Ledger, Positions},
     limits::CURSOR_BYTES,
-    message::{self, NEVER_UNIX_MS},
-    record::{self, Kind, Row, Seal},
-    recover::{OpenError, Report, Stored},
+    message::{Assembler, Record},
+    record::{Kind, Row, Seal},
+    recover::{OpenError, Report},
+    run::{Run, Shown},
     segment::{Part, Segment, SegmentError},
     state::StoreState,
+    summary::{Entry, Head},
 };
 
-/// Place in one table of a segment, or in the rows of the journal.
+/// Place in one table of a segment, in a summary, or in the rows of the journal.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) number: u64,
-    part: Part,
+    /// `None` for a summary.
+    part: Option<Part>,
+    /// Entries of the summary that are not shown.
+    entries: VecDeque<Entry>,
     /// Sequence numbers and lengths of the rows that were read and not shown.
     rows: VecDeque<(u64, usize)>,
     /// These rows, from `shown_bytes` on.
@@ -52,30 +57,46 @@ impl Cursor {
     ///
     /// The stream of a segment ends at the base of the next one: later rows belong to a failed commit, and the next
     /// segment has the valid part.
-    pub(crate) fn all(ledger: &Ledger, tail: &RowMap, end: u64) -> Vec<Self> {
+    pub(crate) fn all(ledger: &Ledger, summaries: &BTreeMap<u64, Head>, tail: &RowMap, end: u64) -> Vec<Self> {
         let mut cursors = Vec::new();
         for number in ledger.segments() {
+            if let Some(head) = summaries.get(&number) {
+                cursors.push(Self::new(number, None, head.first_sequence()..u64::MAX));
+                continue;
+            }
             let range = ledger.range(number);
-            cursors.push(Self::new(number, Part::Kept, 0..end));
-            cursors.push(Self::new(number, Part::Stream, range.start..range.end.min(end)));
+            cursors.push(Self::new(number, Some(Part::Kept), 0..end));
+            cursors.push(Self::new(number, Some(Part::Stream), range.start..range.end.min(end)));
         }
-        let mut journal = Self::new(ledger.segments().last().unwrap_or(0), Part::Stream, end..end);
+        let mut journal = Self::new(ledger.segments().last().unwrap_or(0), Some(Part::Stream), end..end);
         tail.iter().for_each(|(sequence, row)| journal.push(*sequence, row));
         cursors.push(journal);
         cursors
     }
 
-    fn new(number: u64, part: Part, unread: Range<u64>) -> Self {
+    fn new(number: u64, part: Option<Part>, unread: Range<u64>) -> Self {
+        let entries = VecDeque::new();
         let rows = VecDeque::new();
-        Self { number, part, rows, bytes: Vec::new(), shown_bytes: 0, unread, weight: Weight::default() }
+        Self { number, part, entries, rows, bytes: Vec::new(), shown_bytes: 0, unread, weight: Weight::default() }
+    }
+
+    pub(crate) const fn is_of_summary(&self) -> bool {
+        self.part.is_none()
+    }
+
+    /// Takes all entries of the summary.
+    pub(crate) fn take_entries(&mut self, entries: Vec<Entry>) {
+        self.entries = entries.into();
+        self.unread = 0..0;
     }
 
     /// Reads the next rows, in one short transaction. After an error, the cursor is where it was.
     pub(crate) fn read(&mut self, segment: &Segment) -> Result<(), SegmentError> {
+        let part = self.part.expect("the cursor is in a table");
         self.bytes.clear();
         self.shown_bytes = 0;
         let unread = self.unread.clone();
-        let scanned = segment.scan(self.part, unread.clone(), |sequence, row| {
+        let scanned = segment.scan(part, unread.clone(), |sequence, row| {
             if self.bytes.len() >= CURSOR_BYTES {
                 return ControlFlow::Break(());
             }
@@ -101,7 +122,8 @@ impl Cursor {
 
     /// Returns a lower bound for the sequence number of the next row; `None` at the end.
     fn next(&self) -> Option<u64> {
-        self.rows.front().map(|(sequence, _)| *sequence).or(self.unread.clone().next())
+        let of_rows = self.rows.front().map(|(sequence, _)| *sequence);
+        of_rows.or(self.entries.front().map(Entry::sequence)).or(self.unread.clone().next())
     }
 }
 
@@ -111,23 +133,16 @@ pub(crate) struct Show<'s> {
     /// `None` for an image, which only reads.
     ledger: Option<&'s mut Ledger>,
     report: &'s mut Report,
-    visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
+    visit: &'s mut dyn FnMut(&StoreState, Shown<'_>),
     /// Number of damaged rows, by segment.
     damaged: BTreeMap<u64, u64>,
-    /// Record whose chunks are being read.
-    partial: Option<Partial>,
+    assembler: Assembler,
+    /// Segment in which the present record begins.
+    home: u64,
+    /// Positions that runs have shown.
+    in_runs: Positions,
     /// Buffer for the destinations that hold a record.
     held: Vec<(QueueId, u64)>,
-}
-
-/// A record with several rows, of which some are missing.
-struct Partial {
-    /// Segment of the head.
-    number: u64,
-    sequence: u64,
-    rows: u32,
-    missing: u32,
-    body: Vec<u8>,
 }
 
 impl<'s> Show<'s> {
@@ -135,9 +150,11 @@ impl<'s> Show<'s> {
         state: &'s StoreState,
         ledger: Option<&'s mut Ledger>,
         report: &'s mut Report,
-        visit: &'s mut dyn FnMut(&StoreState, Stored<'_>),
+        visit: &'s mut dyn FnMut(&StoreState, Shown<'_>),
     ) -> Self {
-        Self { state, ledger, report, visit, damaged: BTreeMap::new(), partial: None, held: Vec::new() }
+        let assembler = Assembler::default();
+        let in_runs = Positions::new();
+        Self { state, ledger, report, visit, damaged: BTreeMap::new(), assembler, home: 0, in_runs, held: Vec::new() }
     }
 
     /// Shows all messages in commit order. Returns the number of damaged rows by segment.
@@ -156,6 +173,17 @@ impl<'s> Show<'s> {
             let number = cursor.number;
             let next_turn = turns.first().copied();
             while turn(index, cursor).is_some_and(|own| next_turn.is_none_or(|next| own < next)) {
+                if let Some(entry) = cursor.entries.pop_front() {
+                    match entry {
+                        Entry::Run(run) => self.run(number, &run),
+                        Entry::Record(record) if Some(record.sequence) <= last => {}
+                        Entry::Record(record) => {
+                            self.record(number, &record);
+                            last = Some(record.sequence + u64::from(record.rows) - 1);
+                        }
+                    }
+                    continue;
+                }
                 match cursor.pop() {
                     None => files.fill(cursor)?,
                     Some((sequence, _)) if Some(sequence) <= last => {}
@@ -173,6 +201,7 @@ impl<'s> Show<'s> {
                 continue;
             }
             cursor.bytes = Vec::new();
+            cursor.entries = VecDeque::new();
             if cursors.iter().all(|other| other.number != number || other.unread.is_empty()) {
                 files.release(number);
             }
@@ -183,53 +212,48 @@ impl<'s> Show<'s> {
 
     /// Takes the next sound row. A record with several rows is shown after its last chunk.
     fn take(&mut self, number: u64, row: &Row<'_>) {
-        let partial = self.partial.take();
-        match row.kind {
-            Kind::Message => self.record(row.sequence, row.body, 1, number),
-            Kind::Head => {
-                let Some((count, first)) = row.body.split_first_chunk::<2>() else { return };
-                let missing = u32::from(u16::from_le_bytes(*count));
-                let body = first.to_vec();
-                self.partial = Some(Partial { number, sequence: row.sequence, rows: missing + 1, missing, body });
-            }
-            Kind::Chunk => partial.into_iter().for_each(|part| self.chunk(part, row)),
-            _ => {}
+        if row.kind != Kind::Chunk {
+            self.home = number;
+        }
+        if let Some(record) = self.assembler.take(row) {
+            self.record(self.home, &record);
         }
     }
 
-    fn chunk(&mut self, mut part: Partial, row: &Row<'_>) {
-        if row.sequence != part.sequence + u64::from(part.rows - part.missing) {
-            return;
-        }
-        part.body.extend_from_slice(row.body);
-        part.missing -= 1;
-        if part.missing == 0 {
-            self.record(part.sequence, &part.body, part.rows, part.number);
-        } else {
-            self.partial = Some(part);
-        }
-    }
-
-    /// Shows a complete record and counts it in the ledger.
-    fn record(&mut self, sequence: u64, body: &[u8], rows: u32, number: u64) {
-        let Some((expires_unix_ms, content)) = message::split(body, |_| {}) else {
-            *self.damaged.entry(number).or_default() += 1;
-            return;
-        };
-        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
-        let len = record::record_len(body.len(), rows);
+    /// Shows a whole record and counts it in the ledger.
+    fn record(&mut self, number: u64, record: &Record<'_>) {
         self.held.clear();
-        message::split(body, |message::Destination { queue, position, note }| {
-            if self.state.holds(queue, position) {
-                self.held.push((queue, position));
-                (self.visit)(self.state, Stored { queue, position, sequence, len, expires_unix_ms, note, content });
+        let is_sound = record.each_destination(|stored| {
+            // While a segment is cleaned, a record is in two of them.
+            let was_in_run = self.in_runs.get(&stored.queue).is_some_and(|shown| shown.contains(stored.position));
+            if self.state.holds(stored.queue, stored.position) && !was_in_run {
+                self.held.push((stored.queue, stored.position));
+                (self.visit)(self.state, Shown::Message(stored));
             }
         });
+        if !is_sound {
+            *self.damaged.entry(number).or_default() += 1;
+        }
         self.report.messages += u64::from(!self.held.is_empty());
         if let Some(ledger) = &mut self.ledger {
-            // Of two records for one position, which a damaged store can have, the owner takes the first.
+            // Of two records for one position, the owner takes the first.
             self.held.retain(|(queue, position)| !ledger.has(*queue, *position));
-            ledger.write(number, sequence, len, &self.held);
+            ledger.write(number, record.sequence, record.len(), &self.held);
+        }
+    }
+
+    /// Shows the parts of a run that are still held and were not shown before, and counts them in the ledger.
+    fn run(&mut self, number: u64, run: &Run) {
+        let Some((ledger, queue)) = self.ledger.as_mut().zip(self.state.queue(run.queue)) else { return };
+        let Range { start: mut first, end } = run.positions();
+        while first < end {
+            let part = run.part(first..end.min(queue.alike_until(first)).min(ledger.alike_until(run.queue, first)));
+            if queue.holds(first) && !ledger.has(run.queue, first) {
+                (self.visit)(self.state, Shown::Run(part));
+                ledger.write_all(number, run.queue, part.positions(), part.len.into());
+                self.in_runs.entry(run.queue).or_default().insert(first, part.positions().end - 1);
+            }
+            first = part.positions().end;
         }
     }
 }

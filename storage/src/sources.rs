@@ -4,11 +4,12 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use crate::{
     limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, READ_CACHE_BYTES},
-    offline::View,
     recover::OpenError,
     reserve,
     salvage::{self, Salvaged},
     segment::{self, Opener, Segment, SegmentError},
+    summary::Head,
+    view::View,
 };
 
 /// All segment files of the store.
@@ -31,7 +32,7 @@ pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
 /// Checks the format of the segments through a view, because redb writes to each file that it opens.
 fn check_formats(opener: &Opener, numbers: &[u64]) -> Result<(), OpenError> {
     let view = View::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
-    let opener = Opener { disk: Arc::new(view), stats: Arc::default(), ..*opener };
+    let opener = Opener::new(Arc::new(view), Arc::default(), opener.len_max, opener.salt);
     for number in numbers {
         if let Err(SegmentError::UnknownFormat { found }) = opener.open_verified(*number, READ_CACHE_BYTES) {
             return Err(unknown_format(&segment::name_of(*number), found));
@@ -40,8 +41,14 @@ fn check_formats(opener: &Opener, numbers: &[u64]) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Opens all segments. Takes the store's salt from the segments if `known` is `None`.
-pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64]) -> Result<Sources, OpenError> {
+/// Verifies all segments but those that have `summaries`, and removes the summaries that do not match their files. Only
+/// the newest segment stays open. Takes the store's salt from the segments if `known` is `None`.
+pub(crate) fn open_all(
+    opener: &mut Opener,
+    known: Option<u64>,
+    numbers: &[u64],
+    summaries: &mut BTreeMap<u64, Head>,
+) -> Result<Sources, OpenError> {
     // The file that has the salt also vouches for the format.
     if known.is_none() && !numbers.is_empty() {
         check_formats(opener, numbers)?;
@@ -51,10 +58,16 @@ pub(crate) fn open_all(opener: &mut Opener, known: Option<u64>, numbers: &[u64])
     for number in numbers {
         let name = segment::name_of(*number);
         // A failed open is no sign of damage: the process may have too many open files, or another user owns the file.
-        let file = opener.disk.open(&name, false).and_then(|file| file.close());
-        file.map_err(|source| OpenError::Unreadable { file: name.clone(), source })?;
-        let cache_bytes = if numbers.last() == Some(number) { ACTIVE_CACHE_BYTES } else { READ_CACHE_BYTES };
-        let open = || opener.open_verified(*number, cache_bytes);
+        let len = with_file(opener, &name, |file| Ok(file.len().ok()))?;
+        if let Some(head) = summaries.get(number).filter(|head| Some(head.segment_len) == len) {
+            opened.insert(*number, Arc::new(opener.trust(head.about.clone(), head.bounds.clone(), head.segment_len)));
+            continue;
+        }
+        summaries.remove(number);
+        let open = || match numbers.last() == Some(number) {
+            true => opener.open_verified(*number, ACTIVE_CACHE_BYTES),
+            false => opener.close(opener.open_verified(*number, READ_CACHE_BYTES)?),
+        };
         let mut result = open();
         for _ in 0..OPEN_RETRIES {
             match &result {

@@ -40,6 +40,22 @@ impl QueueState {
         first < positions.end && !are_all_gone()
     }
 
+    /// Returns the end of the positions from `first` on that are all removed, or all held without a lease. A leased
+    /// position stands alone.
+    #[must_use]
+    pub fn alike_until(&self, first: u64) -> u64 {
+        if first < self.floor {
+            return self.floor;
+        }
+        let by_removal = match self.gone.overlapping(first, u64::MAX).next() {
+            Some((begin, last)) if begin <= first => last.saturating_add(1),
+            Some((begin, _)) => begin,
+            None => u64::MAX,
+        };
+        let by_lease = self.leases.range(first..).next().map_or(u64::MAX, |(leased, _)| (first + 1).max(*leased));
+        by_removal.min(by_lease)
+    }
+
     /// Returns a position above all removed and leased ones.
     #[must_use]
     pub fn next_free(&self) -> u64 {

@@ -26,8 +26,9 @@ use crate::{
     loader::{Loader, Requests},
     options::{Options, Sync},
     pending::{Pending, Urgency},
-    recover::{self, OpenError, Report, Stored},
+    recover::{self, OpenError, Report},
     room::Room,
+    run::{Outliner, Shown},
     segment::{Segment, Symptoms},
     state::StoreState,
     stats::{Cause, Figures, Stats},
@@ -307,16 +308,20 @@ impl Store {
     /// Opens the store, or creates a new one in an empty folder. Calls `visit` with the complete [`StoreState`] for
     /// every message that a queue holds, once per queue and in commit order.
     ///
+    /// With an `outliner`, the store keeps summaries of its older files. It shows most messages of these files in runs,
+    /// and does not read them.
+    ///
     /// # Errors
     /// Returns an error if nothing can be read or written, or if the files have an unknown format. Damage is not
     /// an error: see [`Report`].
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
-        visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+        outliner: Option<Outliner>,
+        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
         let Opened { store, mut writer, mut loader, state, report } =
-            Self::open_without_threads(disk, options, Instant::now(), visit)?;
+            Self::open_without_threads(disk, options, Instant::now(), outliner, visit)?;
         let writing = steps::spawn("primer-store", WRITER_POLL, move |now, waker| writer.step(now, waker));
         *store.writer.lock() = Some(writing.map_err(OpenError::Thread)?);
         let loading = steps::spawn("primer-load", Duration::ZERO, move |now, waker| loader.step(now, waker));
@@ -334,17 +339,18 @@ impl Store {
         disk: Arc<dyn Disk>,
         options: Options,
         now: Instant,
-        visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+        outliner: Option<Outliner>,
+        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
     ) -> Result<Opened, OpenError> {
         let stats = Arc::new(Stats::default());
         stats.set_cause(Cause::Checkpoints);
-        let recovered = recover::recover(&disk, &options, &stats, visit)?;
+        let recovered = recover::recover(&disk, &options, &stats, outliner.is_some(), visit)?;
         disk.started();
         let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
         let loader = Loader::new(Arc::clone(&shared), recovered.opener.seal());
-        let writer = Writer::new(Arc::clone(&shared), recovered, now);
+        let writer = Writer::new(Arc::clone(&shared), recovered, outliner, now);
         let store = Self { shared, writer: Mutex::default(), loader: Mutex::default() };
         Ok(Opened { store, writer, loader, state, report })
     }

@@ -18,7 +18,7 @@ use crate::{
     image_hold::ImageHold,
     journal::Journal,
     ledger::Ledger,
-    limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT},
+    limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT, WALK_BYTES},
     manifest::Manifest,
     mirror::{Mirror, Need},
     pending::{Pending, Plan},
@@ -26,8 +26,9 @@ use crate::{
     recover::Recovered,
     reserve::Reserve,
     riders::Riders,
+    run::Outliner,
     salvage::Search,
-    scrub::Scrub,
+    scrub::{Scrub, Walk},
     segment::{Opener, Segment, SegmentError},
     state::StoreState,
     stats::{Cause, Stats},
@@ -59,6 +60,12 @@ pub struct Writer {
     /// Segment that is being searched for sound rows, and that no reader can use meanwhile.
     pub(crate) repair: Option<(u64, Search)>,
     pub(crate) scrub: Scrub,
+    pub(crate) outliner: Option<Outliner>,
+    /// Walk through a segment that has no summary yet.
+    pub(crate) summarizing: Option<Walk>,
+    /// Lengths of the summaries, by segment; 0 after an attempt without a result.
+    pub(crate) summary_lens: BTreeMap<u64, u64>,
+    pub(crate) usual_segment_bytes: u64,
     pub(crate) cleaning: Option<Cleaning>,
     pub(crate) spared: Option<Spared>,
     /// Images that are being read.
@@ -141,6 +148,7 @@ enum Work {
     Reopen,
     Repair,
     Scrub,
+    Summarize,
     Retry,
     Tend,
     Stop,
@@ -164,16 +172,20 @@ impl std::fmt::Debug for Writer {
 impl Writer {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
-    pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered, now: Instant) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered, outliner: Option<Outliner>, now: Instant) -> Self {
         let Recovered { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
         let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
         let active_number = active.about.number;
+        // A start after damage leaves older segments open. The reopening seals them.
+        let unsealed = segments.range(..active_number).filter(|(_, segment)| segment.sealed_bounds().is_none());
+        unsealed.for_each(|(number, _)| shared.report_broken(*number));
         *shared.segments.write() = segments;
         let reserve = Reserve::open(&*opener.disk, now);
         let journal = Journal::open(&opener, tail, now);
         *shared.tail.lock() = Arc::clone(&journal.tail);
         let wear_meter =
             WearMeter::new(shared.options.load().daily_write_budget_bytes, shared.stats.written_bytes(), now);
+        let usual_segment_bytes = shared.options.load().usual_segment_bytes();
         let mut writer = Self {
             now,
             journal,
@@ -191,6 +203,10 @@ impl Writer {
             reserve,
             repair: None,
             scrub: Scrub::new(now),
+            outliner,
+            summarizing: None,
+            summary_lens: recovered.summaries.iter().map(|(number, head)| (*number, head.len)).collect(),
+            usual_segment_bytes,
             cleaning: None,
             spared: None,
             images: Vec::new(),
@@ -256,6 +272,7 @@ impl Writer {
             Work::Reopen => self.reopen_broken(),
             Work::Repair => self.continue_repair(),
             Work::Scrub => self.scrub(),
+            Work::Summarize => self.summarize(),
             Work::Retry => self.come_back(),
             Work::Tend => self.tend(),
             Work::Wait(until) => return Step::Wait(until),
@@ -314,6 +331,7 @@ impl Writer {
             None if self.repair.is_some() => return Work::Repair,
             None if !is_well => {}
             None if self.cleaning.is_some() => return Work::Clean,
+            None if self.summarizing.is_some() => return Work::Summarize,
             None if !(self.has_unconfirmed_commit || self.is_busy) => {}
             None if now >= self.committed_at + IDLE_COMMIT => return Work::Idle,
             None => wait_for(self.committed_at + IDLE_COMMIT),
@@ -362,10 +380,15 @@ impl Writer {
             self.shared.synced.store(last, Ordering::Release);
         }
         self.shared.end(self.shared.done.load(Ordering::Acquire) + 1..=last, is_durable);
+        let written_bytes: u64 = spent.iter().map(|prepared| prepared.cost).sum();
         drop(spent); // slow, so it runs after the waiting tasks were woken
         self.is_busy = true;
         self.continue_repair();
         self.tend();
+        // The walk reads twice as fast as commits write, so that a writer that is never idle keeps up.
+        for _ in 0..=2 * written_bytes / WALK_BYTES as u64 {
+            self.summarize();
+        }
         for _ in 0..CLEAN_STEPS {
             let is_urgent = self.cleaning.is_some() && (self.is_pressed() || self.has_oversized());
             if is_urgent && self.retry_at.is_none() {

@@ -9,7 +9,7 @@ use std::{
 
 use crate::sim::{
     Error, Fault, Folder, SimDisk, What,
-    drive::{Driver, Found, Model, identify, open, small},
+    drive::{Driver, Found, Model, identify, open, small, whole},
 };
 use primer_storage::{Change, Draft, Opened, Step, Store, Want, Whereabouts};
 
@@ -108,7 +108,8 @@ impl Running {
     fn start(disk: &SimDisk) -> Self {
         let now = Instant::now();
         let mut messages = Vec::new();
-        let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, &mut |_, stored| {
+        let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, None, &mut |_, shown| {
+            let stored = whole(shown);
             messages.push((
                 Want { slack: 0, sequence: stored.sequence, queue: stored.queue, position: stored.position },
                 stored.len,

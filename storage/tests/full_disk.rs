@@ -9,10 +9,10 @@ use std::{
 
 use crate::sim::{
     Random, SimDisk,
-    drive::{content, identify, small},
+    drive::{content, identify, small, whole},
 };
 use primer_storage::{
-    Change, Draft, Options, QueueId, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
+    Change, Draft, Options, QueueId, Shown, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
 };
 
 /// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.
@@ -36,7 +36,8 @@ struct Owner {
 impl Owner {
     fn new(seed: u64, pages: usize, options: Options) -> Self {
         let disk = SimDisk::new().with_capacity(pages);
-        let (store, ..) = Store::open(Arc::new(disk.clone()), options.clone(), &mut |_, _| {}).expect("an empty disk");
+        let (store, ..) =
+            Store::open(Arc::new(disk.clone()), options.clone(), None, &mut |_, _| {}).expect("an empty disk");
         let queue = store.new_queue();
         let mut draft = Draft::default();
         draft.change(Change::Define { queue, name: b"queue".as_slice().into() });
@@ -137,11 +138,12 @@ impl Owner {
         }
         self.disk = SimDisk::of(self.disk.snapshot()).with_capacity(self.pages);
         let mut found = BTreeMap::new();
-        let mut visit = |_: &StoreState, Stored { position, sequence, len, content, .. }: Stored<'_>| {
+        let mut visit = |_: &StoreState, shown: Shown<'_>| {
+            let Stored { position, sequence, len, content, .. } = whole(shown);
             assert_eq!(identify(content).map(|(identity, _)| identity), Ok(position));
             found.insert(position, Whereabouts::At { sequence, len });
         };
-        let opened = Store::open(Arc::new(self.disk.clone()), self.options.clone(), &mut visit);
+        let opened = Store::open(Arc::new(self.disk.clone()), self.options.clone(), None, &mut visit);
         let (store, _, report) = opened.unwrap_or_else(|error| panic!("seed {}: {error}", self.seed));
         assert_eq!((report.damaged, report.files_damaged()), (0, 0), "seed {}", self.seed);
         let lost = self.held.keys().find(|position| !found.contains_key(position));

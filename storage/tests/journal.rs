@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, task::Waker, time::Instant};
 
 use crate::sim::{
     Crashes, Error, Fault, Folder, Op, Random, SimDisk, What,
-    drive::{Driver, Found, Profile, check_crash, identify, open, small},
+    drive::{Driver, Found, Profile, check_crash, identify, open, small, whole},
     seed,
 };
 use primer_storage::{
@@ -262,7 +262,8 @@ fn a_read_only_disk_serves_what_only_the_journal_has() {
     let view = View::to_serve(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
     let now = Instant::now();
     let mut wants = Vec::new();
-    let opened = Store::open_without_threads(Arc::new(view), small(), now, &mut |_, stored| {
+    let opened = Store::open_without_threads(Arc::new(view), small(), now, None, &mut |_, shown| {
+        let stored = whole(shown);
         wants.push(Want { slack: 0, queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
     });
     let Opened { store, mut loader, .. } = opened.expect("it opens");

@@ -13,4 +13,5 @@ mod offline;
 mod sim;
 mod space;
 mod store;
+mod summaries;
 mod wear;

@@ -24,10 +24,11 @@ type Found = (u32, u64, u64, u32, Vec<u8>);
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found>) {
     let folder = Folder::take(path).unwrap();
     let mut found = Vec::new();
-    let mut visit = |_: &StoreState, stored: primer_storage::Stored<'_>| {
+    let mut visit = |_: &StoreState, shown: primer_storage::Shown<'_>| {
+        let stored = crate::sim::drive::whole(shown);
         found.push((stored.queue.0, stored.position, stored.sequence, stored.len, stored.content.to_vec()));
     };
-    let (store, state, report) = Store::open(Arc::new(folder), options.clone(), &mut visit).unwrap();
+    let (store, state, report) = Store::open(Arc::new(folder), options.clone(), None, &mut visit).unwrap();
     (store, state, report, found)
 }
 

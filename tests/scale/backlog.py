@@ -78,19 +78,23 @@ def mqtt(at, client=b""):
 
 
 def subscribe(link, topic_filter):
+    """Returns the publishes that have come before the SUBACK."""
     link.sendall(packet(0x82, b"\0\1" + text(topic_filter) + b"\1"))
-    answer = receive(link, 5)
-    assert answer[4] == 1, answer
-    return link
+    early = bytearray()
+    while (head := receive(link, 2))[0] != 0x90:
+        early += head + receive(link, head[1])
+    assert receive(link, 3)[2] == 1
+    return early
 
 
-def drain_mqtt(link, count):
-    """Acknowledges `count` publishes of one size, and checks their order."""
-    data = receive(link, 2)
+def drain_mqtt(link, count, early=None):
+    """Acknowledges `count` publishes of one size, of which some have come `early`, and checks their order."""
+    data = early or receive(link, 2)
     size, taken = 2 + data[1], 0
     payload_at = size - PAYLOAD_BYTES
     while taken < count:
-        data += link.recv(1 << 20) or sys.exit(f"the connection has ended after {taken} messages")
+        if len(data) < size:
+            data += link.recv(1 << 20) or sys.exit(f"the connection has ended after {taken} messages")
         whole = len(data) // size
         frames, data = data[: whole * size], data[whole * size :]
         assert numbered(frames[:], size, payload_at, taken) == frames, f"out of order after {taken}"
@@ -155,7 +159,8 @@ class Queue:
         receive(link, 4 * BATCH)
 
     def drain(self, count):
-        drain_mqtt(subscribe(mqtt(self.nodes - 1), b"$queue/q"), count)
+        link = mqtt(self.nodes - 1)
+        drain_mqtt(link, count, subscribe(link, b"$queue/q"))
 
 
 class Pair(Queue):
@@ -170,7 +175,8 @@ class Session(Queue):
     config = '[sessions]\nmax_queued_messages = 100_000_000\nmax_queued_bytes = "100G"\n'
 
     def create(self):
-        subscribe(mqtt(0, b"office"), TOPIC).close()
+        with mqtt(0, b"office") as link:
+            subscribe(link, TOPIC)
 
     def drain(self, count):
         drain_mqtt(mqtt(0, b"office"), count)

@@ -13,7 +13,7 @@ use primer::{
     cluster::Arrived,
     error::QueueError,
     frontend::{Along, FoundQueues, Frontend, Journal, Sent, read_keyed_name},
-    journal::{Folder, FolderError, OpenError, Report},
+    journal::{Folder, FolderError, OpenError, Report, Shown},
 };
 use primer_core::{commit::Refused, message::Message};
 use primer_mqtt::ReasonCode;
@@ -464,10 +464,12 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let mut found = Found::default();
     let mut queues = FoundQueues::default();
     let mut rows = 0;
-    let opened = Journal::open(disk, store.clone(), clock, &mut |state, stored| {
-        rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
-        if !queues.take(clock, state, &stored) {
-            found.take(clock, state, &stored);
+    let opened = Journal::open(disk, store.clone(), clock, Found::outline, &mut |state, shown| {
+        if let Shown::Message(stored) = shown {
+            rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
+        }
+        if !queues.take(clock, state, &shown) {
+            found.take(clock, state, &shown);
         }
     });
     let failed = |source| StartError::Store { directory: directory.clone(), source };

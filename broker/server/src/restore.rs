@@ -15,8 +15,11 @@ use primer::{
         wire::{Exchanges, Message as _, Runs},
     },
     drops::Reason,
-    frontend::{Clock, Journal, RetainedMessage},
-    journal::{self, Change, DELAYED, Draft, QueueId, QueueState, RETAINED, StoreState, Whereabouts},
+    frontend::{Clock, FoundQueues, Journal, RetainedMessage},
+    journal::{
+        self, Change, DELAYED, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored,
+        Whereabouts,
+    },
 };
 use primer_core::{
     backlog::{Position, Stub, Stubs},
@@ -65,6 +68,18 @@ impl FoundMessages {
         is_waiting || self.leased.contains_key(&position)
     }
 
+    /// Adds messages whose positions are free. `leased` has the QoS of a single message that was in flight.
+    fn add(&mut self, clock: &Clock, run: &Run, leased: Option<QoS>) {
+        if let Some((writer, number)) = run.outline.message_id {
+            self.message_ids.insert_run(run.position, MessageId { writer, number }, run.count.into());
+        }
+        let span = journal::span(clock, run, delivery::cost(0, &Ids::None));
+        match leased {
+            Some(qos) => drop(self.leased.insert(run.position, (span.all, qos))),
+            None => self.waiting.insert(span),
+        }
+    }
+
     fn into_stubs(mut self) -> Stubs {
         self.leased.values().for_each(|(stub, _)| self.waiting.insert(*stub));
         self.waiting
@@ -82,8 +97,24 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Adds one message.
-    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, stored: &journal::Stored<'_>) {
+    /// Returns the outline of a message of a session or a queue. This is the store's [`journal::Outliner`].
+    pub(crate) fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
+        if name.first() == Some(&schema::SESSION) {
+            Some(outline_of(stored))
+        } else {
+            FoundQueues::outline(name, stored)
+        }
+    }
+
+    /// Adds messages that belong to no queue.
+    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) {
+        match shown {
+            Shown::Run(run) => self.sessions.entry(run.queue).or_default().add(clock, run, None),
+            Shown::Message(stored) => self.take_whole(clock, state, stored),
+        }
+    }
+
+    fn take_whole(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
         let Some(queue) = state.queue(stored.queue) else { return };
         let expires_at_ms = clock.from_steady_ms(stored.expires_unix_ms);
         let own = || {
@@ -108,17 +139,10 @@ impl Found {
         if found.has(position) {
             return; // a damaged store can have two records for one position
         }
-        if let Some(message_id) = schema::message_id_of(stored.note) {
-            found.message_ids.insert(position, message_id);
-        }
-        let cost = delivery::cost(stored.content.len(), &Ids::None);
-        let stub = Stub::exact(Position(position), (stored.sequence, stored.len), cost, expires_at_ms);
         // The tag 0 undoes a lease.
         let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
-        match stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased) {
-            Some(qos) => drop(found.leased.insert(position, (stub, qos))),
-            None => found.waiting.insert(stub),
-        }
+        let leased = stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased);
+        found.add(clock, &Run::of(stored, outline_of(stored)), leased);
     }
 
     /// Moves the collected data into the hub. Returns the wills of the connections that have ended with the last
@@ -352,6 +376,12 @@ impl Found {
         }
         state.queue.restore(std::mem::take(&mut messages.waiting));
     }
+}
+
+/// Returns the outline of a message of a session.
+fn outline_of(stored: &Stored<'_>) -> Outline {
+    let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
+    Outline { message_id, expires_unix_ms: stored.expires_unix_ms, ..Outline::default() }
 }
 
 /// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall

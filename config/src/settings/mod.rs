@@ -418,6 +418,7 @@ fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<Da
         gather: effective.time("storage.gather").unwrap_or_default(),
         daily_write_budget_bytes: effective.number("storage.daily_write_budget").unwrap_or_default(),
         evicts,
+        ..journal::Options::default()
     };
     Some(DataOptions { directory, store })
 }

@@ -15,7 +15,7 @@ use std::{collections::VecDeque, ops::Range, sync::Arc};
 use self::cold::Cold;
 pub use self::{
     cold::Left,
-    span::{Stub, Tolerance},
+    span::{Span, Stub, Tolerance},
     stubs::Stubs,
 };
 use crate::commit::{Accepted, Refused};

@@ -33,6 +33,13 @@ pub const EXACT_MESSAGES_MAX: usize = 256;
 /// mean size, and what an eviction takes too much.
 pub const SPAN_BYTES_MAX: u32 = 256 << 10;
 
+/// Mean number of stored messages for each entry above which a backlog is *compact*.
+pub const COMPACT_MESSAGES_MIN: usize = 64;
+
+/// Divisor of the memory limit. A compact backlog that takes less is never trimmed for memory: it would lose thousands
+/// of messages for a few kilobytes.
+pub const COMPACT_MEMORY_PART: usize = 4;
+
 /// Maximum number of other records between these messages. A read may have to pass over all of them.
 pub const SPAN_REFERENCES_MAX: u16 = 4_096;
 

@@ -56,7 +56,7 @@ use self::{
 pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     commit::{Accepted, Refused},
-    limits::{DELAY_BYTES, GROUPS_MAX, PRIORITY_MAX},
+    limits::{COMPACT_MEMORY_PART, COMPACT_MESSAGES_MIN, DELAY_BYTES, GROUPS_MAX, PRIORITY_MAX},
     shares::{PartyId, Shares},
 };
 
@@ -533,13 +533,25 @@ impl<T: Content> Queue<T> {
     #[must_use]
     pub fn memory(&self) -> usize {
         let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.bytes);
-        self.hot_bytes + self.index_memory() + of_ids
+        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>() + self.due.len() * DELAY_BYTES + of_ids
     }
 
-    /// Returns the part of that memory which remains when all messages are on the disk.
+    /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
     #[must_use]
     pub fn index_memory(&self) -> usize {
-        self.lines.iter().map(Line::memory).sum::<usize>() + self.due.len() * DELAY_BYTES
+        self.stored_entries() * size_of::<Entry<T>>() + self.due.len() * DELAY_BYTES
+    }
+
+    /// Returns true if the messages on the disk take very little of a `memory_limit` for their number.
+    #[must_use]
+    pub fn is_compact(&self, memory_limit: usize) -> bool {
+        let is_folded = self.len - self.hot > (self.stored_entries() + self.due.len()) * COMPACT_MESSAGES_MIN;
+        is_folded && self.index_memory() <= memory_limit / COMPACT_MEMORY_PART
+    }
+
+    /// Returns the number of entries that folding has left. Newer ones are still to be folded.
+    fn stored_entries(&self) -> usize {
+        self.lines.iter().map(|line| line.folded).sum()
     }
 
     /// Returns the counters.
@@ -590,9 +602,9 @@ impl<T: Content> Queue<T> {
 
     /// Adds the entry of a single message to its line.
     fn add(&mut self, priority: u8, entry: Entry<T>) {
-        self.len += 1;
+        self.len += usize::from(entry.count);
         self.bytes += u64::from(entry.cost);
-        self.len_shares.add(entry.party, 1);
+        self.len_shares.add(entry.party, entry.count.into());
         self.byte_shares.add(entry.party, entry.cost as usize);
         if let Slot::Hot(_) = entry.place {
             self.hot += 1;

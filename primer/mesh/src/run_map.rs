@@ -52,15 +52,23 @@ impl<K: Consecutive, V: Consecutive> RunMap<K, V> {
     /// # Panics
     /// Panics if the map has the key.
     pub fn insert(&mut self, key: K, value: V) {
-        self.len += 1;
+        self.insert_run(key, value, 1);
+    }
+
+    /// Adds `len` new keys from `key` on, with the values from `value` on. `len` must not be 0.
+    ///
+    /// # Panics
+    /// Panics if the map has the first key.
+    pub fn insert_run(&mut self, key: K, value: V, len: u64) {
+        self.len += len as usize;
         if let Some((steps, run)) = self.run_before_mut(key) {
             assert!(steps >= run.len, "a key has one value");
             if steps == run.len && run.first_value.steps_to(value) == Some(steps) {
-                run.len += 1;
+                run.len += len;
                 return;
             }
         }
-        self.runs.insert(key, Run { first_value: value, len: 1 });
+        self.runs.insert(key, Run { first_value: value, len });
     }
 
     pub(crate) fn remove(&mut self, key: K) -> Option<V> {

@@ -10,15 +10,15 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use primer_core::{
-    backlog::Stub,
+    backlog::{Position, Span, Stub, Tolerance},
     commit::{Durable, Refused},
 };
 use primer_mesh::stall::StallDetector;
 use primer_storage::Refusal;
 pub use primer_storage::{
     Cause, Change, CommitId, Disk, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, LoadedMessage, Move,
-    OpenError, Options, PackedMap, Patience, Positions, Promptness, QueueId, QueueState, Report, Room, Store,
-    StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
+    OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions, Promptness, QueueId, QueueState, Report,
+    Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
     draft::Destinations,
     folder::FolderError,
     limits::BUDGET_BYTES_MIN,
@@ -114,6 +114,20 @@ pub const fn want(queue: QueueId, stub: &Stub) -> Want {
     Want { sequence: stub.reference, slack: stub.tolerance.references, queue, position: stub.position.0 }
 }
 
+/// Returns the messages of a run as a queue keeps them. Each costs `overhead_bytes` beside its content.
+#[must_use]
+pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
+    let all = Stub {
+        position: Position(run.position),
+        reference: run.sequence,
+        len: run.len,
+        cost: run.content_len.saturating_add(u32::from(run.count) * overhead_bytes),
+        expires_at_ms: clock.from_steady_ms(run.outline.expires_unix_ms),
+        tolerance: Tolerance { references: run.slack, expiry_ms: run.expiry_slack_ms },
+    };
+    Span { all, count: run.count }
+}
+
 /// Durable store of a node, with the node's clock and internal queues.
 #[derive(Debug)]
 pub struct Journal {
@@ -145,23 +159,28 @@ impl Journal {
         disk: Arc<dyn Disk>,
         options: Options,
         clock: &Clock,
-        visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+        outliner: Outliner,
+        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
         // The store's state lists only positions of messages that are gone; positions in use are collected here.
         let mut taken = [(RETAINED, 0), (DELAYED, 0)];
         let mut has_time = false;
         let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
-        let (store, state, report) = crate::system::open_store(disk, options, &mut |state, stored| {
+        let (store, state, report) = crate::system::open_store(disk, options, outliner, &mut |state, shown| {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }
-            let name = state.queue(stored.queue).map(|queue| &*queue.name);
+            let run = match shown {
+                Shown::Message(stored) => Run::of(&stored, Outline::default()),
+                Shown::Run(run) => run,
+            };
+            let name = state.queue(run.queue).map(|queue| &*queue.name);
             if let Some((_, next)) = taken.iter_mut().find(|(own, _)| name == Some(own)) {
-                *next = stored.position.saturating_add(1).max(*next);
+                *next = run.position.saturating_add(run.count.into()).max(*next);
             }
-            restored_below = stored.sequence.saturating_add(1).max(restored_below);
-            visit(state, stored);
+            restored_below = restored_below.max(run.sequence + u64::from(run.count) + u64::from(run.slack));
+            visit(state, shown);
         })?;
         let mut draft = Draft::default();
         let mut own = |(name, taken): (&[u8], u64)| {

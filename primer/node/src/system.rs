@@ -19,7 +19,7 @@ use std::{
 
 use foldhash::SharedSeed;
 pub use foldhash::quality::SeedableRandomState as HashState;
-use primer_storage::{Disk, Loader, OpenError, Opened, Options, Report, Store, StoreState, Stored, Writer};
+use primer_storage::{Disk, Loader, OpenError, Opened, Options, Outliner, Report, Shown, Store, StoreState, Writer};
 use tokio::{
     runtime::Handle,
     task::{JoinError, JoinHandle},
@@ -146,11 +146,13 @@ fn spawn_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHa
 pub(crate) fn open_store(
     disk: Arc<dyn Disk>,
     options: Options,
-    visit: &mut dyn FnMut(&StoreState, Stored<'_>),
+    outliner: Outliner,
+    visit: &mut dyn FnMut(&StoreState, Shown<'_>),
 ) -> Result<(Store, StoreState, Report), OpenError> {
-    let Some(system) = simulated() else { return Store::open(disk, options, visit) };
+    let Some(system) = simulated() else { return Store::open(disk, options, Some(outliner), visit) };
     let now = tokio::time::Instant::now().into_std();
-    let Opened { store, writer, loader, state, report } = Store::open_without_threads(disk, options, now, visit)?;
+    let Opened { store, writer, loader, state, report } =
+        Store::open_without_threads(disk, options, now, Some(outliner), visit)?;
     system.run_store(writer, loader);
     Ok((store, state, report))
 }

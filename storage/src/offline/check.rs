@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use crate::{
     disk::Disk,
-    identity::{self, Identity},
     journal,
     limits::READ_CACHE_BYTES,
     manifest::{self, Manifest},
@@ -13,7 +12,7 @@ use crate::{
     offline::View,
     options::Options,
     record::{Kind, Row},
-    recover::{LastRow, OpenError, Report, last_row, missing, read_journal},
+    recover::{LastRow, OpenError, Report, last_row, missing, read_journal, read_salt},
     salvage::{guess_salt, salvage},
     segment::{ALL, Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
     sources::{unknown_format, with_file},
@@ -77,15 +76,10 @@ impl FileCheck {
 /// Returns an error if the folder cannot be read, or if a file has an unknown format.
 pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
     let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
-    let salt = match identity::read(&*view) {
-        Ok(Identity::Salt(salt)) => Some(salt),
-        Ok(Identity::Missing) => None,
-        Ok(Identity::UnknownFormat(found)) => return Err(unknown_format(identity::NAME, found)),
-        Err(source) => return Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
-    };
+    let salt = read_salt(&*view)?;
     let stats = Arc::new(Stats::default());
     let len_max = Options::default().segment_bytes();
-    let opener = Opener { disk: Arc::clone(&view), stats, len_max, salt: salt.unwrap_or_default() };
+    let opener = Opener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
     let mut checked = Checked::default();
     let names = view.list().map_err(OpenError::Disk)?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();

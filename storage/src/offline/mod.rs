@@ -5,13 +5,11 @@
 mod check;
 mod reading;
 mod replace;
-mod view;
 
-pub(crate) use self::view::Overlay;
 pub use self::{
     check::{Checked, FileCheck, check},
     reading::{FileFigures, Reading},
     replace::Building,
-    view::View,
 };
+pub use crate::view::View;
 pub(crate) use replace::finish;

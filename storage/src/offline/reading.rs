@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use crate::{
     disk::Disk,
+    message::Stored,
     offline::View,
     options::Options,
-    recover::{self, OpenError, Recovered, Report, Stored},
+    recover::{self, OpenError, Recovered, Report},
+    run::Shown,
     segment::{FORMAT, name_of},
     state::StoreState,
     stats::Stats,
@@ -53,7 +55,7 @@ impl Reading {
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let gathered = recover::gather(&view, &Options::default(), &Arc::new(Stats::default()))?;
+        let gathered = recover::gather(&view, &Options::default(), &Arc::new(Stats::default()), &[])?;
         Ok(Self { recovered: gathered.recovered, names })
     }
 
@@ -82,7 +84,10 @@ impl Reading {
     /// # Errors
     /// Returns an error if a file cannot be read to its end.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
-        self.recovered.show(visit)
+        self.recovered.show(&mut |state, shown| {
+            let Shown::Message(stored) = shown else { return }; // only summaries have runs
+            visit(state, stored);
+        })
     }
 
     /// Returns the figures of all segment files that opened. Only complete after [`visit`](Self::visit).

@@ -27,6 +27,7 @@ use crate::{
     segment::{About, Opener, Rows, is_unfinished, number_of},
     stats::Stats,
     store::Store,
+    summary,
 };
 
 const BUILDING: &str = "next.building";
@@ -71,11 +72,11 @@ impl Building {
         let salt = disk.new_salt();
         identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
         let stats = Arc::new(Stats::default());
-        let opener = Opener { disk: Arc::clone(&disk), stats, len_max: options.segment_bytes(), salt };
+        let opener = Opener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
         let about = About { salt, number: 1, base: 1, parts: 0, incarnation, next_queue: 0, damaged: 0 };
         let made = opener.make(about, &[], Rows::default(), ACTIVE_CACHE_BYTES);
         drop(made.map_err(|error| unwritable(error.to_string()))?);
-        Store::open(disk, options, &mut |_, _| {}).map(|(store, ..)| store)
+        Store::open(disk, options, None, &mut |_, _| {}).map(|(store, ..)| store)
     }
 
     /// Replaces the store in the data directory. Both stores must be closed.
@@ -147,6 +148,7 @@ fn each_file(directory: &Path, mut act: impl FnMut(&str, &Path) -> io::Result<()
         let is_ours = |name: &&str| {
             number_of(name).is_some()
                 || is_unfinished(name)
+                || summary::number_of(name).is_some()
                 || [identity::NAME, journal::NAME, manifest::NAME, mirror::NAME, reserve::NAME].contains(name)
         };
         if let Some(name) = name.to_str().filter(is_ours) {

@@ -8,8 +8,8 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Draft, Move, OpenError, Opened, Options, QueueId, Report, Step, Store, StoreState, Stored,
-    Ticket, Whereabouts, Writer, draft::Destinations,
+    Change, CommitId, Draft, Move, OpenError, Opened, Options, Outline, Outliner, QueueId, Report, Shown, Step, Store,
+    StoreState, Stored, Ticket, Want, Whereabouts, Writer, draft::Destinations,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -45,6 +45,10 @@ pub struct Found {
     pub sequences: Vec<u64>,
     /// Positions of each queue, in the order in which the store showed them.
     pub order: BTreeMap<u32, Vec<u64>>,
+    /// Number of messages that were shown in runs.
+    pub in_runs: usize,
+    /// Bytes of segments that the start has read.
+    pub read_bytes: u64,
 }
 
 /// Identity and length of a message, or the reason why the content is invalid.
@@ -69,18 +73,58 @@ pub fn identify(bytes: &[u8]) -> What {
     if is_whole { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
 }
 
+/// Returns a message that a store without an outliner has shown.
+pub fn whole(shown: Shown<'_>) -> Stored<'_> {
+    let Shown::Message(stored) = shown else { panic!("a run needs an outliner") };
+    stored
+}
+
+/// Lets a start need one short message in 97 whole.
+pub fn outline(_queue: &[u8], stored: &Stored<'_>) -> Option<Outline> {
+    (stored.position % 97 != 96 || stored.content.len() > 5_000).then(Outline::default)
+}
+
+/// Opens a store by reading all of its files.
 pub fn open(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
+    open_with(disk, options, None)
+}
+
+/// Opens a store by its summaries, and then loads the messages of their runs.
+pub fn open_by_summaries(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
+    open_with(disk, options, Some(outline))
+}
+
+fn open_with(disk: &SimDisk, options: &Options, outliner: Option<Outliner>) -> Result<(Store, Found), OpenError> {
     let mut messages: BTreeMap<(u32, u64), Vec<_>> = BTreeMap::new();
     let mut sequences = Vec::new();
     let mut order = BTreeMap::<u32, Vec<u64>>::new();
-    let mut visit = |_: &StoreState, stored: Stored<'_>| {
-        assert_eq!(stored.note, b"note");
-        messages.entry((stored.queue.0, stored.position)).or_default().push(identify(stored.content));
-        order.entry(stored.queue.0).or_default().push(stored.position);
-        sequences.push(stored.sequence);
+    let mut wants = Vec::new();
+    let mut visit = |_: &StoreState, shown: Shown<'_>| match shown {
+        Shown::Message(stored) => {
+            assert_eq!(stored.note, b"note");
+            messages.entry((stored.queue.0, stored.position)).or_default().push(identify(stored.content));
+            order.entry(stored.queue.0).or_default().push(stored.position);
+            sequences.push(stored.sequence);
+        }
+        Shown::Run(run) => {
+            order.entry(run.queue.0).or_default().extend(run.positions());
+            let want = |(position, sequence)| Want { sequence, slack: run.slack, queue: run.queue, position };
+            wants.extend(run.positions().zip(run.sequence..).map(want));
+        }
     };
-    let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), &mut visit)?;
-    Ok((store, Found { state, report, messages, sequences, order }))
+    let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), outliner, &mut visit)?;
+    let read_bytes = store.figures().read_bytes;
+    let in_runs = wants.len();
+    if in_runs > 0 {
+        let (answer, answered) = std::sync::mpsc::sync_channel(1);
+        let take = move |loaded| answer.send(loaded).expect("the test waits");
+        store.load_with(wants, |_, message| identify(message.content), take);
+        for one in answered.recv().expect("an answer") {
+            let what = one.message.unwrap_or_else(|| Err("it cannot be loaded".to_owned()));
+            messages.entry((one.want.queue.0, one.want.position)).or_default().push(what);
+        }
+    }
+    Ok((store, Found { state, report, messages, sequences, order, in_runs, read_bytes }))
 }
 
 pub fn wait(store: &Store, commit: CommitId) -> bool {
@@ -204,7 +248,7 @@ pub struct Driver {
 
 impl Driver {
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
-        let (store, found) = open(disk, options).expect("an empty disk");
+        let (store, found) = open_by_summaries(disk, options).expect("an empty disk");
         assert_eq!(found.messages.len(), 0);
         Self::of(disk, store, None)
     }
@@ -212,7 +256,8 @@ impl Driver {
     /// Creates a driver whose store has no threads and no clock, and cannot load messages.
     pub fn without_threads(disk: &SimDisk, options: &Options) -> Self {
         let now = Instant::now();
-        let opened = Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, &mut |_, _| {});
+        let opened =
+            Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, Some(outline), &mut |_, _| {});
         let Opened { store, writer, .. } = opened.expect("an empty disk");
         Self::of(disk, store, Some((writer, now)))
     }
@@ -444,7 +489,7 @@ impl Driver {
 /// than the last durable one.
 pub fn check_crash(folder: Folder, models: &[Model], durable: usize, submitted: usize, says: &str) {
     let disk = SimDisk::of(folder);
-    let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
+    let (store, found) = open_by_summaries(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
     assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{says}: {:?}", found.report);
     found.assert_order();
     let mut why = Vec::new();

@@ -13,8 +13,8 @@ use crate::cluster::fixture::{
 };
 use crate::durable::fixture::await_that;
 
-/// An entry of 32 bytes for each of the messages would take more than this limit.
-const SMALL_BOX: &[&str] = &["--memory-limit", "8M"];
+/// An entry of 32 bytes for each of the messages would take more than this memory. The disk has short segments.
+const SMALL_BOX: &[&str] = &["--memory-limit", "8M", "--disk-limit", "68M"];
 const MESSAGES: u32 = 300_000;
 const WINDOW: u16 = 500;
 
@@ -45,6 +45,12 @@ fn segment_bytes(node: &Broker) -> u64 {
     segments.map(|file| file.metadata().expect("a file").blocks() * 512).sum()
 }
 
+/// Returns the bytes that a node has read from its files so far.
+fn read_bytes(node: &Broker) -> u64 {
+    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("the figures of a process");
+    figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("the bytes read")
+}
+
 /// Regression: the outbox kept one message for each 256 bytes of the memory limit, and a start needed an entry for each.
 #[test]
 #[ignore = "slow"]
@@ -55,11 +61,14 @@ fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
     let mut node = Broker::with_args(&[DATA, SMALL_BOX, &["--config", &site.arg("primer.toml")]].concat());
     json(&node, &["queue", "create", "q", "--bind", "van/#"]);
     subscribe_and_leave(&node, "office", "van/#");
+    Client::v5(node.addr(), "driver").publish_retained("route", "north", 1);
     publish_readings(&node, 0..MESSAGES);
-    eventually("a forecast", || against(&node, "status").stdout.contains("at the present rate"));
+    eventually("a forecast", || against(&node, "status").stdout.contains("at the rate of the last minutes"));
 
     node.kill9();
     node.start_again();
+    assert!(read_bytes(&node) < segment_bytes(&node) / 2, "{} of {}", read_bytes(&node), segment_bytes(&node));
+    assert_eq!(worker(&node, "route").recv().text(), "north");
     await_messages(&node, "bridge/office", MESSAGES);
     expect_readings(resume(&node, "office"), 0..MESSAGES);
     expect_readings(worker(&node, "$queue/q"), 0..MESSAGES);
@@ -68,6 +77,8 @@ fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
     assert_eq!(queue_info(&node, "bridge/office")["messages"], 0);
 }
 
+/// Regression: in one run of two, the empty node becomes the leader. It then trimmed the backlog for lack of memory,
+/// because the copies came faster than its disk took them.
 #[test]
 #[ignore = "slow"]
 fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
@@ -82,9 +93,13 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
     nodes[1].start_again();
     await_that("the refill", Duration::from_secs(120), || against(&nodes[0], "cluster ready").code == Some(0));
     nodes[0].kill9();
+    // The messages then come from the summaries of the refilled node.
+    nodes[1].restart();
     expect_readings(worker(&nodes[1], "$queue/q"), 0..MESSAGES / 3);
 
     nodes[0].start_again();
+    // A purge removes what the leader has, and the second kill may have cost its newest copies.
+    await_that("the last copies", Duration::from_secs(60), || against(&nodes[0], "cluster ready").code == Some(0));
     await_ready(&nodes[1]);
     json(&nodes[0], &["queue", "purge", "q", "--yes"]);
     await_ready(&nodes[1]);

@@ -335,6 +335,9 @@ impl Sites {
         };
         let sites = Self { nodes: (0..count).map(start).collect(), relays };
         sites.heal();
+        for node in &sites.nodes {
+            let _line = node.wait_for_line("has the users of its cluster");
+        }
         sites
     }
 

@@ -49,6 +49,7 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
     );
 }
 
+/// Regression: the small node is the leader of the queue in one run of three. It then evicted messages at all nodes.
 #[test]
 #[ignore = "slow"]
 fn a_node_with_room_takes_the_place_of_a_full_follower() {
@@ -91,7 +92,10 @@ fn a_due_message_is_not_rejected_for_missing_copies() {
 #[ignore = "slow"]
 fn a_full_node_keeps_its_share_when_nodes_are_added() {
     let mut cluster = Cluster::start_with(4, &["--data", "data", "--disk-limit", "40M"]);
-    cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::terminate);
+    for node in &mut cluster.nodes[2..] {
+        node.terminate();
+        assert!(node.wait(primer_harness::TIMEOUT).is_some(), "the node has stopped");
+    }
     let queues: Vec<String> = (0..16).map(|number| format!("photos-{number}")).collect();
     let mut camera = cluster.client(0, "camera");
     for queue in &queues {

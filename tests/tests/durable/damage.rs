@@ -48,7 +48,8 @@ fn take_jobs(broker: &Broker) -> Vec<usize> {
 #[test]
 #[ignore = "slow"]
 fn a_bad_page_under_a_running_broker_costs_its_jobs_and_raises_an_alarm() {
-    let broker = broker_with(SMALL_DISK);
+    // A job that is still in memory would not be lost.
+    let broker = broker_with(&[SMALL_DISK, &["--memory-limit", "8M"]].concat());
     publish_jobs(&broker, "$queue/jobs", JOBS);
     zero_pages_with(&broker.dir().join(FIRST_SEGMENT), "<3000>");
 

@@ -396,7 +396,11 @@ impl SessionState {
             return self.backlog();
         }
         let before = self.charge.bytes();
-        self.queue.thin_out();
+        if self.queue.is_compact(hub.plane.budget.limit()) {
+            self.queue.chill();
+        } else {
+            self.queue.thin_out();
+        }
         self.count_dropped(hub);
         self.account(hub);
         before.saturating_sub(self.charge.bytes())

@@ -78,7 +78,7 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     let figures = journal.store().figures();
     let is_damaged = figures.damaged_files + figures.damaged + report.map_or(0, |report| report.damaged) > 0;
     if is_damaged {
-        alarms.push("the disk has damaged files of the store, whose sound records are saved: replace it".to_owned());
+        alarms.push("the disk has damaged files of the store, whose intact records are saved: replace it".to_owned());
     }
     if is_damaged || report.is_some_and(|report| report.files_damaged() > 0) {
         alarms.extend(losses(hub));

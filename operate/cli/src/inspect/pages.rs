@@ -143,9 +143,14 @@ fn rules(stats: &FiguresByRule) -> String {
 pub(super) fn disks(all: &Overview) -> String {
     let line = |node: &NodeShare| {
         let store = node.store.as_ref()?;
-        let lasts = time(Some(store.full_in_ms?));
+        let full_in_ms = store.full_in_ms?;
         let used = format!("{} of {}", bytes(store.file_bytes), bytes(store.limit_bytes));
-        Some(format!("The disk of {} has {used} in use, and lasts {lasts} at the present rate.\n", plain(&node.name)))
+        let outlook = if full_in_ms < 1_000 {
+            "is full: the store keeps the rest free for its own work".to_owned()
+        } else {
+            format!("lasts {} at the rate of the last minutes", time(Some(full_in_ms)))
+        };
+        Some(format!("The disk of {} has {used} in use, and {outlook}.\n", plain(&node.name)))
     };
     all.nodes.iter().filter_map(line).collect()
 }

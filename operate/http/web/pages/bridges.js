@@ -14,6 +14,7 @@ import {
 
 /** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
 
+/** @param {{ bytes: number, bytes_max?: number | null }} lane */
 const laneSize = ({ bytes: used, bytes_max }) =>
   bytes_max ? [`${bytes(used)} of ${bytes(bytes_max)} `, tank(used / bytes_max)] : bytes(used);
 

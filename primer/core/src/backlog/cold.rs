@@ -119,6 +119,13 @@ impl<T: Item> Backlog<T> {
         self.leased_bytes + self.ready_bytes + stubs
     }
 
+    /// Returns true if the stored messages take very little of a `memory_limit` for their number.
+    #[must_use]
+    pub fn is_compact(&self, memory_limit: usize) -> bool {
+        let is_folded = self.cold.as_ref().is_some_and(|cold| cold.stored.is_folded());
+        is_folded && self.memory() <= memory_limit / crate::limits::COMPACT_MEMORY_PART
+    }
+
     /// Releases the memory of ready messages, up to the first message that is not stored yet. Drops messages
     /// refused by the store.
     pub fn chill(&mut self) {

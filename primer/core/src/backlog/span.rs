@@ -50,10 +50,11 @@ pub(crate) enum Likeness {
 ///
 /// Invariant: the message with the index `i` has at least the reference `all.reference + i`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Span {
+pub struct Span {
     /// First position, sums of the sizes, and bounds for all messages.
-    pub(crate) all: Stub,
-    pub(crate) count: u16,
+    pub all: Stub,
+    /// Number of messages, at least 1.
+    pub count: u16,
 }
 
 impl Tolerance {

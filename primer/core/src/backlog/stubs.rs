@@ -25,14 +25,15 @@ pub struct Stubs {
 }
 
 impl Stubs {
-    /// Adds a message, unless its position is taken.
-    pub fn insert(&mut self, stub: Stub) {
-        let place = self.place_of(stub.position);
-        if place.is_some_and(|(at, index)| self.chunks[at][index].all.position <= stub.position) {
+    /// Adds a message or a span, unless one of its positions is taken.
+    pub fn insert(&mut self, messages: impl Into<Span>) {
+        let mut span: Span = messages.into();
+        let place = self.place_of(span.all.position);
+        if place.is_some_and(|(at, index)| self.chunks[at][index].all.position.0 < span.positions().end) {
             return;
         }
-        self.len += 1;
-        self.bytes += stub.cost as usize;
+        self.len += usize::from(span.count);
+        self.bytes += span.all.cost as usize;
         if self.chunks.is_empty() {
             self.chunks = [VecDeque::with_capacity(1)].into();
         }
@@ -40,7 +41,6 @@ impl Stubs {
         let (at, index) = place.unwrap_or((last, self.chunks[last].len()));
         let likeness = Likeness::for_len(self.len);
         let chunk = &mut self.chunks[at];
-        let mut span = Span::from(stub);
         if chunk.get(index).is_some_and(|next| span.join(next, likeness)) {
             chunk.remove(index);
             self.spans -= 1;
@@ -130,6 +130,10 @@ impl Stubs {
 
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) const fn is_folded(&self) -> bool {
+        self.len > self.spans * crate::limits::COMPACT_MESSAGES_MIN
     }
 
     pub(super) const fn memory(&self) -> usize {

@@ -8,7 +8,7 @@ use super::{
     line::{Line, Slot},
 };
 use crate::{
-    backlog::{Left, Tolerance},
+    backlog::{Left, Span, Tolerance},
     limits::{LOAD_BYTES, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
     message::hastened,
     shares::{PartyId, Shares},
@@ -148,40 +148,44 @@ impl<T: Content> Queue<T> {
         !void.is_empty()
     }
 
-    /// Restores a message of a previous run, in any order. Returns false if its position is taken. The
-    /// groups for which `wants` returns true need the message. If there are no groups, the message waits for the first
-    /// one. If there are groups and none needs the message, it was finished before and is removed. `due_ms` is the same
-    /// as in [`push`](Self::push). Groups have to be restored first.
+    /// Restores messages of a previous run, in any order. Returns false if one of their positions is taken. The
+    /// groups for which `wants` returns true need the messages. If there are no groups, the messages wait for the first
+    /// one. If there are groups and none needs the messages, they were finished before and are removed. `due_ms` is the
+    /// same as in [`push`](Self::push). Groups have to be restored first. A message that is due later, or whose
+    /// attempts were restored, has to come alone.
     pub fn restore(
         &mut self,
         priority: u8,
         due_ms: Option<u64>,
-        stub: &Stub,
+        span: Span,
         party: PartyId,
         wants: impl Fn(super::GroupId) -> bool,
     ) -> bool {
-        if stub.position.0 < self.next && self.find(stub.position.0).is_some() {
+        let positions = span.positions();
+        if positions.start < self.next && self.first_within(&positions).is_some() {
             return false;
         }
-        self.next = self.next.max(stub.position.0 + 1);
-        let mut entry = Entry::stored((*stub).into(), 0, party);
+        self.next = self.next.max(positions.end);
+        let mut entry = Entry::stored(span, 0, party);
         for (slot, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group
                 && wants(super::GroupId(slot as u8))
             {
                 entry.wanted |= 1 << slot;
-                group.pending += 1;
+                group.pending += usize::from(span.count);
             }
         }
         if entry.wanted == 0 && self.all_groups() != 0 {
-            let position = stub.position;
-            let left = Left::Stub(*stub);
-            self.events.push(super::Event::Gone { group: None, position, fate: Fate::Acked, attempts: 0, left });
+            for stub in span.stubs() {
+                let position = stub.position;
+                let left = Left::Stub(stub);
+                self.events.push(super::Event::Gone { group: None, position, fate: Fate::Acked, attempts: 0, left });
+            }
             return true;
         }
-        self.soonest_expiry_ms = self.soonest_expiry_ms.min(stub.expires_at_ms);
+        self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.all.expires_at_ms);
         if let Some(due_ms) = due_ms {
-            self.due.insert(stub.position.0, due_ms);
+            self.due.insert(positions.start, due_ms);
         }
         self.add(priority, entry);
         self.fold();

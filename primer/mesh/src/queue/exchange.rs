@@ -89,7 +89,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Records that the local node has no room. Other nodes stop sending, and try again after a pause.
-    /// The pause doubles until a message leaves the queue, or the view changes.
+    /// The pause doubles until a message leaves the queue, a copy is taken, or the view changes.
     pub fn refuse(&mut self, now_ms: u64) {
         self.unbroken.clear();
         let begin = |pause_ms| (pause_ms, now_ms + pause_ms);

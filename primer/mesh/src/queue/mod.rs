@@ -82,7 +82,7 @@ pub struct QueueReplica<W> {
     rounds: BTreeMap<NodeId, Round>,
     /// Writer, round and number of each node's last update, if no message of the round is missing here.
     unbroken: BTreeMap<NodeId, (u64, u64, u64)>,
-    /// Length and end of the pause after the last refusal; `None` if messages have left since.
+    /// Length and end of the pause after the last refusal; `None` if messages have left or come since.
     refusal_ms: Option<(u64, u64)>,
     /// Highest known round.
     last_round: u64,
@@ -174,18 +174,36 @@ impl<W> QueueReplica<W> {
     /// # Panics
     /// If the position is not higher than all earlier positions, or if the message is held.
     pub fn insert(&mut self, position: u64, message_id: MessageId) {
-        assert!(position >= self.end, "positions ascend");
-        self.positions.insert(message_id, position);
-        self.message_ids.insert(position, message_id);
-        self.seen.insert(message_id);
-        self.end = position + 1;
-        if message_id == self.next_message_id() {
-            self.last = message_id;
+        self.insert_run(position, message_id, 1);
+        if message_id.writer != self.last.writer {
+            self.on_room(); // a refill that outruns the disk is refused now and then, and makes progress
         }
         self.placement.handle_insert(message_id);
         if self.doubt.is_open() && self.outline.as_ref().is_some_and(|outline| outline.message_ids.contains(message_id))
         {
             self.doubt.handle_late_copy(self.end);
+        }
+    }
+
+    /// Records up to `len` messages with consecutive IDs that a start has found, as far as none was seen before.
+    /// Returns their number.
+    pub(crate) fn restore(&mut self, position: u64, first: MessageId, len: u64) -> u64 {
+        let len = self.seen.gap_len_from(first).min(len);
+        if len > 0 {
+            self.insert_run(position, first, len);
+        }
+        len
+    }
+
+    fn insert_run(&mut self, position: u64, first: MessageId, len: u64) {
+        assert!(position >= self.end, "positions ascend");
+        let last = MessageId { number: first.number + (len - 1), ..first };
+        self.positions.insert_run(first, position, len);
+        self.message_ids.insert_run(position, first, len);
+        self.seen.insert_run(first, last.number);
+        self.end = position + len;
+        if first == self.next_message_id() {
+            self.last = last;
         }
     }
 
@@ -420,7 +438,7 @@ impl<W> QueueReplica<W> {
         nodes.into_iter().for_each(|node| self.begin_round(now_ms, node));
     }
 
-    /// Shortens the pause after a refusal, because a message has left.
+    /// Shortens the pause after a refusal, because there is room again.
     fn on_room(&mut self) {
         if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
             let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());

@@ -190,6 +190,14 @@ impl MessageIdSet {
         further.map_or(0, |further| further.saturating_add(1))
     }
 
+    /// Returns the number of consecutive IDs from `first` on that the set lacks.
+    pub(crate) fn gap_len_from(&self, first: MessageId) -> u64 {
+        if self.contains(first) {
+            return 0;
+        }
+        self.runs.range(first..=first.with(u64::MAX)).next().map_or(u64::MAX, |(next, _)| next.number - first.number)
+    }
+
     /// Returns true if the set has no IDs.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -160,8 +160,8 @@ impl Node {
         };
         let clock = &self.inner.clock;
         let mut found = FoundQueues::default();
-        let opened = Journal::open(disk, store, clock, &mut |state, stored| {
-            found.take(clock, state, &stored);
+        let opened = Journal::open(disk, store, clock, FoundQueues::outline, &mut |state, shown| {
+            found.take(clock, state, &shown);
         });
         let (journal, state, report) =
             opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;

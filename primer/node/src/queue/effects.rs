@@ -148,13 +148,8 @@ impl SharedQueue {
                     if let (Fate::Void, Left::Item(item)) = (fate, &left) {
                         state.unremember(&item.0, position);
                     }
-                    // The last process may have stored deliveries of a message that this one has never dispatched.
-                    let is_counted =
-                        state.stores_attempt(position, attempts) || attempts == 0 && state.is_restored(position);
-                    if let Some(group) = group.filter(|_| is_counted) {
-                        state.group_is_done(group, position); // the stored number of deliveries is deleted as well
-                    }
                     if fate != Fate::Void {
+                        state.forget_attempts(group, position, attempts);
                         state.note_gone(inner, position, &left);
                     }
                 }
@@ -201,13 +196,27 @@ impl QueueState {
     }
 
     fn store_failures(&mut self, group: GroupId, position: Position, attempts: Attempts, failed: u32) {
-        let Some(kept) = &self.kept else { return };
         if self.stores_attempt(position, attempts.number())
+            && let Some(kept) = &mut self.kept
             && let Some(queue) = kept.groups.get(&group)
         {
             let tag = u16::try_from(failed).unwrap_or(u16::MAX);
             self.draft.change(Change::Lease { queue: *queue, position: position.0, tag, ticket: None });
+            kept.attempted_below = kept.attempted_below.max(position.0 + 1);
         }
+    }
+
+    /// Deletes the stored numbers of deliveries of a message that has left the queue. `last` is the group that has
+    /// finished it after so many `attempts`; `None` if it has ended for all groups at once.
+    fn forget_attempts(&mut self, last: Option<GroupId>, position: Position, attempts: u32) {
+        let Some(kept) = &self.kept else { return };
+        // The attempts are unknown if another node, an operator or a limit has ended the message.
+        let may_be_stored = attempts == 0 && position.0 < kept.attempted_below;
+        if !may_be_stored && !self.stores_attempt(position, attempts) {
+            return;
+        }
+        let groups = last.map_or_else(|| kept.groups.keys().copied().collect(), |last| vec![last]);
+        groups.into_iter().for_each(|group| self.group_is_done(group, position));
     }
 
     /// Returns true if the message was in the store when the process started.

@@ -30,7 +30,7 @@ use primer_core::queue::{GroupOptions, Mode, Order};
 use primer_mesh::replica::MessageId;
 
 use super::item::{DeadLetter, Extra, Sent};
-use crate::{clock::Clock, journal::QueueId};
+use crate::journal::QueueId;
 
 /// First byte of the name of a queue.
 pub const QUEUE: u8 = b'q';
@@ -207,10 +207,10 @@ pub struct Note {
 }
 
 impl Note {
-    /// Returns the deadline of the message, in the node's milliseconds. The record has the expiry of the message itself,
-    /// and the note that of the queue, if earlier.
-    pub(crate) fn expires_at_ms(&self, clock: &Clock, of_record: Option<u64>) -> u64 {
-        clock.from_steady_ms(self.extra.expires_unix_ms.or(of_record))
+    /// Returns the expiry of the message, in steady milliseconds. The record has the expiry of the message itself, and
+    /// the note that of the queue, if earlier.
+    pub(crate) fn expires_unix_ms(&self, of_record: Option<u64>) -> Option<u64> {
+        self.extra.expires_unix_ms.or(of_record)
     }
 }
 

@@ -2,14 +2,15 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    ops::Range,
     sync::Arc,
 };
 
 use primer_core::{
-    queue::{GroupId, Idle, Position, Queue, Stub},
+    queue::{GroupId, Idle, Position, Queue},
     shares::PartyId,
 };
-use primer_mesh::queue::replicated::FoundReplica;
+use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
 
 use super::{
     item::{self, Shared},
@@ -21,7 +22,9 @@ use crate::{
     definition::Definition,
     drops::Reason,
     inner::Inner,
-    journal::{Change, Draft, Intervals, Journal, QueueId, QueueState, StoreState, Stored, content},
+    journal::{
+        self, Change, Draft, Intervals, Journal, Outline, QueueId, QueueState, Run, Shown, StoreState, Stored, content,
+    },
     keyed::content::FoundRows,
     log::stored::FoundBatches,
 };
@@ -73,46 +76,83 @@ impl FoundQueue {
         Self { machine, groups, messages: 0, finished: Intervals::default(), replica: FoundReplica::default() }
     }
 
-    fn take(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>, note: &Note) {
-        let position = stored.position;
-        let cost = u32::try_from(item::cost(stored.content.len())).unwrap_or(u32::MAX);
-        let expires_at_ms = note.expires_at_ms(clock, stored.expires_unix_ms);
-        let stub = Stub::exact(Position(position), (stored.sequence, stored.len), cost, expires_at_ms);
-        let due_ms =
-            note.extra.due_unix_ms.map(|due| clock.from_steady_ms(Some(due))).filter(|at| *at > clock.now_ms());
+    fn take(&mut self, clock: &Clock, state: &StoreState, run: &Run) {
+        let Range { start: mut first, end } = run.positions();
+        while first < end {
+            let alike_until = |FoundGroup { id, from }: &FoundGroup| match state.queue(*id) {
+                Some(known) if first >= *from => known.alike_until(first),
+                Some(_) => *from,
+                None => end,
+            };
+            let part_end = self.groups.values().map(alike_until).fold(end, u64::min);
+            self.take_alike(clock, state, &run.part(first..part_end), None);
+            first = part_end;
+        }
+    }
+
+    /// Takes messages that the same groups need.
+    fn take_alike(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) {
+        let Run { position, outline, .. } = *run;
+        let count = u64::from(run.count);
         let wants = |group| {
             let FoundGroup { id, from } = self.groups[&group];
             position >= from && state.queue(id).is_some_and(|known| known.holds(position))
         };
+        let span = journal::span(clock, run, item::cost(0) as u32);
         let len = self.machine.len();
-        if !self.machine.restore(note.priority, due_ms, &stub, PartyId::of_user(note.extra.user.as_deref()), wants) {
+        let party = PartyId::from_bits(outline.party);
+        if !self.machine.restore(outline.priority, due_ms, span, party, wants) {
             return;
         }
-        self.messages += 1;
-        if self.machine.len() == len {
-            self.finished.insert(position, position);
-            self.replica.finished.extend(note.message_id);
-        } else if let Some(message_id) = note.message_id {
-            self.replica.message_ids.insert(position, message_id);
+        self.messages += count;
+        let is_finished = self.machine.len() == len;
+        if is_finished {
+            self.finished.insert(position, position + count - 1);
+        }
+        let Some((writer, number)) = outline.message_id else { return };
+        if is_finished {
+            self.replica.finished.extend((0..count).map(|steps| MessageId { writer, number: number + steps }));
+        } else {
+            self.replica.message_ids.insert_run(position, MessageId { writer, number }, count);
         }
     }
 }
 
 impl FoundQueues {
-    /// Adds a message. Returns `false` if the message belongs to no queue, log or keyed table.
-    pub fn take(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) -> bool {
-        let Some(queue) = state.queue(stored.queue) else { return false };
-        if queue.name.first() != Some(&record::QUEUE) {
-            return self.of_logs.take(state, stored) || self.rows.take(state, stored);
-        }
-        match record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some()) {
-            Some(note) => {
-                let begin = || FoundQueue::new(state, take_groups(&mut self.groups, state, stored.queue));
-                self.queues.entry(stored.queue).or_insert_with(begin).take(clock, state, stored, &note);
-            }
-            None => self.left_out += 1,
+    /// Returns the outline of a message of a queue, unless the message is delayed. This is the store's
+    /// [`Outliner`](journal::Outliner).
+    #[must_use]
+    pub fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
+        name.first().filter(|kind| **kind == record::QUEUE)?;
+        let note = note_of(stored).filter(|note| note.extra.due_unix_ms.is_none())?;
+        Some(outline_of(stored, &note))
+    }
+
+    /// Adds messages. Returns `false` if they belong to no queue, log or keyed table.
+    pub fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) -> bool {
+        let is_queue = |id| state.queue(id).is_some_and(|queue| queue.name.first() == Some(&record::QUEUE));
+        match shown {
+            Shown::Run(run) if is_queue(run.queue) => self.found(state, run.queue).take(clock, state, run),
+            Shown::Run(_) => return false,
+            Shown::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
+            Shown::Message(stored) => return self.of_logs.take(state, stored) || self.rows.take(state, stored),
         }
         true
+    }
+
+    fn take_whole(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
+        let Some(note) = note_of(stored) else {
+            self.left_out += 1;
+            return;
+        };
+        let due_ms = note.extra.due_unix_ms.map(|due| clock.from_steady_ms(Some(due)));
+        let run = Run::of(stored, outline_of(stored, &note));
+        self.found(state, stored.queue).take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
+    }
+
+    fn found(&mut self, state: &StoreState, queue: QueueId) -> &mut FoundQueue {
+        let begin = || FoundQueue::new(state, take_groups(&mut self.groups, state, queue));
+        self.queues.entry(queue).or_insert_with(begin)
     }
 
     /// Restores all queues. Call this before the first push.
@@ -142,6 +182,20 @@ impl FoundQueues {
         }
         inner.drops.add(Reason::Damaged, self.left_out);
         journal.store().note(draft);
+    }
+}
+
+/// Returns the note of a message; `None` if the message is malformed.
+fn note_of(stored: &Stored<'_>) -> Option<Note> {
+    record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some())
+}
+
+fn outline_of(stored: &Stored<'_>, note: &Note) -> Outline {
+    Outline {
+        priority: note.priority,
+        party: PartyId::of_user(note.extra.user.as_deref()).to_bits(),
+        message_id: note.message_id.map(|id| (id.writer, id.number)),
+        expires_unix_ms: note.expires_unix_ms(stored.expires_unix_ms),
     }
 }
 
@@ -233,4 +287,38 @@ fn count_missing(known: &QueueState, end: u64, found: u64) -> u64 {
     let Some(last) = end.checked_sub(1) else { return 0 };
     let gone: u64 = known.gone().overlapping(0, last).map(|(first, end)| end.min(last) + 1 - first).sum();
     end.saturating_sub(known.floor() + gone + found)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use primer_scratch::ScratchDir;
+
+    use crate::{
+        journal::{Folder, Reading},
+        node::Node,
+    };
+
+    /// Regression: the numbers of deliveries stayed in the store and in its memory, unless the group itself had
+    /// finished the messages. A backlog that was drained at another node left one for each message.
+    #[tokio::test]
+    async fn a_message_that_ends_for_all_groups_leaves_no_number_of_deliveries() {
+        let directory = ScratchDir::new("attempts");
+        for is_restarted in [false, true] {
+            let node = Node::builder().data_dir(&directory).start().await.unwrap();
+            let queue = node.queue("jobs").unwrap();
+            if is_restarted {
+                let mut consumer = queue.consume(1).unwrap();
+                drop(consumer.next().await.unwrap());
+                drop(consumer);
+                assert_eq!(queue.purge().await.unwrap(), 1);
+            } else {
+                queue.push("x").await.unwrap();
+            }
+            node.shutdown(Duration::from_secs(1)).await;
+        }
+        let reading = Reading::open(std::sync::Arc::new(Folder::take(&directory).unwrap())).unwrap();
+        assert!(reading.state().queues().all(|(_, queue)| queue.leases.is_empty()), "{:?}", reading.state());
+    }
 }

@@ -66,6 +66,8 @@ pub(crate) struct StoredQueue {
     pub(crate) noted: BTreeSet<GroupId>,
     /// Messages below this position were restored when the process started.
     pub(crate) restored_below: u64,
+    /// Messages below this position may have a number of deliveries in the store.
+    pub(crate) attempted_below: u64,
     /// Positions of messages that have left the machine but not yet the store, because their arrival in another queue
     /// is not durable, with the number of pending moves. The floor must not rise above these positions, as the store
     /// forgets all messages below the floor.
@@ -94,6 +96,7 @@ impl StoredQueue {
             groups: BTreeMap::new(),
             noted: BTreeSet::new(),
             restored_below,
+            attempted_below: restored_below,
             unsure: BTreeMap::new(),
             promptness: Promptness::default(),
             has_stored_gone: false,
@@ -436,7 +439,9 @@ impl QueueState {
         if may_trim && offer.copy_of.is_some() {
             self.machine.trim_excess(overflow, inner.clock.now_ms());
         }
-        if may_trim && self.crowds_others(&inner.budget) {
+        // Copies can come faster than the disk takes them. The leader of a stored queue refuses them as well.
+        let is_stored_copy = offer.copy_of.is_some() && self.kept.is_some();
+        if may_trim && !is_stored_copy && self.crowds_others(&inner.budget) {
             self.make_way(&inner.budget, offer.message.len());
             if inner.budget.free() > offer.message.len() {
                 return Ok(());
@@ -490,7 +495,7 @@ impl QueueState {
         // Messages on their way to the disk give their memory back by themselves.
         let bytes = if self.kept.is_some() { self.machine.index_memory() } else { self.machine.memory() };
         let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
-        !is_small && budget.is_crowding(bytes, budget.kept())
+        !is_small && !self.machine.is_compact(budget.limit()) && budget.is_crowding(bytes, budget.kept())
     }
 
     /// Checks that the node has the memory for `bytes` more of a party in this queue.

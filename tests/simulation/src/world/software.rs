@@ -14,6 +14,7 @@ use primer_broker::{
     bridging::Bridging,
     cluster::{ClusterOptions, Secret},
     options::Ports,
+    options::StoreOptions,
 };
 use primer_mapping::{Host, Mapping};
 use primer_registry::{DeviceRegistry, RegistryOptions};
@@ -76,6 +77,10 @@ impl Authenticator for ByName {
     }
 }
 
+/// Length of a segment: so short that ordinary seeds make blocks and summaries, and clean segments. A shorter file would
+/// be mostly redb's own pages.
+const ROTATION_BYTES: u64 = primer_storage::limits::segment_bytes(1);
+
 /// Parts beside the broker. They end when they are dropped.
 #[derive(Default)]
 pub(crate) struct Parts {
@@ -87,8 +92,9 @@ pub(crate) struct Parts {
 /// Starts the broker of a node, with the parts that the workloads use.
 pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
     let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
+    let store = StoreOptions { rotation_bytes: ROTATION_BYTES, ..small() };
     let mut options = Options {
-        data: Some(DataOptions { directory: "simulated".into(), store: small() }),
+        data: Some(DataOptions { directory: "simulated".into(), store }),
         ports: Ports { disk: Some(disk), transport: Some(transport) },
         cluster: ClusterOptions {
             secret: Some(Secret::new("a secret for the tests").unwrap()),

@@ -255,7 +255,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     assert!(store.ended(store.submit(draft)).await);
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(vec![Want { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
-        sender.send(loaded).unwrap()
+        sender.send(loaded).unwrap();
     });
     let mut batch = Batch::begin(hub);
     spoil(&mut batch);

@@ -186,7 +186,7 @@ impl SessionState {
             0 => false,
             1..=PUMP_BYTES_MAX if self.is_connected() => self.membership.is_greedy(budget),
             1..=PUMP_BYTES_MAX => self.membership.is_nearly_greedy(budget),
-            bytes => self.membership.is_crowded_by(budget, bytes),
+            bytes => !self.queue.is_compact(budget.limit()) && self.membership.is_crowded_by(budget, bytes),
         }
     }
 

@@ -69,6 +69,19 @@ fn each_group_gets_a_folded_backlog_in_order_while_the_memory_stays_small() {
     assert_eq!((queue.len(), queue.bytes()), (0, 0));
 }
 
+/// Regression: a leader whose disk lagged behind the copies was short of memory, and trimmed nearly all of its backlog.
+#[test]
+fn a_folded_backlog_is_compact_also_behind_many_unwritten_messages() {
+    let mut queue = backlog(TERMS, reading);
+    let index_memory = queue.index_memory();
+    for id in BACKLOG..BACKLOG + 10_000 {
+        push(&mut queue, letter(id));
+    }
+    assert_eq!((queue.index_memory(), queue.is_compact(8 << 20)), (index_memory, true));
+    let sparse = backlog(TERMS, |id| Letter { expires_at_ms: id % 2 * 1_000_000, ..reading(id) });
+    assert!(!sparse.is_compact(8 << 20));
+}
+
 #[test]
 fn a_purge_takes_a_step_for_each_span_and_leaves_leased_messages() {
     let mut queue = backlog(TERMS, reading);

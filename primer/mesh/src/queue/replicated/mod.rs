@@ -22,6 +22,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -290,14 +291,28 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.replica.is_holder(self.view.own)
     }
 
+    /// Returns true if the local node has to take copies on a disk that is nearly full: it is the leader, and no other
+    /// node has room to take over. An eviction at the leader ends the messages at all nodes.
+    #[must_use]
+    pub fn is_last_resort(&self) -> bool {
+        let mut others = self.view.staying().filter(|one| one.node != self.view.own);
+        self.is_leader() && others.all(|one| one.is_full || one.is_program)
+    }
+
     fn number_messages(&mut self, queue: &mut Queue<C>, found: &FoundReplica) {
-        for position in queue.all_positions().into_iter().flatten() {
-            let undotted = MessageId { writer: self.first_writer, number: position + 1 };
-            let message_id = found.message_ids.get(position).unwrap_or(undotted);
-            if self.replica.has_seen(message_id) {
-                queue.settle(None, position..position + 1); // a failed commit has left a record behind
-            } else {
-                self.replica.insert(position, message_id);
+        for Range { start: mut position, end } in queue.all_positions() {
+            while position < end {
+                let undotted = MessageId { writer: self.first_writer, number: position + 1 };
+                let (first, len) = match found.message_ids.runs(position..=end - 1).next() {
+                    Some((at, run)) if at == position => (run.first_value, run.len),
+                    Some((at, _)) => (undotted, at - position),
+                    None => (undotted, end - position),
+                };
+                let restored = self.replica.restore(position, first, len);
+                if restored == 0 {
+                    queue.settle(None, position..position + 1); // a failed commit has left a record behind
+                }
+                position += restored.max(1);
             }
         }
         for message_id in &found.finished {

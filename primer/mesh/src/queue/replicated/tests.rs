@@ -93,6 +93,19 @@ fn a_duplicate_of_another_node_ends_with_the_original_and_not_before() {
     assert!(replicated.replica.is_done(THEIRS, None));
 }
 
+/// Regression: a refill that was faster than the disk paused for longer and longer, and took minutes.
+#[test]
+fn the_pause_after_a_refusal_grows_only_while_no_copy_is_taken() {
+    let (ReplicatedQueue { mut replica, .. }, ..) = with_one_order();
+    let pause_ms = |replica: &QueueReplica<_>| replica.refusal_ms.map(|(pause_ms, _)| pause_ms);
+    replica.refuse(0);
+    replica.refuse(10_000);
+    assert_eq!(pause_ms(&replica), Some(2_000));
+    replica.insert(1, THEIRS);
+    replica.refuse(20_000);
+    assert_eq!(pause_ms(&replica), Some(1_000));
+}
+
 #[test]
 fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
     let (mut replicated, mut queue, _) = with_one_order();

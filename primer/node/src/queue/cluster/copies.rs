@@ -187,9 +187,9 @@ impl SharedQueue {
         else {
             return Ok(false);
         };
-        let is_leader = replicated.is_leader();
+        let is_last_resort = replicated.is_last_resort();
         let journal = inner.journal().filter(|_| state.may_keep(inner));
-        if !is_leader && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
+        if !is_last_resort && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
         let extra = item.extra();

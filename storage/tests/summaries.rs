@@ -1,0 +1,168 @@
+//! Summaries: a start reads little of a backlog, and finds the same messages as a start that reads all of it.
+
+use std::{sync::Arc, task::Waker, time::Duration, time::Instant};
+
+use crate::sim::{
+    Crashes, Op, Random, SimDisk,
+    drive::{Driver, Found, Profile, check_crash, open, open_by_summaries, outline, small},
+    seed,
+};
+use primer_storage::{Opened, Options, Step, Store};
+
+const MESSAGES: u64 = 3_000;
+const FIRST_SUMMARY: &str = "0000000001.summary";
+
+/// Returns options with which a backlog of 3 MB takes more segments than stay open.
+fn short_segments() -> Options {
+    Options { rotation_bytes: 256 << 10, ..small() }
+}
+
+/// Creates a store with a backlog in two queues, which share every third message.
+fn backlog() -> (Driver, [u32; 2]) {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &short_segments());
+    let queues = [driver.define(), driver.define()];
+    for number in 1..=MESSAGES {
+        driver.message(&queues[..1 + usize::from(number % 3 == 0)], 900);
+        if number % 50 == 0 {
+            assert!(driver.submit());
+        }
+    }
+    driver.pass_ms(2_000);
+    (driver, queues)
+}
+
+/// Starts as after a kill, and compares the messages with the model.
+#[track_caller]
+fn start(driver: &Driver) -> Found {
+    let (_store, found) = open_by_summaries(&SimDisk::of(driver.disk.snapshot()), &short_segments()).expect("it opens");
+    assert_eq!(found.differs(driver.model()), None);
+    assert_eq!((found.report.damaged, found.report.files_damaged()), (0, 0));
+    found
+}
+
+#[test]
+fn a_start_reads_only_the_newest_segment() {
+    let (driver, _) = backlog();
+    let found = start(&driver);
+    let (_store, thorough) = open(&SimDisk::of(driver.disk.snapshot()), &short_segments()).expect("it opens");
+    assert!(found.report.segments > 12, "{:?}", found.report);
+    assert!(found.read_bytes < thorough.read_bytes / 8, "{} of {}", found.read_bytes, thorough.read_bytes);
+    assert_eq!((found.report.messages, thorough.report.messages), (MESSAGES, MESSAGES));
+}
+
+#[test]
+fn what_has_gone_since_stays_gone_and_a_leased_message_comes_whole() {
+    let (mut driver, [first, second]) = backlog();
+    (0..20).chain(70..90).chain([1_000]).for_each(|position| driver.gone(first, position));
+    assert!(driver.submit());
+    let before = start(&driver);
+    driver.lease(second, 500, 7);
+    assert!(driver.submit());
+    let after = start(&driver);
+    assert!((before.in_runs / 5 * 4..before.in_runs).contains(&after.in_runs), "only one segment more is read");
+}
+
+#[test]
+fn a_summary_that_is_damaged_or_missing_or_of_another_segment_costs_nothing() {
+    let (driver, _) = backlog();
+    let in_runs = start(&driver).in_runs;
+    let sound = driver.disk.snapshot().file(FIRST_SUMMARY).bytes();
+    let other = driver.disk.snapshot().file("0000000002.summary").bytes();
+    let mut flipped = sound.clone();
+    flipped[sound.len() / 2] ^= 1;
+    for bytes in [&flipped, &sound[..sound.len() - 1], &other, &[]] {
+        driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, bytes));
+        assert!(start(&driver).in_runs < in_runs);
+    }
+    driver.disk.edit(|folder| folder.lose(FIRST_SUMMARY));
+    assert!(start(&driver).in_runs < in_runs);
+}
+
+#[test]
+fn the_scrub_finds_the_damage_that_a_start_has_not_read() {
+    let (driver, _) = backlog();
+    let disk = SimDisk::of(driver.disk.snapshot());
+    disk.edit(|folder| folder.file("0000000001.redb").write(30 * 4096, &[0; 4096]));
+    let mut now = Instant::now();
+    let opened =
+        Store::open_without_threads(Arc::new(disk.clone()), short_segments(), now, Some(outline), &mut |_, _| {});
+    let Opened { store, mut writer, report, .. } = opened.expect("it opens");
+    assert_eq!(report.files_damaged(), 0);
+    for _ in 0..90 {
+        assert!((0..10_000).any(|_| writer.step(now, Waker::noop()) != Step::Again), "the writer never waits");
+        now += Duration::from_secs(1);
+    }
+    let lost = store.take_lost().expect("the damage is found");
+    let count: u64 = lost.values().flat_map(|positions| positions.iter()).map(|(first, last)| last + 1 - first).sum();
+    assert!((4..=6).contains(&count), "{lost:?}");
+    let (_store, found) = open_by_summaries(&SimDisk::of(disk.snapshot()), &short_segments()).expect("it opens");
+    assert_eq!(found.report.files_damaged(), 1, "a start has to see the damage until the owner has acted");
+}
+
+#[test]
+fn a_backup_reads_segments_that_were_closed_and_are_removed() {
+    let mut driver = Driver::new(&SimDisk::new(), &short_segments());
+    let queue = driver.define();
+    for _ in 0..MESSAGES / 50 {
+        (0..50).for_each(|_| drop(driver.message(&[queue], 900)));
+        assert!(driver.submit());
+    }
+    let (mut image, _handle) = driver.store.image(Duration::ZERO).expect("an image");
+    driver.drop_queue(queue);
+    assert!(driver.submit());
+    // The files go between two commits.
+    driver.define();
+    assert!(driver.submit());
+    assert_eq!(driver.disk.snapshot().names.keys().filter(|name| name.starts_with("00")).count(), 1);
+    image.visit(&mut |_, _| {}).expect("all files can be read");
+    assert_eq!((image.report().messages, image.report().damaged), (MESSAGES, 0));
+}
+
+#[test]
+fn a_power_cut_brings_back_no_message_that_a_summary_lacks() {
+    let disk = SimDisk::new().record();
+    let mut driver = Driver::without_threads(&disk, &short_segments());
+    let queue = driver.define();
+    for _ in 0..4 {
+        (0..50).for_each(|_| drop(driver.message(&[queue], 900)));
+        assert!(driver.submit());
+    }
+    (0..50).for_each(|_| drop(driver.message(&[queue], 900)));
+    driver.hand_over(Store::submit);
+    driver.slow_step(Duration::ZERO);
+    assert_eq!(disk.snapshot().segments().len(), 2);
+    // This commit has no sync, and comes before the walk through the first segment.
+    driver.gone(queue, 3);
+    driver.hand_over(Store::write);
+    driver.pass_ms(10);
+    assert!(disk.snapshot().names.contains_key(FIRST_SUMMARY));
+    let mut crashes = Crashes::default();
+    disk.log().iter().for_each(|op| crashes.pass(op));
+    check_crash(crashes.cut(0), &driver.models, crashes.durable, crashes.submitted, "after the summary");
+}
+
+#[test]
+#[ignore = "slow"]
+fn crash_points_among_many_short_segments_keep_what_was_durable() {
+    let profile = Profile { messages: 40, bytes: 600, long_in: 150, long_bytes: 20_000, backlog: 150 };
+    let disk = SimDisk::new().record();
+    let mut driver = Driver::without_threads(&disk, &Options { rotation_bytes: 96 << 10, ..small() });
+    let mut random = Random(seed(3));
+    for _ in 0..60 {
+        driver.random_step(&mut random, &profile);
+        assert!(driver.submit());
+        driver.pass_ms(random.below(1_500));
+    }
+    let log = disk.log();
+    let summaries = log.iter().filter(|op| matches!(op, Op::Create { name, .. } if name.ends_with(".summary"))).count();
+    assert!(summaries > 10 && driver.store.figures().cleaned_bytes > 0, "{summaries} summaries");
+    let mut crashes = Crashes::default();
+    for (at, op) in log.iter().enumerate() {
+        if !matches!(op, Op::Write { .. }) {
+            let fate = random.next();
+            let says = format!("before operation {at} of {}, fate {fate}", log.len());
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+        }
+        crashes.pass(op);
+    }
+}
