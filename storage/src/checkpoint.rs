@@ -234,6 +234,7 @@ impl Writer {
         *self.shared.tail.lock() = Arc::clone(&self.journal.tail);
         self.is_ahead = false;
         self.has_unconfirmed_commit = true;
+        self.last_checkpoint = prepared.next.checked_sub(1);
     }
 
     /// Returns the most bytes that a checkpoint takes in a segment.

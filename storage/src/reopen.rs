@@ -103,8 +103,9 @@ impl Writer {
     fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
         self.close_segment(number);
         let is_active = number == self.active_number;
+        let last_checkpoint = self.last_checkpoint;
         let open = |opener: &Opener| match is_active {
-            true => opener.open(number, ACTIVE_CACHE_BYTES),
+            true => open_with_last_checkpoint(opener, number, last_checkpoint),
             false => opener.close(opener.open_to_read(number)?),
         };
         let mut result = Ok(());
@@ -193,6 +194,18 @@ impl Writer {
             }
         }
     }
+}
+
+/// Opens the active segment for writing, unless it lacks the row of the last checkpoint.
+///
+/// redb takes a last commit with a bad page for an interrupted one. It would roll the whole commit back, and reuse its
+/// sound pages. The file is therefore opened for reading first.
+fn open_with_last_checkpoint(opener: &Opener, number: u64, checkpoint: Option<u64>) -> Result<Segment, SegmentError> {
+    let last = opener.open_to_read(number)?.last()?.map(|(sequence, _)| sequence);
+    if last < checkpoint {
+        return Err(SegmentError::Failed("its last commit is damaged".to_owned()));
+    }
+    opener.open(number, ACTIVE_CACHE_BYTES)
 }
 
 /// Closes a segment that no new read can find. Waits for a read that is under way on the loader's thread, because its

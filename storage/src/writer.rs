@@ -96,6 +96,8 @@ pub struct Writer {
     pub(crate) failed_syncs: u64,
     /// True if rows were committed after the last [`Segment::confirm_last_commit`].
     pub(crate) has_unconfirmed_commit: bool,
+    /// Sequence number of the last row that this writer knows to be in the active segment.
+    pub(crate) last_checkpoint: Option<u64>,
     /// True from a commit until the next quiet time.
     is_busy: bool,
     /// True during the last commit, which marks a clean stop.
@@ -186,6 +188,7 @@ impl Writer {
         let wear_meter =
             WearMeter::new(shared.options.load().daily_write_budget_bytes, shared.stats.written_bytes(), now);
         let usual_segment_bytes = shared.options.load().usual_segment_bytes();
+        let last_checkpoint = active.last().ok().flatten().map(|(sequence, _)| sequence);
         let mut writer = Self {
             now,
             journal,
@@ -222,6 +225,7 @@ impl Writer {
             is_doubtful: false,
             failed_syncs: 0,
             has_unconfirmed_commit: true,
+            last_checkpoint,
             is_busy: false,
             is_closing: false,
             committed_at: now,

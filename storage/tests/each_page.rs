@@ -62,21 +62,6 @@ fn aged_store() -> Driver {
     driver
 }
 
-/// Returns each page that has data, and not only the filling of the journal or the reserve.
-fn pages_of(folder: &mut Folder) -> Vec<(String, u64)> {
-    let mut pages = Vec::new();
-    for name in folder.names.keys().filter(|name| *name != "RESERVE").cloned().collect::<Vec<_>>() {
-        let bytes = folder.file(&name).bytes();
-        let has_data = |page: &[u8]| match &*name {
-            "JOURNAL" => page.starts_with(b"Pr"),
-            _ => page.iter().any(|byte| *byte != 0),
-        };
-        let with_data = (0..).zip(bytes.chunks(PAGE as usize)).filter(|(_, page)| has_data(page));
-        pages.extend(with_data.map(|(page, _)| (name.clone(), page)));
-    }
-    pages
-}
-
 fn damage(disk: &SimDisk, name: &str, page: u64, harm: Harm) {
     match harm {
         Harm::Zeros => disk.edit(|folder| {
@@ -176,7 +161,7 @@ impl Running {
 fn try_each_page_of_a_stopped_store(harm: Harm) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
-    for (name, page) in pages_of(&mut folder) {
+    for (name, page) in folder.pages_with_data() {
         let says = format!("{harm:?} in page {page} of {name}");
         let disk = SimDisk::of(folder.clone());
         damage(&disk, &name, page, harm);
@@ -195,7 +180,7 @@ fn try_each_page_of_a_running_store(harm: Harm) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
     let mut pages_with_losses = 0;
-    for (name, page) in pages_of(&mut folder).into_iter().filter(|(name, _)| name.ends_with(".redb")) {
+    for (name, page) in folder.pages_with_data().into_iter().filter(|(name, _)| name.ends_with(".redb")) {
         let says = format!("{harm:?} in page {page} of {name}");
         let disk = SimDisk::of(folder.clone());
         let mut running = Running::start(&disk);

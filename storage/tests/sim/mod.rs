@@ -261,6 +261,21 @@ impl Folder {
         &mut self.files[file]
     }
 
+    /// Returns each page that has data, and not only the filling of the journal or the reserve.
+    pub fn pages_with_data(&mut self) -> Vec<(String, u64)> {
+        let mut pages = Vec::new();
+        for name in self.names.keys().filter(|name| *name != "RESERVE").cloned().collect::<Vec<_>>() {
+            let bytes = self.file(&name).bytes();
+            let has_data = |page: &[u8]| match &*name {
+                "JOURNAL" => page.starts_with(b"Pr"),
+                _ => page.iter().any(|byte| *byte != 0),
+            };
+            let with_data = (0..).zip(bytes.chunks(4096)).filter(|(_, page)| has_data(page));
+            pages.extend(with_data.map(|(page, _)| (name.clone(), page)));
+        }
+        pages
+    }
+
     pub fn lose(&mut self, name: &str) {
         self.names.remove(name).expect("it is there");
     }

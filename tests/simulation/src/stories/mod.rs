@@ -10,6 +10,7 @@ mod hostile;
 mod logs;
 mod merges;
 mod outages;
+mod pages;
 mod placement;
 mod replacements;
 mod restarts;
