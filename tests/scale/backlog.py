@@ -3,8 +3,8 @@
 
 Each backlog is filled with readings of 86 bytes of JSON while nobody takes them. The broker is then killed, started with
 a cold page cache, and drained. The order of all messages is checked. Primer has a memory limit of 64M, and otherwise its
-defaults; only the session's own limits are lifted. In a `pair`, the second node loses its disk, is refilled, and is
-drained. Memory is the peak of anonymous resident memory. Needs Linux.
+defaults; only the own limits of sessions and dead letters are lifted. In a pair, the second node loses its disk, is
+refilled, and is drained. Memory is the peak of anonymous resident memory. Needs Linux.
 """
 import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
 
@@ -182,6 +182,39 @@ class Session(Queue):
         drain_mqtt(mqtt(0, b"office"), count)
 
 
+class SessionPair(Session):
+    nodes = 2
+
+    def create(self):
+        super().create()
+        insist(lambda: self.ask("cluster ready"))
+
+    def drain(self, count):
+        drain_mqtt(mqtt(1, b"office"), count)
+
+
+class DeadLetters(Queue):
+    def create(self):
+        self.ask(f"queue create q --bind {TOPIC.decode()} --max-messages 1 --overflow dead-letter")
+        self.ask("queue create q --dead --max-messages 100000000 --max-bytes 100G")
+
+    def drain(self, count):
+        link = mqtt(0)
+        drain_mqtt(link, count - 1, subscribe(link, b"$queue/$dead/q"))
+
+
+class BackupAndPurge(Queue):
+    def drain(self, count):
+        self.ask(f"backup {self.folder}/backup")
+        purge = threading.Thread(target=self.ask, args=["queue purge q"])
+        link, longest_s = mqtt(0), 0
+        purge.start()
+        while purge.is_alive():
+            link.sendall(packet(0x32, text(b"$queue/other") + b"\0\1"))
+            longest_s = max(longest_s, timed(lambda: receive(link, 4)))
+        print(f"The longest wait for a PUBACK during the purge was {longest_s * 1e3:.0f} ms.", file=sys.stderr)
+
+
 class Outbox(Queue):
     config = f"""
         [bridges.office]
@@ -288,7 +321,7 @@ def measure(kind, count):
             process.kill()
 
 
-KINDS = {kind.__name__.lower(): kind for kind in (Queue, Outbox, Session, Pair, JetStream)}
+KINDS = {kind.__name__.lower(): kind for kind in (Queue, Outbox, Session, DeadLetters, Pair, SessionPair, BackupAndPurge, JetStream)}
 print("| | messages | memory, MiB | disk for a payload byte | a start reads | filled/s | drained/s |")
 print("|---|---:|---:|---:|---:|---:|---:|")
 for millions in MILLIONS:

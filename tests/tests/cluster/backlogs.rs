@@ -106,3 +106,21 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
     nodes[1].kill9();
     await_messages(&nodes[0], "q", 0);
 }
+
+/// Regression: each message stayed in memory, without a charge, for up to 5 s after its move to the dead letters.
+#[test]
+#[ignore = "slow"]
+fn a_flood_of_dead_letters_stays_within_the_memory() {
+    const FLOOD_MIB: u64 = 200;
+    let node = Broker::with_args(&[DATA, &["--memory-limit", "16M"]].concat());
+    json(&node, &["queue", "create", "q", "--max-messages", "1", "--overflow", "dead-letter"]);
+    let mut client = Client::v5(node.addr(), "camera");
+    let before_bytes = node.resident_bytes();
+    let mut peak_bytes = before_bytes;
+    for _ in 0..FLOOD_MIB * 4 {
+        assert_eq!(client.publish("$queue/q", vec![7; 256 << 10], 1), 0);
+        peak_bytes = peak_bytes.max(node.resident_bytes());
+    }
+    let grown_mib = (peak_bytes - before_bytes) >> 20;
+    assert!(grown_mib < FLOOD_MIB / 3, "{grown_mib} MiB");
+}

@@ -165,6 +165,7 @@ impl SharedQueue {
             }
             let commit = journal.store().submit(draft);
             inner.dead_letters.add(Some(commit), begun.into_iter().collect());
+            inner.timers.nudge();
         });
     }
 }
@@ -215,10 +216,10 @@ impl PendingDeadLetters {
         self.leaving.lock().add(commit, Leaving::Moved(Arc::clone(from), position));
     }
 
-    /// Completes the moves whose commits are durable, and repeats those that have failed.
-    pub(crate) fn look(&self, inner: &Arc<Inner>) {
+    /// Completes the moves whose commits are durable. Until then, each move holds its whole message in memory.
+    pub(crate) fn complete(&self, inner: &Inner) {
         let Some(journal) = inner.journal() else { return };
-        let mut failed = std::mem::take(&mut *self.failed.lock());
+        let mut failed = Vec::new();
         let mut sure = Vec::new();
         let mut leaving = self.leaving.lock();
         while let Some(Decided { value, result, .. }) = leaving.take_decided(journal) {
@@ -230,17 +231,25 @@ impl PendingDeadLetters {
             }
         }
         drop(leaving);
+        self.failed.lock().append(&mut failed);
+        sure.into_iter().for_each(|(origin, position)| origin.state.lock().let_go_of_floor(position));
+    }
+
+    /// Repeats the moves that have failed.
+    pub(crate) fn repeat_failed(&self, inner: &Arc<Inner>) {
+        let Some(journal) = inner.journal() else { return };
+        let failed = std::mem::take(&mut *self.failed.lock());
         let mut draft = Draft::default();
         let now_ms = inner.clock.now_ms();
         let mut begun = Vec::new();
         for dead_letter in failed {
-            let of = (Arc::clone(&dead_letter.origin), dead_letter.position);
+            let origin = Arc::clone(&dead_letter.origin);
+            let position = dead_letter.position;
             match dead_letter.attempt(inner, now_ms, &mut draft) {
                 Ok(unsure) => begun.push(unsure),
-                Err(Ended) => sure.push(of),
+                Err(Ended) => origin.state.lock().let_go_of_floor(position),
             }
         }
-        sure.into_iter().for_each(|(origin, position)| origin.state.lock().let_go_of_floor(position));
         if !draft.is_empty() || !begun.is_empty() {
             let commit = journal.store().submit(draft);
             self.add(Some(commit), begun);

@@ -93,6 +93,7 @@ impl SharedQueue {
         }
         if !dead_letters.is_empty() {
             inner.dead_letters.add(commit, dead_letters);
+            inner.timers.nudge();
         }
         self.arm(inner, state);
         let bytes = QUEUE_BYTES

@@ -57,7 +57,7 @@ impl Timers {
         }
     }
 
-    /// Wakes the task to check whether the node is stopping.
+    /// Wakes the task, because the node is stopping or messages have gone to the dead letters.
     pub(crate) fn nudge(&self) {
         self.changed.notify_one();
     }
@@ -85,6 +85,7 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
         }
         let Some(inner) = node.upgrade().filter(|inner| !inner.is_stopping()) else { return };
         look_at_due(&inner).await;
+        inner.dead_letters.complete(&inner);
         if Instant::now() >= next_look {
             inner.journal().into_iter().for_each(Journal::look_at_clock);
             count_missed_time(&inner, &mut counted_ms);
@@ -128,7 +129,7 @@ async fn look_at_due(inner: &Arc<Inner>) {
 }
 
 async fn sweep(inner: &Arc<Inner>) {
-    inner.dead_letters.look(inner);
+    inner.dead_letters.repeat_failed(inner);
     inner.dead_letters.log.sum_up(inner.clock.now_ms());
     for (index, shared_queue) in inner.registry.all().into_iter().enumerate() {
         if index % SLICE == SLICE - 1 {
