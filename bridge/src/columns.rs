@@ -14,8 +14,10 @@ const NAME_BYTES_MAX: usize = 63;
 pub(crate) struct Table {
     /// Name as it stands in SQL, quoted.
     pub(crate) sql_name: String,
-    /// Columns. The first has the identifier of the message.
+    /// Columns. Without an upsert key, the first has the identifier of the message.
     pub(crate) columns: Vec<Column>,
+    /// Indexes of the columns by which a message replaces a row; empty if each message adds a row.
+    pub(crate) upsert_key: Vec<usize>,
 }
 
 #[derive(Debug)]
@@ -37,10 +39,12 @@ pub(crate) enum Source {
     Payload,
     /// The payload if it is text, and otherwise null.
     Text,
-    /// The payload if it is no text, and otherwise null.
+    /// The payload unless [`Text`](Self::Text) has all of its bytes, and otherwise null.
     Binary,
-    /// Part of the payload, by a JSON Pointer (RFC 6901).
-    Json(String),
+    /// The payload as JSON.
+    Json,
+    /// Part of the payload, by names and indexes with dots between them.
+    Field(String),
     ClientId,
     Qos,
     Retain,
@@ -57,14 +61,26 @@ impl Table {
         let given = definition.columns.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let usual = DEFAULT_COLUMNS.into_iter().filter(|_| definition.columns.is_empty());
         let mut columns = given.chain(usual).map(Column::new).collect::<Result<Vec<_>, _>>()?;
-        if columns.iter().all(|column| column.source != Source::Id) {
+        if definition.upsert_key.is_empty() && columns.iter().all(|column| column.source != Source::Id) {
             let why =
                 "`id` is for the identifier of the message: give that another column, such as message_id = \"id\"";
             require(!definition.columns.contains_key("id"), "columns", why)?;
             columns.push(Column::new(("id", "id"))?);
         }
         columns.sort_by_key(|column| (column.source != Source::Id, column.source != Source::Time));
-        Ok(Self { sql_name, columns })
+
+        let index_of = |name: &String| {
+            let index = columns.iter().position(|column| column.name == *name);
+            index.ok_or_else(|| wrong("upsert_key", format!("{name:?} is not one of the `columns`")))
+        };
+        let upsert_key = definition.upsert_key.iter().map(index_of).collect::<Result<_, _>>()?;
+        Ok(Self { sql_name, columns, upsert_key })
+    }
+
+    /// Returns the column by which TimescaleDB is most likely to partition the table.
+    pub(crate) fn time_column(&self) -> Option<&Column> {
+        let mut times = self.columns.iter().filter(|column| column.sql_type.starts_with("timestamp"));
+        times.clone().find(|column| column.name == "time").or_else(|| times.next())
     }
 }
 
@@ -91,9 +107,7 @@ impl Source {
     fn parse(text: &str) -> Option<Self> {
         Some(match text.split_once('.') {
             Some(("topic", level)) => Self::Level(level.parse::<usize>().ok()?.checked_sub(1)?),
-            Some(("json", path)) => {
-                Self::Json(format!("/{}", path.replace('~', "~0").replace('/', "~1").replace('.', "/")))
-            }
+            Some(("json", path)) => Self::Field(path.to_owned()),
             Some(("property", name)) => Self::Property(name.to_owned()),
             Some(_) => return None,
             None => match text {
@@ -103,7 +117,7 @@ impl Source {
                 "payload" => Self::Payload,
                 "text" => Self::Text,
                 "binary" => Self::Binary,
-                "json" => Self::Json(String::new()),
+                "json" => Self::Json,
                 "client_id" => Self::ClientId,
                 "qos" => Self::Qos,
                 "retain" => Self::Retain,
@@ -117,10 +131,10 @@ impl Source {
             Self::Id => "uuid",
             Self::Time => "timestamptz",
             Self::Payload | Self::Binary => "bytea",
-            Self::Json(pointer) if pointer.is_empty() => "jsonb",
+            Self::Json => "jsonb",
             Self::Qos => "smallint",
             Self::Retain => "boolean",
-            Self::Topic | Self::Level(_) | Self::Text | Self::Json(_) | Self::ClientId | Self::Property(_) => "text",
+            Self::Topic | Self::Level(_) | Self::Text | Self::Field(_) | Self::ClientId | Self::Property(_) => "text",
         }
     }
 }

@@ -214,6 +214,7 @@ impl Plan {
         let has_keys = definition.out.iter().any(|one| one.key.is_some());
         require(is_postgres || definition.table.is_none(), "table", "it is for an address postgres://")?;
         require(is_postgres || definition.columns.is_empty(), "columns", "they are for an address postgres://")?;
+        require(is_postgres || definition.upsert_key.is_empty(), "upsert_key", "it is for an address postgres://")?;
         require(is_kafka || definition.sasl.is_none(), "sasl", "it is for an address kafka://")?;
         require(is_kafka || !has_keys, "out", "`key` is for an address kafka://")?;
         require(!is_kafka || definition.proxy.is_none(), "proxy", "a bridge to Kafka connects directly")?;

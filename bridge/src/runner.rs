@@ -16,7 +16,7 @@ use crate::{
     link::{Closing, Link, Memory},
     plan::Plan,
     redial::{Redial, Setback},
-    sink::Batcher,
+    sink::{Batcher, Experience},
     status::Phase,
 };
 
@@ -34,8 +34,8 @@ pub(crate) struct Runner {
     dialects: Vec<Option<Dialect>>,
     /// Interval of the probes of the first address.
     failback: Duration,
-    /// [Slowness](Batcher::slowness) of a sink.
-    slowness: u32,
+    /// Knowledge about the remote of a sink.
+    experience: Experience,
 }
 
 /// Meaning of new orders for a connection.
@@ -62,7 +62,7 @@ impl Runner {
             memory,
             dialects: Vec::new(),
             failback: FAILBACK.first,
-            slowness: 0,
+            experience: Experience::default(),
         }
     }
 
@@ -195,7 +195,7 @@ impl Runner {
     async fn write_batches(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
-        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.slowness);
+        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.experience);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
             tokio::select! {
@@ -211,7 +211,7 @@ impl Runner {
                 }
             }
         };
-        self.slowness = batcher.slowness;
+        self.experience = batcher.experience;
         let setback = if batcher.has_progress() { Setback::Interrupted } else { Setback::Failed };
         result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, setback, least))
     }

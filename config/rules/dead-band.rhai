@@ -13,8 +13,8 @@ rule("dead-band", "sensors/+/humidity", |msg| {
     let silence = "15m";
 
     let key = msg.topic;
-    let value = get(msg.json_or(()), "percent", ());
-    if !is_number(value) { return ok; }
+    let value = to_number(get(msg.json_or(()), "percent", ()), ());
+    if value == () { return ok; }
 
     let since = state.since(key);
     let is_late = since != () && since >= duration(silence);

@@ -12,10 +12,10 @@ rule("downsample", "fast/+/current", #{ overflow: "drop_oldest", messages_max: 1
     let length = 60_000;
 
     let key = "minute/" + msg.level(1);
-    let value = get(msg.json_or(()), "ampere", ());
-    if !is_number(value) { return ok; }
+    let value = to_number(get(msg.json_or(()), "ampere", ()), ());
+    if value == () { return ok; }
 
-    let minute = msg.time / length;
+    let minute = div(msg.time, length);
     let sums = state.get(key);
     if sums != () && minute > sums.minute {
         publish("slow/" + msg.level(1) + "/current", #{

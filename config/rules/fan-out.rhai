@@ -1,7 +1,6 @@
 // Fan-out: one message for each member of an object, or each element of an array. All of them or none go out.
 //
-// Change: the source, where the parts go. A message may have as many parts as `fan_out` allows: with more it fails, and
-// goes to the dead letters of the rule.
+// Change: the source, where the parts go.
 //
 // In:  batches/line1      {"speed": 1.5, "temperature": 61}
 // Out: parts/line1/speed  1.5
@@ -9,7 +8,7 @@
 //
 // What a topic cannot have in it (`+`, `#`) is `_` there. Ignored: payloads that are no JSON object or array.
 
-rule("fan-out", "batches/+", #{ fan_out: 100 }, |msg| {
+rule("fan-out", "batches/+", |msg| {
     let base = "parts/" + msg.level(1) + "/";
     let value = msg.json_or(());
 

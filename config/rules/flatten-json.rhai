@@ -3,7 +3,7 @@
 // Change: the source, what is between the names, where it goes.
 //
 // In:  nested/pump   {"motor": {"rpm": 1480, "phases": [3.1, 3.0, 3.2]}, "on": true}
-// Out: flat/pump     {"motor_phases_0":3.1,"motor_phases_1":3.0,"motor_phases_2":3.2,"motor_rpm":1480,"on":true}
+// Out: flat/pump     {"motor_phases_0":3.1,"motor_phases_1":3,"motor_phases_2":3.2,"motor_rpm":1480,"on":true}
 //
 // Of two members that get the same name, one is left. Ignored: payloads that are no JSON object.
 

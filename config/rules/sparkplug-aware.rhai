@@ -39,7 +39,7 @@ rule("sparkplug-ndeath", "spBv1.0/+/NDEATH/+", #{ stage: "ingress" }, |msg| {
     let time = now();
     while time >= 128 {
         bytes.push(time % 128 + 128);
-        time /= 128;
+        time >>= 7;
     }
     bytes.push(time);
     msg.payload = bytes;

@@ -4,7 +4,7 @@
 // Change: the source, the member of the payload, the two limits, where alarms go.
 //
 // In:  sensors/boiler/temperature  {"celsius": 85.5}
-// Out: alarms/boiler               {"alarm":true,"device":"boiler","limit":80.0,"time":"2026-11-28T20:15:00Z",
+// Out: alarms/boiler               {"alarm":true,"device":"boiler","limit":80,"time":"2026-11-28T20:15:00Z",
 //                                  "value":85.5}   (retained; again with "alarm":false when it is 75 or less)
 //
 // Ignored: payloads without a number there.
@@ -14,8 +14,8 @@ rule("threshold-alarm", "sensors/+/temperature", |msg| {
     let well = 75.0;
 
     let device = msg.level(1);
-    let value = get(msg.json_or(()), "celsius", ());
-    if !is_number(value) { return ok; }
+    let value = to_number(get(msg.json_or(()), "celsius", ()), ());
+    if value == () { return ok; }
 
     let key = "alarm/" + device;
     let was_high = state.has(key);

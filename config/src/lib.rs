@@ -34,7 +34,7 @@ pub use self::{
     layers::{Flags, ip_address},
     problem::{Faults, Origin, Problem},
     queues::QueueRule,
-    settings::{Access, Difference, Log, Settings, devices::Devices, disk_bytes, http::Http, load},
+    settings::{Access, Difference, Log, RuleLimits, Settings, devices::Devices, disk_bytes, http::Http, load},
     value::{Address, Value},
 };
 

@@ -6,9 +6,9 @@ use parking_lot::Mutex;
 use rhai::{Dynamic, EvalAltResult, NativeCallContext, Position, Scope};
 
 use crate::{
-    failure::{FailureReason, Fault},
+    failure::{FailureReason, Fault, MEMORY_ADVICE},
     footprint::{self, Footprint, Weighed},
-    limits::Limits,
+    limits::{Limits, OUTPUT_BYTES},
     message::{Msg, Origin, Stage},
     meter,
     output::{Output, Target},
@@ -44,7 +44,6 @@ pub(crate) struct Call {
     pub(crate) failed: Option<(Fault, Position)>,
     /// True if the state has refused a value. The script may catch that error, and go on.
     pub(crate) found_state_full: bool,
-    pub(crate) fan_out: usize,
     memory_left: usize,
     variables_max: usize,
     memory_max: usize,
@@ -70,7 +69,6 @@ impl Call {
             outputs: Vec::new(),
             failed: None,
             found_state_full: false,
-            fan_out: 0,
             memory_left: 0,
             variables_max: 0,
             memory_max: 0,
@@ -88,7 +86,6 @@ impl Call {
         self.outputs.clear();
         self.failed = None;
         self.found_state_full = false;
-        self.fan_out = limits.fan_out;
         self.memory_left = limits.memory_bytes;
         self.variables_max = limits.variables;
         self.memory_max = limits.memory_bytes;
@@ -174,7 +171,7 @@ impl Call {
                 self.memory_left = left;
                 Ok(())
             }
-            None => Err(self.fail(FailureReason::Size, "the call makes more bytes than allowed".into(), at)),
+            None => Err(self.fail(FailureReason::Size, format!("the call makes too many bytes: {MEMORY_ADVICE}"), at)),
         }
     }
 
@@ -195,11 +192,7 @@ impl Call {
         mut message: Msg,
         at: Position,
     ) -> Result<&mut Output, Box<EvalAltResult>> {
-        if self.outputs.len() >= self.fan_out {
-            let text = format!("the call has more than {} outputs", self.fan_out);
-            return Err(self.fail(FailureReason::FanOut, text, at));
-        }
-        self.charge(message.content().payload.len() + message.content().topic.len(), at)?;
+        self.charge(OUTPUT_BYTES + message.bytes(), at)?;
         let hops = self.origin.hops.saturating_add(1);
         let origin = &mut message.content_mut().origin;
         if origin.hops != hops {
@@ -217,8 +210,7 @@ impl Call {
 
 /// Returns an error that ends the call. Scripts cannot catch this error.
 fn too_much(what: &str) -> Box<EvalAltResult> {
-    let fault = Fault(FailureReason::Size, what.into());
-    EvalAltResult::ErrorTerminated(Dynamic::from(fault), Position::NONE).into()
+    Fault(FailureReason::Size, what.into()).terminate()
 }
 
 /// Runs `act` on the current call. `act` must not call back into the engine.

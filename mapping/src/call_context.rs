@@ -134,19 +134,19 @@ fn run(rule: &Rule, context: &mut CallContext, message: &Msg, how: How) -> Ran {
     }
     context.scope.push_dynamic(function.parameter.as_str(), Dynamic::from(message.clone()));
     let begun = Instant::now();
-    let guard = meter::enter(rule.limits.operations, rule.limits.wall, begun);
+    let guard = meter::enter(rule.limits.timeout, rule.limits.memory_bytes, begun);
     let ended = catch_unwind(AssertUnwindSafe(|| evaluate(rule, context, &mut global)));
     let prints = if how.is_traced { guard.prints() } else { Vec::new() };
     let operations = guard.operations();
-    let over = guard.over();
+    let is_late = guard.is_late();
     drop(guard);
     context.tag = std::mem::take(&mut global.tag);
     let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });
-    let result = match (ended, over) {
-        (Ok(Ok(_)), Some(reason)) => Err(Failure::new(reason, Position::NONE, reason.told())),
-        (Ok(Ok(value)), None) => verdict(function, &context.scope, value),
-        (Ok(Err(error)), _) => Err(Failure::of(&error)),
-        (Err(panic), _) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_text(panic.as_ref()))),
+    let result = match ended {
+        Ok(Ok(_)) if is_late => Err(Failure::of(&Fault::timeout().terminate())),
+        Ok(Ok(value)) => verdict(function, &context.scope, value),
+        Ok(Err(error)) => Err(Failure::of(&error)),
+        Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_text(panic.as_ref()))),
     };
     context.scope.clear();
     Ran { result, took: begun.elapsed(), operations, trace }
@@ -210,7 +210,7 @@ fn shown_variable(value: &Dynamic) -> String {
     if let Some(outcome) = value.read_lock::<Outcome>() {
         return outcome.to_string();
     }
-    format!("{value:?}")
+    crate::values::number_text(value).unwrap_or_else(|| format!("{value:?}"))
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {

@@ -56,6 +56,21 @@ pub(crate) fn mentions(ast: &AST, name: &str) -> bool {
     is_there
 }
 
+/// Returns true if a function of this name is called anywhere in the file.
+pub(crate) fn calls(ast: &AST, name: &str) -> bool {
+    let mut is_called = false;
+    ast.walk(&mut |path| {
+        if let Some(
+            ASTNode::Stmt(Stmt::FnCall(call, _)) | ASTNode::Expr(Expr::FnCall(call, _) | Expr::MethodCall(call, _)),
+        ) = path.last()
+        {
+            is_called |= call.name == name;
+        }
+        !is_called
+    });
+    is_called
+}
+
 struct Check<'c> {
     own: &'c Own,
     engine: &'c Engine,

@@ -16,6 +16,7 @@ primer::commands! {
     Changes "rollbackScript": RollbackScript => RolledBack;
     Changes "removeScript": RemoveScript => Empty;
     Reads "dryRun": TryScript => Difference;
+    Reads "listFunctions": ListFunctions => FunctionList;
     Reads "listResting": ListResting => Resting;
     Changes "reload": Reload => ReloadReport;
     Reads "stats": GetStats => FiguresByRule;
@@ -36,6 +37,8 @@ primer::requests! {
     RollbackScript { name: String, version: Option<u32> }
     /// Removes a script and its rules.
     RemoveScript { name: String }
+    /// Lists the functions that scripts can call.
+    ListFunctions {}
     /// Lists the rules that rest at this node.
     ListResting {}
     /// Reads the directory now.
@@ -66,6 +69,28 @@ pub struct TryScript {
     pub last: Option<usize>,
     /// Messages for rules that have seen none, in the format of `primer rules test --stdin`.
     pub messages: Option<Vec<Value>>,
+    /// One message in that format, to try in place of the last ones. Its calls are shown also if they do not differ.
+    pub message: Option<Value>,
+}
+
+/// Functions that scripts can call, beside those of Rhai.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FunctionList {
+    /// Functions in the order of the reference.
+    pub functions: Vec<ScriptFunction>,
+}
+
+/// Function that scripts can call.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ScriptFunction {
+    /// Title of its section in the reference.
+    pub section: String,
+    /// Call with the names of the parameters.
+    pub signature: String,
+    /// Description in Markdown.
+    pub description: String,
 }
 
 /// Rules of the wanted nodes. All other lists are those of the node that is asked.
@@ -108,10 +133,8 @@ pub struct RuleRow {
     pub queue: Option<String>,
     /// Fate of a message whose call fails.
     pub on_error: String,
-    /// Limit of the operations of a call.
-    pub operations_max: u64,
-    /// Limit of the duration of a call.
-    pub wall_ms_max: u64,
+    /// Limit of the processor time of a call.
+    pub timeout_ms: u64,
     /// Topics and queues that the text of the rule names.
     pub targets: Vec<String>,
     /// Backlog and counters.

@@ -115,7 +115,7 @@ impl<'s> DryRun<'s> {
             let next_unix_ms = rule.next_tick_unix_ms(last_unix_ms).filter(|_| call < TICK_CALLS_MAX);
             let until_unix_ms = next_unix_ms.map_or(self.now_unix_ms, |next| next.min(self.now_unix_ms));
             let Some(tick) = rule.tick(last_unix_ms, until_unix_ms) else { return };
-            if self.call(index, &tick, observe).is_none_or(|called| !rule.has_more(&called)) {
+            if self.call(index, &tick, observe).is_none_or(|called| !crate::timer::has_more(&called)) {
                 last_unix_ms = until_unix_ms;
             }
         }

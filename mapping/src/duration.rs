@@ -5,6 +5,8 @@ use std::time::Duration;
 use primer_core::quantity::duration_ms;
 use rhai::Dynamic;
 
+use crate::values;
+
 /// Longest duration: ten years of 365 days. A longer duration is more likely an arithmetic error than intended.
 const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
@@ -14,7 +16,7 @@ const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 /// The value is not a duration, or is longer than ten years. The message contains the value.
 pub(crate) fn of(value: &Dynamic) -> Result<Duration, String> {
     let wrong = || format!("{} is not a duration: write milliseconds, or a text such as \"5s\"", shown(value));
-    let duration = if let Ok(ms) = value.as_int() {
+    let duration = if let Some(ms) = values::as_int(value) {
         Duration::from_millis(u64::try_from(ms).map_err(|_| wrong())?)
     } else {
         let text = value.read_lock::<rhai::ImmutableString>().ok_or_else(wrong)?;
@@ -36,8 +38,7 @@ pub(crate) fn shown(value: &Dynamic) -> String {
     match value.read_lock::<rhai::ImmutableString>() {
         Some(text) => format!("{:?}", &text[..text.floor_char_boundary(80)]),
         None if value.is_unit() => "()".into(),
-        None if value.is_int() || value.is_bool() || value.is_float() => value.to_string(),
-        None => format!("a value of type {}", value.type_name()),
+        None => values::scalar_text(value).unwrap_or_else(|| format!("a value of type {}", value.type_name())),
     }
 }
 

@@ -22,7 +22,7 @@ impl Destination {
     /// Returns true if a rule with this source receives messages sent to this destination.
     pub(crate) fn reaches(&self, source: &Source) -> bool {
         match (self, source) {
-            (Self::Topic(topic), Source::Topic(filter)) => primer_core::topic::matches(filter, topic),
+            (Self::Topic(topic), _) => source.filters().iter().any(|filter| primer_core::topic::matches(filter, topic)),
             (Self::Queue(queue), Source::Queue(name)) => queue == name,
             _ => false,
         }

@@ -102,6 +102,7 @@ fn built(host: &Host, stage: Stage) -> Engine {
     for registration in host.registrations() {
         registration(&mut engine);
     }
+    values::overloads::register(&mut engine);
     hook(&mut engine);
     bound(&mut engine, host.limits_of(stage));
     engine
@@ -119,9 +120,9 @@ fn bound(engine: &mut Engine, limits: &Limits) {
         .set_max_functions(FUNCTIONS_PER_FILE_MAX)
         .set_max_modules(0)
         .set_max_operations(0)
-        .set_max_string_size(limits.string_bytes)
-        .set_max_array_size(limits.array_len)
-        .set_max_map_size(limits.map_len)
+        .set_max_string_size(limits.string_bytes())
+        .set_max_array_size(limits.array_len())
+        .set_max_map_size(limits.map_len())
         .set_max_variables(limits.variables);
 }
 

@@ -8,16 +8,12 @@ use rhai::{EvalAltResult, Position};
 pub enum FailureReason {
     /// Error in the script: a wrong type, a missing function, a `throw`, or a payload in an unexpected format.
     Error,
-    /// More operations than the limit.
-    Operations,
     /// More time than the limit.
     Time,
     /// More nested function calls than the limit.
     Depth,
-    /// A value, or all variables together, exceed the size limit.
+    /// More memory than the limit: in a value, in all variables, or in the outputs.
     Size,
-    /// More outputs than the limit.
-    FanOut,
     /// The message has passed through too many rules.
     Hops,
     /// A function of the program panicked.
@@ -30,29 +26,17 @@ pub enum FailureReason {
 
 impl FailureReason {
     /// All kinds of failure.
-    pub const ALL: [Self; 10] = [
-        Self::Error,
-        Self::Operations,
-        Self::Time,
-        Self::Depth,
-        Self::Size,
-        Self::FanOut,
-        Self::Hops,
-        Self::Panic,
-        Self::Result,
-        Self::State,
-    ];
+    pub const ALL: [Self; 8] =
+        [Self::Error, Self::Time, Self::Depth, Self::Size, Self::Hops, Self::Panic, Self::Result, Self::State];
 
     /// Returns the name used in counters.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",
-            Self::Operations => "operations",
             Self::Time => "time",
             Self::Depth => "depth",
             Self::Size => "size",
-            Self::FanOut => "fan_out",
             Self::Hops => "hops",
             Self::Panic => "panic",
             Self::Result => "result",
@@ -63,22 +47,7 @@ impl FailureReason {
     /// Returns true if the call ended at a resource limit. Rules that reach their limits repeatedly are suspended.
     #[must_use]
     pub const fn is_limit(self) -> bool {
-        matches!(self, Self::Operations | Self::Time | Self::Depth | Self::Size | Self::FanOut)
-    }
-}
-
-impl FailureReason {
-    /// Returns the message for a call that was ended at a limit.
-    pub(crate) const fn told(self) -> &'static str {
-        match self {
-            Self::Time => "the call takes more time than allowed",
-            _ => "the call takes more operations than allowed",
-        }
-    }
-
-    /// Returns an error that ends the call. Scripts cannot catch this error.
-    pub(crate) fn terminate(self) -> Box<EvalAltResult> {
-        EvalAltResult::ErrorTerminated(rhai::Dynamic::from(self), Position::NONE).into()
+        matches!(self, Self::Time | Self::Depth | Self::Size)
     }
 }
 
@@ -87,6 +56,9 @@ impl std::fmt::Display for FailureReason {
         f.write_str(self.as_str())
     }
 }
+
+/// Remedy for a call that needs more memory.
+pub(crate) const MEMORY_ADVICE: &str = "rules.memory_limit bounds the memory of a call";
 
 /// Maximum length of a failure message in bytes. Messages may contain text from the script, and go to the log.
 const MESSAGE_BYTES_MAX: usize = 1_024;
@@ -141,6 +113,17 @@ impl std::fmt::Display for Failure {
 pub(crate) struct Fault(pub(crate) FailureReason, pub(crate) String);
 
 impl Fault {
+    /// Returns the fault of a call that has used up its time.
+    pub(crate) fn timeout() -> Self {
+        let text = "the call takes more time than allowed: see rules.timeout and rules.ingress_timeout";
+        Self(FailureReason::Time, text.to_owned())
+    }
+
+    /// Returns an error that ends the call. Scripts cannot catch this error.
+    pub(crate) fn terminate(self) -> Box<EvalAltResult> {
+        EvalAltResult::ErrorTerminated(rhai::Dynamic::from(self), Position::NONE).into()
+    }
+
     pub(crate) fn raise(self) -> Box<EvalAltResult> {
         EvalAltResult::ErrorRuntime(rhai::Dynamic::from(self), Position::NONE).into()
     }
@@ -156,16 +139,15 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
         copy
     };
     match error {
-        E::ErrorTooManyOperations(..) => (FailureReason::Operations, FailureReason::Operations.told().into()),
-        E::ErrorTerminated(token, ..) => match token.read_lock::<FailureReason>() {
-            Some(reason) => (*reason, reason.told().into()),
-            None => match token.read_lock::<Fault>() {
-                Some(fault) => (fault.0, fault.1.clone()),
-                None => (FailureReason::Error, without_place()),
-            },
+        E::ErrorTerminated(token, ..) => match token.read_lock::<Fault>() {
+            Some(fault) => (fault.0, fault.1.clone()),
+            None => (FailureReason::Error, without_place()),
         },
+        E::ErrorFunctionNotFound(signature, _) => (FailureReason::Error, wrong_types(signature)),
         E::ErrorStackOverflow(..) => (FailureReason::Depth, "more functions are in each other than allowed".into()),
-        E::ErrorDataTooLarge(what, ..) => (FailureReason::Size, format!("a value is larger than allowed: {what}")),
+        E::ErrorDataTooLarge(what, ..) => {
+            (FailureReason::Size, format!("a value is too large ({what}): {MEMORY_ADVICE}"))
+        }
         E::ErrorTooManyVariables(..) => (FailureReason::Size, "there are more variables than allowed".into()),
         E::ErrorRuntime(value, ..) => match value.read_lock::<Fault>() {
             Some(fault) => (fault.0, fault.1.clone()),
@@ -174,6 +156,19 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
         E::ErrorSystem(_, inner) => (FailureReason::Error, inner.to_string()),
         _ => (FailureReason::Error, without_place()),
     }
+}
+
+/// Describes a call of a function that takes other types, with the remedy for the usual causes.
+fn wrong_types(signature: &str) -> String {
+    const TEXT: &str = "&str | ImmutableString | String";
+    let advice = if signature.contains(TEXT) {
+        ". If a text holds a number, convert it with to_number"
+    } else if signature.contains("()") {
+        ". A missing field is (): give it a default with ??"
+    } else {
+        ""
+    };
+    format!("Function not found: {}{advice}", signature.replace(TEXT, "text"))
 }
 
 fn plain(error: &EvalAltResult) -> String {

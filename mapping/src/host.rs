@@ -71,7 +71,6 @@ pub(crate) type Registration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
 pub struct Host {
     group: Limits,
     ingress: Limits,
-    most: Option<Limits>,
     tables: Arc<Lookups>,
     registrations: Vec<Registration>,
     /// Engines, built on first use and then shared by all loads, because building them takes milliseconds.
@@ -91,7 +90,6 @@ impl Host {
         Self {
             group: Limits::GROUP,
             ingress: Limits::INGRESS,
-            most: None,
             tables: Arc::default(),
             registrations: Vec::new(),
             engines: OnceLock::new(),
@@ -106,14 +104,6 @@ impl Host {
             Stage::Ingress => self.ingress = limits,
         }
         self.engines = OnceLock::new();
-        self
-    }
-
-    /// Lets rules raise their own `operations`, `wall` and `fan_out` up to these limits. By default rules
-    /// can only lower them.
-    #[must_use]
-    pub fn limits_max(mut self, most: Limits) -> Self {
-        self.most = Some(most);
         self
     }
 
@@ -142,20 +132,6 @@ impl Host {
             Stage::Group => &self.group,
             Stage::Ingress => &self.ingress,
         }
-    }
-
-    /// Returns the highest limits that a rule of a stage may set for itself.
-    pub(crate) fn most(&self, stage: Stage) -> Limits {
-        let limits = self.limits_of(stage);
-        self.most.as_ref().map_or_else(
-            || limits.clone(),
-            |most| Limits {
-                operations: most.operations.max(limits.operations),
-                wall: most.wall.max(limits.wall),
-                fan_out: most.fan_out.max(limits.fan_out),
-                ..limits.clone()
-            },
-        )
     }
 
     pub(crate) fn engines(&self) -> &Arc<Engines> {

@@ -8,7 +8,6 @@ use rhai::{Dynamic, ImmutableString, Map};
 
 use crate::{
     duration::{self, shown},
-    limits::Limits,
     message::Stage,
     rule::Source,
     timer,
@@ -88,18 +87,14 @@ pub struct RuleOptions {
     pub from: Begin,
     /// True if the rule may be part of a cycle of rules.
     pub may_loop: bool,
-    /// Maximum number of operations per call; the default of the stage if `None`.
-    pub operations: Option<u64>,
-    /// Maximum time per call; the default of the stage if `None`.
-    pub wall: Option<Duration>,
-    /// Maximum number of outputs per call; the default of the stage if `None`.
-    pub fan_out: Option<usize>,
+    /// Maximum time per call; the limit of the stage if `None`.
+    pub timeout: Option<Duration>,
     /// Period of the rule's timer, if it has one.
     pub every: Option<Duration>,
 }
 
 /// Options for the reference: name, values, description.
-pub(crate) const OPTIONS: [(&str, &str, &str); 15] = [
+pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     (
         "stage",
         "`\"group\"`, `\"ingress\"`",
@@ -128,9 +123,7 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 15] = [
     ("overflow", "`\"drop_oldest\"`, `\"dead_letter\"`, `\"reject\"`", "What happens beyond either."),
     ("from", "`\"oldest\"`, `\"now\"`", "Where a rule on a queue begins."),
     ("may_loop", "`true`, `false`", "Whether the rule may stand in a circle of rules."),
-    ("operations", "a number", "The most operations of a call."),
-    ("wall", "a duration", "The most time of a call."),
-    ("fan_out", "a number", "The most outputs of a call."),
+    ("timeout", "a duration", "The most time of a call, if that is to be less than the limit of the stage."),
     (
         "every",
         "a duration, from `\"100ms\"`",
@@ -150,27 +143,14 @@ const GROUP_TOPIC: &[&str] = &[
     "bytes_max",
     "overflow",
     "may_loop",
-    "operations",
-    "wall",
-    "fan_out",
+    "timeout",
     "every",
 ];
 /// Options allowed for a rule of stage `group` on a queue.
-const GROUP_QUEUE: &[&str] = &[
-    "stage",
-    "mode",
-    "on_error",
-    "retries",
-    "retry_delay",
-    "from",
-    "may_loop",
-    "operations",
-    "wall",
-    "fan_out",
-    "every",
-];
+const GROUP_QUEUE: &[&str] =
+    &["stage", "mode", "on_error", "retries", "retry_delay", "from", "may_loop", "timeout", "every"];
 /// Options allowed for a rule of stage `ingress`.
-const INGRESS: &[&str] = &["stage", "on_error", "may_loop", "operations", "wall", "fan_out"];
+const INGRESS: &[&str] = &["stage", "on_error", "may_loop", "timeout"];
 
 impl RuleOptions {
     /// Returns the default options of a stage.
@@ -188,38 +168,34 @@ impl RuleOptions {
             overflow: None,
             from: Begin::default(),
             may_loop: false,
-            operations: None,
-            wall: None,
-            fan_out: None,
+            timeout: None,
             every: None,
         }
     }
 
-    /// Reads the options from the map of a script. `most` returns the highest limits that a rule of a stage
-    /// may set for itself.
+    /// Reads the options from the map of a script. `timeout_of` returns the time limit of a stage.
     ///
     /// # Errors
     /// An option is unknown or invalid. The message contains the option and the allowed values.
-    pub(crate) fn read(map: &Map, source: &Source, most: impl Fn(Stage) -> Limits) -> Result<Self, String> {
+    pub(crate) fn read(map: &Map, source: &Source, timeout_of: impl Fn(Stage) -> Duration) -> Result<Self, String> {
         let stage = match map.get("stage") {
             None => Stage::Group,
             Some(value) => one_of("stage", value, &[("group", Stage::Group), ("ingress", Stage::Ingress)])?,
         };
         let allowed = match (stage, source) {
-            (Stage::Ingress, Source::Topic(_)) => INGRESS,
+            (Stage::Ingress, Source::Topics(_)) => INGRESS,
             (Stage::Ingress, Source::Queue(_)) => {
                 return Err("a rule of stage \"ingress\" has a topic filter as its source, and no queue".into());
             }
-            (Stage::Group, Source::Topic(_)) => GROUP_TOPIC,
+            (Stage::Group, Source::Topics(_)) => GROUP_TOPIC,
             (Stage::Group, Source::Queue(_)) => GROUP_QUEUE,
         };
         let mut options = Self::of_stage(stage);
-        let most = most(stage);
         for (name, value) in map {
             if !allowed.contains(&name.as_str()) {
                 return Err(unknown(name, stage, source, allowed));
             }
-            options.set(name, value, &most)?;
+            options.set(name, value, timeout_of(stage))?;
         }
         if options.mode == Delivery::AtMostOnce && options.on_error == OnError::Retry {
             return Err(
@@ -229,7 +205,7 @@ impl RuleOptions {
         Ok(options)
     }
 
-    fn set(&mut self, name: &str, value: &Dynamic, most: &Limits) -> Result<(), String> {
+    fn set(&mut self, name: &str, value: &Dynamic, timeout_max: Duration) -> Result<(), String> {
         match name {
             "mode" => {
                 let modes = [("at_least_once", Delivery::AtLeastOnce), ("at_most_once", Delivery::AtMostOnce)];
@@ -251,20 +227,13 @@ impl RuleOptions {
             }
             "from" => self.from = one_of(name, value, &[("oldest", Begin::Oldest), ("now", Begin::Now)])?,
             "may_loop" => self.may_loop = one_of_bool(name, value)?,
-            "operations" => {
-                let most = i64::try_from(most.operations).unwrap_or(i64::MAX);
-                self.operations = Some(number(name, value, 1, most)?);
-            }
-            "wall" => {
-                let wall = duration::of(value).map_err(|error| format!("{name}: {error}"))?;
-                if wall.is_zero() || wall > most.wall {
-                    return Err(format!("wall is at most {} ms here, and not {}", most.wall.as_millis(), shown(value)));
+            "timeout" => {
+                let timeout = duration::of(value).map_err(|error| format!("{name}: {error}"))?;
+                if timeout.is_zero() || timeout > timeout_max {
+                    let most_ms = timeout_max.as_millis();
+                    return Err(format!("timeout is at most {most_ms} ms here, and not {}", shown(value)));
                 }
-                self.wall = Some(wall);
-            }
-            "fan_out" => {
-                let most = i64::try_from(most.fan_out).unwrap_or(i64::MAX);
-                self.fan_out = Some(number(name, value, 0, most)? as usize);
+                self.timeout = Some(timeout);
             }
             "every" => self.every = Some(timer::period(value)?),
             _ => {}
@@ -276,7 +245,7 @@ impl RuleOptions {
 fn unknown(name: &str, stage: Stage, source: &Source, allowed: &[&str]) -> String {
     let rule = match (stage, source) {
         (Stage::Ingress, _) => "a rule of stage \"ingress\"",
-        (Stage::Group, Source::Topic(_)) => "a rule on a topic",
+        (Stage::Group, Source::Topics(_)) => "a rule on a topic",
         (Stage::Group, Source::Queue(_)) => "a rule on a queue",
     };
     format!("{rule} has no option {name:?}; allowed are {}", allowed.join(", "))
@@ -322,7 +291,7 @@ fn one_of_bool(name: &str, value: &Dynamic) -> Result<bool, String> {
 
 fn number(name: &str, value: &Dynamic, least: i64, most: i64) -> Result<u64, String> {
     let is_in = |number: &i64| (least..=most).contains(number);
-    let number = value.as_int().ok().filter(is_in).and_then(|number| u64::try_from(number).ok());
+    let number = crate::values::as_int(value).filter(is_in).and_then(|number| u64::try_from(number).ok());
     number.ok_or_else(|| match most {
         i64::MAX => format!("{name} is a number from {least} on, and not {}", shown(value)),
         _ => format!("{name} is a number from {least} to {most} here, and not {}", shown(value)),

@@ -7,6 +7,7 @@ use rhai::{Engine, Module, Shared};
 use serde_json::Value;
 
 use crate::{
+    commands::ScriptFunction,
     engine::{CONSTANTS, with_types},
     host::{Host, Registration},
     limits::Limits,
@@ -16,6 +17,9 @@ use crate::{
     options::OPTIONS,
     rule,
 };
+
+/// Signatures of functions, each with its description.
+type Functions = Vec<(String, String)>;
 
 /// Introduction to the reference.
 const INTRODUCTION: &str = "\
@@ -56,17 +60,30 @@ pub fn reference(host: &Host) -> String {
     for (name, text) in CONSTANTS {
         put(&mut page, format_args!("- `{name}`: {text}\n"));
     }
-    for section in SECTIONS.iter() {
-        put_section(&mut page, section.title, section.text, &functions_of_module(&section.module));
-    }
-    let lookups = functions_of_module(&Shared::new(lookup::module(host.tables())));
-    put_section(&mut page, "Tables", LOOKUPS, &lookups);
-    let own = functions_of_program(host.registrations());
-    if !own.is_empty() {
-        put_section(&mut page, "Of the program", "", &own);
+    for (title, text, functions) in sections(host) {
+        put_section(&mut page, title, text, &functions);
     }
     put_limits(&mut page, host);
     page
+}
+
+/// Returns the functions that a rule can call, beside those of Rhai.
+pub(crate) fn functions(host: &Host) -> Vec<ScriptFunction> {
+    let mut all = Vec::new();
+    for (title, _, functions) in sections(host) {
+        let described = |(signature, description)| ScriptFunction { section: title.to_owned(), signature, description };
+        all.extend(functions.into_iter().map(described));
+    }
+    all
+}
+
+/// Returns the title, the introduction and the functions of each section.
+fn sections(host: &Host) -> Vec<(&'static str, &'static str, Functions)> {
+    let mut all = Vec::from_iter(SECTIONS.iter().map(|one| (one.title, one.text, functions_of_module(&one.module))));
+    all.push(("Tables", LOOKUPS, functions_of_module(&Shared::new(lookup::module(host.tables())))));
+    all.push(("Of the program", "", functions_of_program(host.registrations())));
+    all.retain(|(.., functions)| !functions.is_empty());
+    all
 }
 
 fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
@@ -103,30 +120,30 @@ fn put_limits(page: &mut String, host: &Host) {
     let mut row = |name: &str, reason: &str, of: &dyn Fn(&Limits) -> String| {
         put(page, format_args!("| {name} | `{reason}` | {} | {} |\n", of(group), of(ingress)));
     };
-    row("Operations", "operations", &|limits| limits.operations.to_string());
-    row("Time", "time", &|limits| format!("{} ms", limits.wall.as_millis()));
+    row("Processor time (`rules.timeout`, `rules.ingress_timeout`)", "time", &|limits| {
+        format!("{} ms", limits.timeout.as_millis())
+    });
+    row("Bytes of all variables, and of all payloads and outputs (`rules.memory_limit`)", "size", &|limits| {
+        limits.memory_bytes.to_string()
+    });
+    row("Bytes of all texts in one value, by that limit", "size", &|limits| limits.string_bytes().to_string());
+    row("Elements of an array or a blob, by that limit", "size", &|limits| limits.array_len().to_string());
+    row("Entries of a map, by that limit", "size", &|limits| limits.map_len().to_string());
     row("Nested function calls", "depth", &|limits| limits.call_depth.to_string());
     row("Nested expressions", "at load", &|limits| limits.expression_depth.to_string());
     row("Variables of all nested function calls together", "size", &|limits| limits.variables.to_string());
-    row("Bytes of a text, or of all texts in a value together", "size", &|limits| limits.string_bytes.to_string());
-    row("Elements of an array or a blob", "size", &|limits| limits.array_len.to_string());
-    row("Entries of a map", "size", &|limits| limits.map_len.to_string());
-    row("Bytes of all variables, and of all payloads read and written", "size", &|limits| {
-        limits.memory_bytes.to_string()
-    });
-    row("Outputs", "fan_out", &|limits| limits.fan_out.to_string());
     row("Rules through which a message passes", "hops", &|limits| limits.hops.to_string());
     row("Entries of the state", "state", &|limits| limits.state_keys.to_string());
     row("Bytes of the state", "state", &|limits| limits.state_bytes.to_string());
 }
 
-fn functions_of_module(module: &Shared<Module>) -> Vec<(String, String)> {
+fn functions_of_module(module: &Shared<Module>) -> Functions {
     let mut engine = with_types(Engine::new_raw());
     engine.register_global_module(module.clone());
     functions_of(&engine)
 }
 
-fn functions_of_program(registrations: &[Registration]) -> Vec<(String, String)> {
+fn functions_of_program(registrations: &[Registration]) -> Functions {
     let mut engine = with_types(Engine::new_raw());
     for registration in registrations {
         registration(&mut engine);
@@ -135,7 +152,7 @@ fn functions_of_program(registrations: &[Registration]) -> Vec<(String, String)>
 }
 
 /// Returns the signatures and descriptions of all functions of an engine. The engine must not have built-in functions.
-fn functions_of(engine: &Engine) -> Vec<(String, String)> {
+fn functions_of(engine: &Engine) -> Functions {
     let json = engine.gen_fn_metadata_to_json(false).unwrap_or_default();
     let metadata: Value = serde_json::from_str(&json).unwrap_or_default();
     let mut all = Vec::new();

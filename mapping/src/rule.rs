@@ -31,8 +31,8 @@ const ID_BYTES_MAX: usize = 64;
 /// Source of a rule's messages.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// Publishes to topics that match this filter.
-    Topic(String),
+    /// Publishes to topics that match one of these filters.
+    Topics(Vec<String>),
     /// Queue of this name. The name `$dead/NAME` stands for the dead letters of a queue, and `$log/NAME` for a log.
     Queue(String),
 }
@@ -89,6 +89,8 @@ pub struct Rule {
     pub(crate) engine: Arc<Engine>,
     pub(crate) function: Function,
     pub(crate) uses_state: bool,
+    /// True if a call may ask for its message again later, which later messages of the same key must not overtake.
+    pub(crate) may_retry: bool,
     pub(crate) contexts: [Mutex<Vec<CallContext>>; SHARDS],
 }
 
@@ -151,7 +153,7 @@ impl Rule {
     #[must_use]
     pub fn is_match(&self, message: &Msg) -> bool {
         match &self.source {
-            Source::Topic(filter) => topic::matches(filter, &message.content().topic),
+            Source::Topics(filters) => filters.iter().any(|filter| topic::matches(filter, &message.content().topic)),
             Source::Queue(queue) => message.content().origin.queue.as_deref() == Some(queue),
         }
     }
@@ -187,11 +189,39 @@ impl Source {
         if let Self::Queue(name) = self { name.strip_prefix(LOG) } else { None }
     }
 
-    /// Parses the source given in a script.
+    /// Returns the topic filters; none for a queue or a log.
+    #[must_use]
+    pub fn filters(&self) -> &[String] {
+        if let Self::Topics(filters) = self { filters } else { &[] }
+    }
+
+    /// Reads the source given in a script: a text, or an array of topic filters.
     ///
     /// # Errors
-    /// The text is not a valid source. The message contains the reason.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    /// The value is not a valid source. The message contains the reason.
+    fn read(value: &Dynamic) -> Result<Self, String> {
+        let parse = |one: &Dynamic| match one.as_immutable_string_ref() {
+            Ok(text) => Self::parse(&text),
+            Err(_) => Err(format!("a source is a text or an array of texts, and not {}", shown(one))),
+        };
+        let Ok(all) = value.as_array_ref() else { return parse(value) };
+        let mut filters = Vec::new();
+        for one in all.iter() {
+            match parse(one)? {
+                Self::Topics(own) => filters.extend(own),
+                queue if all.len() == 1 => return Ok(queue),
+                queue => {
+                    return Err(format!(
+                        "several sources have to be topic filters, and {queue} is none: give it a rule of its own that \
+                         publishes its messages. Presence is on $device/+/presence, and alarms on $SYS/brokers/+/alarms/#"
+                    ));
+                }
+            }
+        }
+        if filters.is_empty() { Err("the array of sources is empty".to_owned()) } else { Ok(Self::Topics(filters)) }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
         let queue = |queue: &str| match name::check(queue) {
             Ok(()) => Ok(Self::Queue(queue.to_owned())),
             Err(error) => Err(format!("the queue {queue:?}: {error}")),
@@ -212,14 +242,14 @@ impl Source {
         if let Some(own) = [SHARE, CONTROL, DELAYED].iter().find(|own| text.starts_with(**own)) {
             return Err(format!("the source {text:?}: rules cannot stand on {own}..."));
         }
-        Ok(Self::Topic(text.to_owned()))
+        Ok(Self::Topics(vec![text.to_owned()]))
     }
 }
 
 impl std::fmt::Display for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Topic(filter) => f.write_str(filter),
+            Self::Topics(filters) => f.write_str(&filters.join(", ")),
             Self::Queue(queue) if queue.starts_with(name::DEAD) => f.write_str(queue),
             Self::Queue(queue) => f.write_str(&queue_topic(queue)),
         }
@@ -265,7 +295,7 @@ pub(crate) fn module() -> Shared<Module> {
 fn declare(
     ctx: &NativeCallContext<'_>,
     id: &str,
-    source: &str,
+    source: &Dynamic,
     options: Option<Map>,
     silence: Option<Silence>,
     function: FnPtr,
@@ -296,13 +326,13 @@ pub(crate) mod declarations {
 
     use super::*;
 
-    /// Makes a rule: its identifier (1 to 64 of `A-Z a-z 0-9 . _ -`), its source (a topic filter, or `$queue/NAME`, or
-    /// `$dead/NAME`), and the function that is called with each message.
+    /// Makes a rule: its identifier (1 to 64 of `A-Z a-z 0-9 . _ -`), its source (a topic filter, an array of them,
+    /// `$queue/NAME`, `$dead/NAME` or `$log/NAME`), and the function that is called with each message.
     #[rhai_fn(name = "rule", return_raw)]
     pub fn rule(
         ctx: NativeCallContext,
         id: ImmutableString,
-        source: ImmutableString,
+        source: Dynamic,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
         declare(&ctx, &id, &source, None, None, function)
@@ -313,7 +343,7 @@ pub(crate) mod declarations {
     pub fn rule_with(
         ctx: NativeCallContext,
         id: ImmutableString,
-        source: ImmutableString,
+        source: Dynamic,
         options: Map,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
@@ -330,7 +360,7 @@ pub(crate) mod declarations {
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
         let options = Map::from([("every".into(), period)]);
-        declare(&ctx, &id, &format!("{QUEUE}{EVERY}{id}"), Some(options), None, function)
+        declare(&ctx, &id, &format!("{QUEUE}{EVERY}{id}").into(), Some(options), None, function)
     }
 
     /// Makes a rule that notices silence: its function is called once for each topic that has sent nothing for a time
@@ -339,7 +369,7 @@ pub(crate) mod declarations {
     pub fn silence(
         ctx: NativeCallContext,
         id: ImmutableString,
-        source: ImmutableString,
+        source: Dynamic,
         after: Dynamic,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
@@ -352,7 +382,7 @@ pub(crate) mod declarations {
     pub fn silence_with(
         ctx: NativeCallContext,
         id: ImmutableString,
-        source: ImmutableString,
+        source: Dynamic,
         after: Dynamic,
         mut options: Map,
         function: FnPtr,

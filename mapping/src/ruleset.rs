@@ -14,7 +14,7 @@ use crate::{
     host::Host,
     load_error::{LoadError, LoadErrors},
     message::Stage,
-    rule::{Rule, Source},
+    rule::Rule,
     script::{self, Compiled},
 };
 
@@ -56,8 +56,8 @@ impl Ruleset {
         let destinations = compiled.iter().map(|(_, one)| (one.rule.id().to_owned(), one.places.clone())).collect();
         let rules: Vec<Arc<Rule>> = compiled.into_iter().map(|(_, compiled)| Arc::new(compiled.rule)).collect();
         let mut ingress = Trie::new();
-        for (index, rule) in rules.iter().enumerate() {
-            if let (Stage::Ingress, Source::Topic(filter)) = (rule.stage(), rule.source()) {
+        for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.stage() == Stage::Ingress) {
+            for filter in rule.source().filters() {
                 ingress.insert(filter, None, index as u32, ()).map_err(|error| {
                     let at = Position::new(u16::try_from(rule.line()).unwrap_or(u16::MAX), 0);
                     LoadErrors(vec![LoadError::new(rule.file(), "", at, error.to_string())])
@@ -114,6 +114,7 @@ impl Ruleset {
         if !self.ingress.is_empty() {
             self.ingress.matching(topic, |rules| indexes.extend(rules.direct().map(|(index, ())| index as usize)));
             indexes.sort_unstable();
+            indexes.dedup(); // several filters of one rule may match
         }
         indexes
     }
@@ -202,10 +203,8 @@ fn overlaps(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
         compiled.iter().filter(|(_, one)| one.rule.stage() == Stage::Ingress).collect();
     for (at, (text, later)) in ingress.iter().enumerate() {
         for (_, first) in &ingress[..at] {
-            let (Source::Topic(one), Source::Topic(other)) = (first.rule.source(), later.rule.source()) else {
-                continue;
-            };
-            if first.rule.file != later.rule.file && overlap(one, other) {
+            let meets_later = |one: &String| later.rule.source().filters().iter().any(|other| overlap(one, other));
+            if first.rule.file != later.rule.file && first.rule.source().filters().iter().any(meets_later) {
                 let message = format!(
                     "rules {:?} and {:?} see the same messages: {:?} ({}) comes first",
                     later.rule.id(),

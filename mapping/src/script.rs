@@ -16,11 +16,11 @@ use crate::{
     edges::{self, Destination, Edges},
     failure::Failure,
     host::Host,
-    limits::{ERRORS_PER_FILE_MAX, LOAD_OPERATIONS, LOAD_WALL, Limits, SCRIPT_BYTES_MAX},
+    limits::{ERRORS_PER_FILE_MAX, LOAD_TIMEOUT, Limits, SCRIPT_BYTES_MAX},
     load_error::LoadError,
     message::Stage,
     meter,
-    options::RuleOptions,
+    options::{OnError, RuleOptions},
     rule::{Collector, Declared, Rule},
 };
 
@@ -79,7 +79,7 @@ fn evaluate(engine: &Engine, ast: &AST) -> Result<Evaluated, (Position, String)>
     global.source = ast.source().map(Into::into);
     global.tag = Dynamic::from(collector.clone());
     let mut scope = Scope::new();
-    let guard = meter::enter(LOAD_OPERATIONS, LOAD_WALL, Instant::now());
+    let guard = meter::enter(LOAD_TIMEOUT, Limits::GROUP.memory_bytes, Instant::now());
     let ended = catch_unwind(AssertUnwindSafe(|| {
         engine.eval_statements_raw(&mut global, &mut Caches::new(), &mut scope, ast.statements())
     }));
@@ -129,7 +129,7 @@ fn rule(
     let Declared { id, source, options, silence, function, at } = declared;
     let options = match options {
         None => Ok(RuleOptions::of_stage(Stage::Group)),
-        Some(map) => RuleOptions::read(&map, &source, |stage| host.most(stage)),
+        Some(map) => RuleOptions::read(&map, &source, |stage| host.limits_of(stage).timeout),
     };
     let options = options.map_err(|error| format!("rule {id:?}: {error}"))?;
     if silence.is_some() && options.stage == Stage::Ingress {
@@ -139,12 +139,7 @@ fn rule(
         return Err(format!("rule {id:?}: a silence has a timer of its own: leave out `every`"));
     }
     let limits = host.limits_of(options.stage);
-    let limits = Limits {
-        operations: options.operations.unwrap_or(limits.operations),
-        wall: options.wall.unwrap_or(limits.wall),
-        fan_out: options.fan_out.unwrap_or(limits.fan_out),
-        ..limits.clone()
-    };
+    let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
     let function = taken(ast, file, constants, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
     let rule = Rule {
@@ -154,6 +149,7 @@ fn rule(
         file: Arc::clone(file),
         line: at.line().unwrap_or(0),
         engine: Arc::clone(host.engines().of(options.stage)),
+        may_retry: options.on_error == OnError::Retry || check::calls(ast, "retry"),
         options,
         silence,
         function,

@@ -37,6 +37,7 @@ impl Bench {
         }
         engine.register_global_module(state::module().into());
         engine.register_global_module(lookup::module(&lookups).into());
+        values::overloads::register(&mut engine);
         let mut call = Call::idle();
         call.begin(1_000_000, Stage::Group, &Arc::default(), &Limits::GROUP);
         call.state = state;

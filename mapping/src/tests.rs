@@ -1,10 +1,12 @@
 //! Tests of rules, from the text of a script to the verdict.
 
 mod actions;
+mod everyday;
 mod hostile;
 mod load;
 mod message;
 mod silence;
+mod spellings;
 mod threads;
 
 use crate::{Called, Content, Failure, Host, How, LoadErrors, Msg, Origin, Rule, RuleState, Ruleset, Verdict};

@@ -12,6 +12,7 @@ use crate::{
     duration::{self, shown},
     message::{Content, Msg, Origin},
     rule::{Called, Rule},
+    state::tumbling::{CLOSED_MAX, PREFIX as WINDOW_PREFIX},
 };
 
 /// Beginning of the topic of ticks. A rule that has only a timer stands on an empty queue of that name.
@@ -55,12 +56,11 @@ impl Rule {
         let period_ms = self.period_ms()?;
         Some((after_unix_ms / period_ms + 1).saturating_mul(period_ms))
     }
+}
 
-    /// Returns true if a tick has to come again at once: the call has made as many outputs as it may, and has taken
-    /// them out of the state, where more may wait.
-    #[must_use]
-    pub fn has_more(&self, called: &Called) -> bool {
-        let has_removed = called.changes.iter().any(|change| change.after.is_none());
-        has_removed && called.outputs.len() >= self.limits.fan_out
-    }
+/// Returns true if a tick has to come again at once: the call has taken a full page of windows out of the state, where
+/// more may wait.
+pub(crate) fn has_more(called: &Called) -> bool {
+    called.changes.iter().filter(|change| change.after.is_none() && change.key.starts_with(WINDOW_PREFIX)).count()
+        >= CLOSED_MAX
 }

@@ -145,17 +145,17 @@ fn rhai_in_a_minute() {
 #[test]
 fn what_is_said_of_the_language_is_so() {
     let script = r#"rule("r", "a", |msg| {
-        if 7 / 2 != 3 || 7 / 2.0 != 3.5 { throw "division"; }
-        if () > 80 || "90" > 80 || "1" == 1 || () == 0 { throw "types"; }
+        if 7 / 2 != 3.5 || div(7, 2) != 3 { throw "division"; }
+        if () > 80 || "69.8" <= 60 || () == 0 { throw "types"; }
         if [1, 2][-1] != 2 { throw "arrays"; }
         let failed = false;
         try { let x = () + 1; } catch { failed = true; }
         if !failed { throw "()"; }
         failed = false;
-        try { let x = 9223372036854775807 + msg.size; } catch { failed = true; }
-        if !failed { throw "overflow"; }
-        let big = json("[18446744073709551615, 0.1000000000000000055]");
-        if to_json(big) != "[18446744073709551615,0.1000000000000000055]" { throw "digits"; }
+        try { let x = "off" > msg.size; } catch { failed = true; }
+        if !failed { throw "no number"; }
+        let big = json("[18446744073709551615, 0.1000000000000000077]");
+        if to_json(big) != "[18446744073709551615,0.1000000000000000077]" { throw "digits"; }
         if type_of(big[0] + 1) != "f64" { throw "floats"; }
         ok
     });"#;

@@ -119,12 +119,6 @@ impl Draft {
         self.entries.is_empty() && self.changes.is_empty() && self.moves.is_empty()
     }
 
-    /// Returns true if the draft has nothing but the given number of moves.
-    #[must_use]
-    pub const fn has_only_moves(&self, moves: usize) -> bool {
-        self.entries.is_empty() && self.changes.is_empty() && self.moves.len() == moves
-    }
-
     /// Returns the length of the encoded messages in bytes.
     #[must_use]
     pub const fn len(&self) -> usize {

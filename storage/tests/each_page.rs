@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::sim::{
-    Error, Fault, Folder, SimDisk, What,
+    Error, Fault, SimDisk, What,
     drive::{Driver, Found, Model, identify, open, small, whole},
 };
 use primer_storage::{Change, Draft, Opened, Step, Store, Want, Whereabouts};

@@ -117,6 +117,15 @@ play({
     await tab.picture('dry-run', 664);
     await tab.audit('dry run');
     await office.says('rules test lower.rhai --last 500', /\d{3} seen[^]* to \$queue\/alarms/);
+    await tab.page.getByLabel('Topic', { exact: true }).fill('plant/9/temp');
+    await tab.page.getByLabel('Payload', { exact: true }).fill('{"celsius": "76.5"}');
+    await tab.press('Try this message');
+    await tab.shows(/→ \$queue\/alarms \{"celsius": "76.5"\}/);
+    await tab.page.getByText('Functions', { exact: true }).click();
+    await tab.page.getByLabel('Find a function').fill('zone');
+    await tab.shows(/format_time\(time_ms, format, zone\)/);
+    await tab.picture('try-a-message', 900);
+    await tab.audit('typed message');
     await tab.press('Apply');
     await tab.shows(/version 2 is active/);
     await tab.press('Activate');

@@ -124,6 +124,8 @@ pub struct BridgeDefinition {
     pub table: Option<String>,
     /// Columns of the table, each as `SOURCE` or `SOURCE::TYPE`. Default: time, topic and payload.
     pub columns: BTreeMap<String, String>,
+    /// Columns by which a message replaces a row of the table. Default: each message adds a row.
+    pub upsert_key: Vec<String>,
     /// Mechanism of the login at Kafka. Default: `plain`.
     pub sasl: Option<Sasl>,
     /// Topics to send.
@@ -294,6 +296,7 @@ impl Default for BridgeDefinition {
             headers: BTreeMap::new(),
             table: None,
             columns: BTreeMap::new(),
+            upsert_key: Vec::new(),
             sasl: None,
             out: Vec::new(),
             inward: Vec::new(),

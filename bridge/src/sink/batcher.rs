@@ -1,6 +1,12 @@
 //! Messages of the outbox to a sink, one batch at a time.
 
-use std::{collections::VecDeque, future::poll_fn, sync::Arc, task::Poll, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    future::poll_fn,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use primer::Delivery;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -11,15 +17,27 @@ use crate::{
     definition::Body,
     endpoint::Remote,
     lanes::Lanes,
-    limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, SLOWNESS_MAX},
+    limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, SLOWNESS_MAX, STRIKES_MAX},
     link::Closing,
     pace::Pace,
     plan::Plan,
     status::Phase,
 };
 
+/// Number of messages in a row on which a remote may fail before it counts as down. It is below every prefetch.
+const SUSPECTS_MAX: usize = BATCH_HTTP;
+
 /// Reason why sending cannot go on, and the least pause that the remote asks for.
 type Failure = (String, Duration);
+
+/// Knowledge about a remote that outlasts a connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Experience {
+    /// Number of recent time-outs, each of which has halved the batch and doubled the patience.
+    slowness: u32,
+    /// Number of batches in a row on which the remote has [failed](Verdict::Failed).
+    failures: u8,
+}
 
 /// Sender to one address. Dropping the sender returns all messages to the outbox.
 pub(crate) struct Batcher<'b> {
@@ -36,8 +54,13 @@ pub(crate) struct Batcher<'b> {
     /// Write of the first batch, and the time of its start.
     writing: Option<(Write, Instant)>,
     has_progress: bool,
-    /// Number of recent time-outs, each of which has halved the batch and doubled the patience.
-    pub(crate) slowness: u32,
+    pub(crate) experience: Experience,
+    /// Messages on which the remote has failed alone. They wait until it has taken another message.
+    suspects: Vec<Delivery>,
+    /// Number of the first batches that are such suspects, on their second trial.
+    retrials: usize,
+    /// True once the remote has failed because of a message. The search for the next such message then begins at once.
+    has_found_culprit: bool,
 }
 
 /// Returns the maximum number of messages in a batch.
@@ -65,7 +88,13 @@ fn weight(plan: &Plan, delivery: &Delivery) -> usize {
 }
 
 impl<'b> Batcher<'b> {
-    pub(crate) fn new(bridge: &'b Bridge, index: usize, orders: &Orders, address: usize, slowness: u32) -> Self {
+    pub(crate) fn new(
+        bridge: &'b Bridge,
+        index: usize,
+        orders: &Orders,
+        address: usize,
+        experience: Experience,
+    ) -> Self {
         Self {
             bridge,
             index,
@@ -77,7 +106,10 @@ impl<'b> Batcher<'b> {
             batches: VecDeque::new(),
             writing: None,
             has_progress: false,
-            slowness,
+            experience,
+            suspects: Vec::new(),
+            retrials: 0,
+            has_found_culprit: false,
         }
     }
 
@@ -116,7 +148,7 @@ impl<'b> Batcher<'b> {
             plan: Arc::clone(&self.plan),
             address: self.address,
             dialer: Arc::clone(&self.bridge.dialer),
-            patience: self.plan.definition.ack_timeout.0 * (1 << self.slowness),
+            patience: self.plan.definition.ack_timeout.0 * (1 << self.experience.slowness),
         }
     }
 
@@ -133,21 +165,25 @@ impl<'b> Batcher<'b> {
         self.writing = None;
         let patience = self.plan.definition.ack_timeout.0;
         if took >= patience && outcome.is_err() {
-            self.slowness = SLOWNESS_MAX.min(self.slowness + 1);
+            self.experience.slowness = SLOWNESS_MAX.min(self.experience.slowness + 1);
         } else if took < patience / 4 {
-            self.slowness = self.slowness.saturating_sub(outcome.is_ok().into());
+            self.experience.slowness = self.experience.slowness.saturating_sub(outcome.is_ok().into());
         }
         let (sink, verdict) = outcome.map_err(|why| (why, Duration::ZERO))?;
         self.sink = Some(sink);
+        let has_failed = matches!(verdict, Verdict::Failed(_));
         match verdict {
-            Verdict::Accepted => self.handle_acceptance(),
+            Verdict::Accepted { except } => self.handle_acceptance(except),
+            Verdict::Failed(refusal) => self.handle_failure(refusal)?,
             Verdict::Refused(refusal) => self.handle_refusal(&refusal),
             Verdict::Postponed(refusal, pause) => {
                 self.report(&refusal);
                 return Err((refusal.summary, pause));
             }
         }
-        self.show_connected(Some(took));
+        if !has_failed {
+            self.show_connected(Some(took));
+        }
         Ok(())
     }
 
@@ -190,8 +226,8 @@ impl<'b> Batcher<'b> {
         let now = Instant::now();
         let now_ms = self.bridge.broker.node().backend().clock().now_ms();
         let by_rate = definition.rate.map_or(usize::MAX, |rate| rate.ceil() as usize);
-        let count = (batch_max(&self.plan).min(by_rate) >> self.slowness).max(1);
-        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.slowness;
+        let count = (batch_max(&self.plan).min(by_rate) >> self.experience.slowness).max(1);
+        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.experience.slowness;
         let mut batch = Vec::new();
         while batch.len() < count
             && let Some((delivery, _)) = self.lanes.next(cx, now, |_| false)
@@ -210,15 +246,57 @@ impl<'b> Batcher<'b> {
         if batch.is_empty() { Poll::Pending } else { Poll::Ready(batch) }
     }
 
-    fn handle_acceptance(&mut self) {
-        let batch = self.batches.pop_front().unwrap_or_default();
+    fn handle_acceptance(&mut self, except: Vec<(usize, Refusal)>) {
+        let refusals = BTreeMap::from_iter(except);
+        let mut accepted = Vec::new();
+        for (index, delivery) in self.take_first_batch().into_iter().enumerate() {
+            match refusals.get(&index) {
+                Some(refusal) => self.bridge.give_up(delivery, &refusal.reason, &refusal.to_string()),
+                None => accepted.push(delivery),
+            }
+        }
         self.has_progress = true;
-        self.bridge.counters.lock().acknowledged += batch.len() as u64;
-        Delivery::ack_all(batch);
+        self.bridge.counters.lock().acknowledged += accepted.len() as u64;
+        Delivery::ack_all(accepted);
+        if !self.has_found_culprit && self.suspects.is_empty() && self.batches.is_empty() {
+            self.experience.failures = 0;
+        }
+        self.retrials += self.suspects.len();
+        self.suspects.drain(..).rev().for_each(|suspect| self.batches.push_front(vec![suspect]));
+    }
+
+    fn take_first_batch(&mut self) -> Vec<Delivery> {
+        self.retrials = self.retrials.saturating_sub(1);
+        self.batches.pop_front().unwrap_or_default()
+    }
+
+    /// Tells a remote that is down from one that fails on certain messages.
+    ///
+    /// At first the batch only comes again, which keeps the order. Then it is split. A message is given up if the remote
+    /// fails on it alone, takes a later message, and fails on it again.
+    fn handle_failure(&mut self, refusal: Refusal) -> Result<(), Failure> {
+        self.experience.failures = self.experience.failures.saturating_add(1);
+        let is_searching = self.experience.failures > STRIKES_MAX;
+        let is_alone = self.batches.front().is_some_and(|batch| batch.len() == 1);
+        let suspects = self.suspects.len() + 1;
+        let has_later_message = suspects < self.lanes.backlog().min(SUSPECTS_MAX);
+        if is_searching && (!is_alone || self.retrials > 0) {
+            self.has_found_culprit |= is_alone;
+            self.handle_refusal(&refusal);
+            // The remote may be down again, so each verdict needs a success of its own before it.
+            let untried = self.batches.drain(..std::mem::take(&mut self.retrials));
+            self.suspects.extend(untried.flatten());
+        } else if is_searching && has_later_message {
+            self.suspects.extend(self.batches.pop_front().unwrap_or_default());
+        } else {
+            self.report(&refusal);
+            return Err((refusal.summary, Duration::ZERO));
+        }
+        Ok(())
     }
 
     fn handle_refusal(&mut self, refusal: &Refusal) {
-        let mut batch = self.batches.pop_front().unwrap_or_default();
+        let mut batch = self.take_first_batch();
         if batch.len() > 1 {
             self.batches.push_front(batch.split_off(batch.len() / 2));
             self.batches.push_front(batch);
@@ -255,6 +333,7 @@ impl Drop for Batcher<'_> {
     fn drop(&mut self) {
         self.lanes.close();
         self.bridge.counters.lock().again += self.batches.front().map_or(0, Vec::len) as u64;
-        self.batches.drain(..).flatten().for_each(|delivery| drop(delivery.release()));
+        let unsent = self.suspects.drain(..).chain(self.batches.drain(..).flatten());
+        unsent.for_each(|delivery| drop(delivery.release()));
     }
 }

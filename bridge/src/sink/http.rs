@@ -81,7 +81,7 @@ impl Answer {
     fn verdict(&self) -> Verdict {
         let status = self.status;
         if status.is_success() {
-            return Verdict::Accepted;
+            return Verdict::Accepted { except: Vec::new() };
         }
         let refusal = Refusal {
             reason: format!("http_{}", status.as_u16()),
@@ -90,7 +90,13 @@ impl Answer {
         };
         // A login or a proxy that fails says nothing about the messages.
         let blames_messages = status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429);
-        if blames_messages { Verdict::Refused(refusal) } else { Verdict::Postponed(refusal, self.retry_after) }
+        if blames_messages {
+            Verdict::Refused(refusal)
+        } else if status == StatusCode::INTERNAL_SERVER_ERROR && self.retry_after.is_zero() {
+            Verdict::Failed(refusal)
+        } else {
+            Verdict::Postponed(refusal, self.retry_after)
+        }
     }
 }
 

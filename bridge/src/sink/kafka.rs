@@ -41,6 +41,8 @@ pub(super) struct Kafka {
 #[derive(Default)]
 struct Part {
     records: Vec<Record>,
+    /// Index of each record in the batch.
+    indexes: Vec<usize>,
     /// True if the operator has written the name out. Otherwise a device may have made it up.
     is_named: bool,
 }
@@ -78,16 +80,21 @@ impl Kafka {
             self.topics.clear();
             self.known_since = Instant::now();
         }
+        let mut except = Vec::new();
         for (topic, part) in &parts {
             if !self.topics.contains_key(topic) {
                 self.topics.insert(topic.clone(), find_partitions(&self.client, topic).await?);
             }
-            if self.topics[topic].is_empty() {
-                return Ok(unknown_topic(topic, part.is_named));
+            // The outbox waits for a topic that the operator has named. One that a device has made up must not block
+            // the others.
+            match (self.topics[topic].is_empty(), part.is_named) {
+                (true, true) => return Ok(Verdict::Postponed(unknown_topic(topic), Duration::ZERO)),
+                (true, false) => except.extend(part.indexes.iter().map(|index| (*index, unknown_topic(topic)))),
+                (false, _) => {}
             }
         }
         let mut requests = Vec::new();
-        for (topic, part) in parts {
+        for (topic, part) in parts.into_iter().filter(|(topic, _)| !self.topics[topic].is_empty()) {
             let partitions = &self.topics[&topic];
             let mut shares = vec![Vec::new(); partitions.len()];
             for record in part.records {
@@ -98,17 +105,18 @@ impl Kafka {
         }
         // All requests end before the next ones begin, so that none overtakes another.
         let answers = join_all(requests).await;
-        answers.into_iter().find_map(Result::err).map_or(Ok(Verdict::Accepted), verdict_of)
+        answers.into_iter().find_map(Result::err).map_or(Ok(Verdict::Accepted { except }), verdict_of)
     }
 }
 
 impl Sink for Kafka {
     fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
         let mut parts = BTreeMap::<String, Part>::new();
-        for delivery in batch {
+        for (index, delivery) in batch.iter().enumerate() {
             let (topic, is_named) = topic_of(&target, delivery);
             let part = parts.entry(topic).or_default();
             part.is_named |= is_named;
+            part.indexes.push(index);
             part.records.push(record(&target, delivery));
         }
         let bytes = parts.values().flat_map(|part| &part.records).map(Record::approximate_size).sum();
@@ -197,11 +205,9 @@ fn partition_of(key: &[u8], partitions: usize) -> usize {
     ((hash ^ hash >> 15) & 0x7FFF_FFFF) as usize % partitions
 }
 
-/// The outbox waits for a topic that the operator has named. One that a device has made up must not block the others.
-fn unknown_topic(topic: &str, is_named: bool) -> Verdict {
+fn unknown_topic(topic: &str) -> Refusal {
     let summary = format!("Kafka has no topic {topic:?} for this user: create it, or check the rights");
-    let refusal = Refusal { reason: "unknown_topic".to_owned(), summary, detail: String::new() };
-    if is_named { Verdict::Postponed(refusal, Duration::ZERO) } else { Verdict::Refused(refusal) }
+    Refusal { reason: "unknown_topic".to_owned(), summary, detail: String::new() }
 }
 
 /// Returns a refusal if a record has caused the error, and otherwise the error.

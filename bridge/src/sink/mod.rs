@@ -20,7 +20,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use primer::Delivery;
 
-pub(crate) use self::batcher::Batcher;
+pub(crate) use self::batcher::{Batcher, Experience};
 use crate::{
     bridge::Dialer,
     endpoint::{Endpoint, Remote},
@@ -52,14 +52,17 @@ impl Write {
 /// Answer of a remote to a batch.
 #[derive(Debug)]
 enum Verdict {
-    Accepted,
-    /// The remote will never take at least one of the messages.
+    /// The remote has the messages, except for those at these indexes, which it will never take.
+    Accepted { except: Vec<(usize, Refusal)> },
+    /// The remote will never take at least one of the messages, and does not say which.
     Refused(Refusal),
+    /// The remote has failed, which may or may not be due to one of the messages.
+    Failed(Refusal),
     /// The remote takes nothing now, and asks for at least this pause.
     Postponed(Refusal, Duration),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Refusal {
     /// Name for the counters.
     reason: String,

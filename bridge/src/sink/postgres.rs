@@ -1,13 +1,16 @@
-//! PostgreSQL as a sink: a COPY for each batch, and each message exactly once.
+//! PostgreSQL as a sink: a transaction for each batch, and each message exactly once.
 //!
-//! Each row has the [identifier](super::id) of its message, under a unique index. A batch that comes again after a
-//! crash breaks that index, and so fails as a whole. It is then copied into a temporary table, from which only the
-//! missing rows are inserted. The usual batch thus pays nothing for the promise but the index.
+//! Each row has the [identifier](super::id) of its message, under a unique index. The usual batch is one COPY. A bad
+//! row makes it fail as a whole, and so does a row that comes again after a crash. The rows are then inserted one by
+//! one, each behind a savepoint, which leaves out exactly the bad and the repeated ones.
+//!
+//! Nothing outlives a transaction, neither a setting nor a prepared statement, because a pooler such as PgBouncer may
+//! give each transaction another connection.
 
-use std::{error::Error as _, pin::pin, time::Duration};
+use std::{collections::BTreeMap, error::Error as _, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use futures_util::SinkExt;
+use futures_util::{SinkExt, future::join_all};
 use primer::Delivery;
 use primer_dial::{Link, Server, Tls};
 use tokio::{
@@ -17,11 +20,15 @@ use tokio::{
 use tokio_postgres::{
     Client, Config, Error, NoTls,
     config::SslMode,
-    error::{DbError, SqlState},
+    error::{DbError, ErrorPosition, SqlState},
     types::Type,
 };
 
-use super::{Refusal, Sink, Target, Verdict, Write, rows, unverified::Unverified};
+use super::{
+    Refusal, Sink, Target, Verdict, Write,
+    rows::{self, Kind, Row},
+    unverified::Unverified,
+};
 use crate::{
     columns::{Source, Table, quoted},
     endpoint::{Database, Remote},
@@ -31,9 +38,18 @@ use crate::{
 /// The message SSLRequest (PostgreSQL manual, "Message Formats").
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
 
-/// A commit has to be on the disk before a message leaves the outbox, whatever the server's default is.
-const ASK_FOR_DURABILITY: &str =
-    "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
+/// A commit has to be on the disk before a message leaves the outbox, whatever the server's default is. A deferred
+/// constraint would fail the commit, and not the row.
+const BEGIN: &str = "BEGIN; SET CONSTRAINTS ALL IMMEDIATE;
+    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
+
+/// Number of single rows that are sent without a wait for an answer.
+const PIPELINED_ROWS: usize = 256;
+
+/// Returns the name and the type of each column of the table `$1`. A domain counts as its base type.
+const LIST_TYPES: &str = "
+    SELECT a.attname::text, coalesce(nullif(t.typbasetype, 0), t.oid)::regtype::text
+    FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid = to_regclass($1)";
 
 const HAS_TABLE: &str = "SELECT to_regclass($1) IS NOT NULL";
 const HAS_ROW_SECURITY: &str = "SELECT row_security_active($1)";
@@ -56,6 +72,10 @@ const FIND_KEY: &str = "
 /// large, and an exception in a trigger (PostgreSQL manual, "Error Codes").
 const CLASSES_OF_ROWS: [&str; 5] = ["22", "23", "44", "54", "P0"];
 
+/// Classes of SQLSTATE that no row causes: the connection, the state of a transaction, a conflict with another one, a
+/// lack of resources, a lock, an operator, and the system. Extensions report bad values as internal errors too.
+const CLASSES_OF_SERVERS: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
+
 /// Functions of the server that refuse a single row with any SQLSTATE: RAISE in a trigger, and row-level security.
 const ROUTINES_OF_ROWS: [&str; 2] = ["exec_stmt_raise", "ExecWithCheckOptions"];
 
@@ -63,15 +83,18 @@ pub(super) struct Postgres {
     client: Client,
     /// Task that moves the bytes. It would outlive the client while a dead server owes an answer.
     driver: AbortHandle,
-    /// Quoted name of the table.
-    table: String,
-    /// Quoted names of the columns, with commas.
-    columns: String,
-    /// Columns of the unique index, in the same form.
-    key: String,
-    /// True if policies apply to the rows. Such a table takes no COPY.
-    has_row_security: bool,
+    /// Kind of each column.
+    kinds: Vec<Kind>,
+    /// Table and columns, as they follow INSERT INTO.
+    destination: String,
+    /// Clause of an INSERT for a row whose key is in the table.
+    on_conflict: String,
+    /// False for an upsert, and if policies apply to the rows.
+    can_copy: bool,
 }
+
+/// Rows of a batch, each with the index of its message.
+type Rows = [(usize, Row)];
 
 impl Postgres {
     pub(super) async fn open(target: &Target, database: &Database) -> Result<Self, String> {
@@ -84,24 +107,27 @@ impl Postgres {
         let stream = dial(target, database).await?;
         let (client, driver) = config.connect_raw(stream, NoTls).await.map_err(|error| words(&error))?;
         let table = &target.plan.table;
+        let columns = list(table.columns.iter().map(|column| column.name.as_str()));
         let mut sink = Self {
             client,
             driver: primer::system::spawn(driver).abort_handle(),
-            table: table.sql_name.clone(),
-            columns: table.columns.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", "),
-            key: String::new(),
-            has_row_security: false,
+            kinds: Vec::new(),
+            destination: format!("{} AS stored ({columns})", table.sql_name),
+            on_conflict: String::new(),
+            can_copy: false,
         };
         let key = sink.prepare(table).await.map_err(|error| words(&error))?;
-        sink.key = key.ok_or_else(|| advice_for_key(table))?;
+        sink.on_conflict = match table.upsert_key.is_empty() {
+            true => format!("ON CONFLICT ({}) DO NOTHING", key.ok_or_else(|| advice_for_key(table))?),
+            false => upsert_clause(table),
+        };
         // Missing columns and rights show now, and not only after the first crash.
-        sink.insert_missing(Bytes::new()).await.map_err(|error| words(&error))?;
+        sink.insert_nothing().await.map_err(|error| words(&error))?;
         Ok(sink)
     }
 
     /// Creates the table if there is none. Returns the key that keeps a message from being stored twice.
     async fn prepare(&mut self, table: &Table) -> Result<Option<String>, Error> {
-        self.client.batch_execute(ASK_FOR_DURABILITY).await?;
         // IF NOT EXISTS alone would need the right to create tables.
         let name = (&table.sql_name as _, Type::TEXT);
         let found = self.client.query_typed_one(HAS_TABLE, std::slice::from_ref(&name)).await?;
@@ -110,7 +136,12 @@ impl Postgres {
             self.client.batch_execute(&create_table(table, has_timescale)).await?;
         }
         let policies = self.client.query_typed_one(HAS_ROW_SECURITY, std::slice::from_ref(&name)).await?;
-        self.has_row_security = policies.try_get(0)?;
+        self.can_copy = table.upsert_key.is_empty() && !policies.try_get::<_, bool>(0)?;
+        let mut kinds = BTreeMap::<String, Kind>::new();
+        for column in self.client.query_typed(LIST_TYPES, std::slice::from_ref(&name)).await? {
+            kinds.insert(column.try_get(0)?, Kind::of(column.try_get(1)?));
+        }
+        self.kinds = table.columns.iter().map(|one| kinds.get(&one.name).copied().unwrap_or(Kind::Other)).collect();
         let id = (&table.columns[0].name as _, Type::TEXT);
         let filled: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
         let never_null: Vec<&str> = id_and_time(table).collect();
@@ -118,68 +149,112 @@ impl Postgres {
         self.client.query_typed_opt(FIND_KEY, &parameters).await?.map(|row| row.try_get(0)).transpose()
     }
 
-    async fn store(&self, rows: Bytes) -> Result<(), Error> {
-        if self.has_row_security {
-            return self.insert_missing(rows).await;
-        }
-        match self.copy(&self.table, rows.clone()).await {
-            Err(error) if error.code() == Some(&SqlState::UNIQUE_VIOLATION) => self.insert_missing(rows).await,
-            other => other,
+    fn insert(&self, source: &str) -> String {
+        format!("INSERT INTO {} {source} {}", self.destination, self.on_conflict)
+    }
+
+    /// Fails if the table takes no row at all.
+    async fn insert_nothing(&self) -> Result<(), Error> {
+        let nulls = vec!["NULL"; self.kinds.len()].join(", ");
+        self.client.batch_execute(&self.insert(&format!("SELECT {nulls} WHERE false"))).await
+    }
+
+    /// Stores all rows that the database takes. Returns the refusals of the others.
+    async fn store(&self, table: &Table, rows: &Rows) -> Result<Vec<(usize, Refusal)>, Error> {
+        match self.in_transaction(self.store_together(table, rows)).await {
+            Ok(()) => Ok(Vec::new()),
+            Err(error) if error.as_db_error().is_none_or(is_of_server) => Err(error),
+            Err(_) => {
+                self.insert_nothing().await?;
+                self.in_transaction(self.store_each(rows)).await
+            }
         }
     }
 
-    async fn copy(&self, table: &str, rows: Bytes) -> Result<(), Error> {
-        let statement = format!("COPY {table} ({}) FROM STDIN", self.columns);
-        let mut input = pin!(self.client.copy_in(&statement).await?);
-        input.send(rows).await?;
-        input.finish().await.map(drop)
-    }
-
-    async fn insert_missing(&self, rows: Bytes) -> Result<(), Error> {
-        let Self { client, table, columns, key, .. } = self;
-        let steps = async {
-            let like_table = format!("SELECT {columns} FROM {table} WITH NO DATA");
-            client
-                .batch_execute(&format!("BEGIN; CREATE TEMP TABLE primer_batch ON COMMIT DROP AS {like_table}"))
-                .await?;
-            self.copy("pg_temp.primer_batch", rows).await?;
-            let insert = format!("INSERT INTO {table} ({columns}) SELECT {columns} FROM pg_temp.primer_batch");
-            client.batch_execute(&format!("{insert} ON CONFLICT ({key}) DO NOTHING; COMMIT")).await
-        };
-        let result = steps.await;
-        if result.is_err() {
-            client.batch_execute("ROLLBACK").await?;
-        }
+    async fn in_transaction<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.client.batch_execute(BEGIN).await?;
+        let result = work.await;
+        self.client.batch_execute(if result.is_ok() { "COMMIT" } else { "ROLLBACK" }).await?;
         result
     }
 
+    async fn store_together(&self, table: &Table, rows: &Rows) -> Result<(), Error> {
+        if !self.can_copy {
+            let values = Vec::from_iter(last_of_each_key(table, rows).map(rows::literals)).join(",");
+            return self.client.batch_execute(&self.insert(&format!("VALUES {values}"))).await;
+        }
+        let columns = list(table.columns.iter().map(|column| column.name.as_str()));
+        let statement = format!("COPY {} ({columns}) FROM STDIN", table.sql_name);
+        let mut input = pin!(self.client.copy_in(&statement).await?);
+        input.send(Bytes::from(rows::copy_text(rows.iter().map(|(_, row)| row)))).await?;
+        input.finish().await.map(drop)
+    }
+
+    /// Inserts the rows one by one. Returns the refusals, or an error that is not the fault of a row.
+    async fn store_each(&self, rows: &Rows) -> Result<Vec<(usize, Refusal)>, Error> {
+        // Each statement first undoes the one before it, if that has failed. So none has to wait for an answer.
+        let insert = |(_, row): &(usize, Row)| {
+            let insert = self.insert(&format!("VALUES {}", rows::literals(row)));
+            let statements = format!("ROLLBACK TO one_row; {insert}; RELEASE one_row; SAVEPOINT one_row");
+            async move { self.client.batch_execute(&statements).await }
+        };
+        self.client.batch_execute("SAVEPOINT one_row").await?;
+        let mut refusals = Vec::new();
+        let mut has_stored_any = false;
+        for some in rows.chunks(PIPELINED_ROWS) {
+            let results = join_all(some.iter().map(insert)).await;
+            has_stored_any |= results.iter().any(Result::is_ok);
+            for ((index, _), result) in some.iter().zip(results) {
+                let Err(error) = result else { continue };
+                // An error of an unknown kind is that of a row if the table takes other rows.
+                let is_refusal = |said: &&DbError| !is_of_server(said) && (has_stored_any || is_of_row(said));
+                let Some(said) = error.as_db_error().filter(is_refusal) else { return Err(error) };
+                refusals.push((*index, refusal_of_row(said)));
+            }
+        }
+        self.client.batch_execute("ROLLBACK TO one_row").await?;
+        Ok(refusals)
+    }
+
     /// Stores rows. A database closes idle connections, and so a closed one is opened again first.
-    async fn write_rows(mut self: Box<Self>, target: &Target, rows: Bytes) -> Result<(Box<dyn Sink>, Verdict), String> {
+    async fn write_rows(&mut self, target: &Target, rows: &Rows) -> Result<Verdict, String> {
+        if rows.is_empty() {
+            return Ok(Verdict::Accepted { except: Vec::new() });
+        }
         if self.client.is_closed()
             && let Remote::Postgres(database) = &target.endpoint().remote
         {
             *self = Self::open(target, database).await?;
         }
-        let verdict = match self.store(rows).await {
-            Ok(()) => Verdict::Accepted,
-            Err(error) => verdict_of(error.as_db_error().ok_or_else(|| words(&error))?),
-        };
-        Ok((self, verdict))
+        match self.store(&target.plan.table, rows).await {
+            Ok(except) => Ok(Verdict::Accepted { except }),
+            Err(error) => error.as_db_error().map(postponement).ok_or_else(|| words(&error)),
+        }
     }
 }
 
 impl Sink for Postgres {
-    fn write(self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
-        match rows::encode(&target.plan, batch) {
-            Ok(rows) => {
-                Write::new(rows.len(), async move { target.in_time(self.write_rows(&target, rows.into())).await })
-            }
-            Err(error) => {
-                let summary = "a column needs a field of JSON, and the payload is no JSON".to_owned();
-                let refusal = Refusal { reason: "no_json".to_owned(), summary, detail: error.to_string() };
-                Write::new(0, async move { Ok((self as Box<dyn Sink>, Verdict::Refused(refusal))) })
+    fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
+        let mut rows = Vec::with_capacity(batch.len());
+        let mut unfit = Vec::new();
+        for (index, delivery) in batch.iter().enumerate() {
+            match rows::row(&target.plan, &self.kinds, delivery) {
+                Ok(row) => rows.push((index, row)),
+                Err(refusal) => unfit.push((index, refusal)),
             }
         }
+        if !target.plan.table.upsert_key.is_empty() {
+            // Live messages and dead letters can share a batch with older or newer ones.
+            rows.sort_by_key(|(index, _)| batch[*index].time_unix_ms());
+        }
+        let bytes = rows.iter().flat_map(|(_, row)| row).flatten().map(|value| value.len() + 1).sum();
+        Write::new(bytes, async move {
+            let mut verdict = target.in_time(self.write_rows(&target, &rows)).await?;
+            if let Verdict::Accepted { except } = &mut verdict {
+                except.append(&mut unfit);
+            }
+            Ok((self as Box<dyn Sink>, verdict))
+        })
     }
 }
 
@@ -217,14 +292,46 @@ fn id_and_time(table: &Table) -> impl Iterator<Item = &str> {
     columns.map(|column| column.name.as_str())
 }
 
+/// Returns names of columns as they stand in SQL.
+fn list<'n>(names: impl Iterator<Item = &'n str>) -> String {
+    Vec::from_iter(names.map(quoted)).join(", ")
+}
+
+fn upsert_key(table: &Table) -> String {
+    list(table.upsert_key.iter().map(|index| table.columns[*index].name.as_str()))
+}
+
 /// The identifier alone also catches a message that has reached this broker twice, at two times. But a table can
 /// become a hypertable only with the time in its key.
 fn create_table(table: &Table, has_timescale: bool) -> String {
     let columns = table.columns.iter().map(|column| format!("{} {}", quoted(&column.name), column.sql_type));
     let columns = columns.collect::<Vec<_>>().join(", ");
-    let key = id_and_time(table).take(if has_timescale { usize::MAX } else { 1 });
-    let key = key.map(quoted).collect::<Vec<_>>().join(", ");
+    let id_key = table.columns.iter().take(1).chain(table.time_column().filter(|_| has_timescale));
+    let key = if table.upsert_key.is_empty() { list(id_key.map(|one| one.name.as_str())) } else { upsert_key(table) };
     format!("CREATE TABLE IF NOT EXISTS {} ({columns}, PRIMARY KEY ({key}))", table.sql_name)
+}
+
+/// Returns the clause that lets a row replace the one with its key.
+///
+/// A message can come late: from the dead letters, or behind the live ones. If the table has the time of the publish,
+/// a newer row therefore stays, unless it is from the future of a wrong clock.
+fn upsert_clause(table: &Table) -> String {
+    let names = table.columns.iter().map(|column| quoted(&column.name));
+    let changes = Vec::from_iter(names.map(|name| format!("{name} = excluded.{name}"))).join(", ");
+    let time = table.columns.iter().find(|one| one.source == Source::Time && one.sql_type.starts_with("timestamp"));
+    let is_newer = time.map_or_else(
+        || "false".to_owned(),
+        |time| format!("stored.{0} > excluded.{0} AND stored.{0} <= now()", quoted(&time.name)),
+    );
+    format!("ON CONFLICT ({}) DO UPDATE SET {changes} WHERE ({is_newer}) IS NOT TRUE", upsert_key(table))
+}
+
+/// Returns the rows that no later row replaces, because one statement must not change a row twice.
+fn last_of_each_key<'r>(table: &Table, rows: &'r Rows) -> impl Iterator<Item = &'r Row> {
+    let key_of = |row: &'r Row| Vec::from_iter(table.upsert_key.iter().map(|index| &row[*index]));
+    let last: BTreeMap<_, _> = rows.iter().map(|(index, row)| (key_of(row), *index)).collect();
+    let is_last = move |(index, row): &&'r (usize, Row)| table.upsert_key.is_empty() || last[&key_of(row)] == *index;
+    rows.iter().filter(is_last).map(|(_, row)| row)
 }
 
 fn advice_for_key(table: &Table) -> String {
@@ -238,26 +345,46 @@ fn advice_for_key(table: &Table) -> String {
     )
 }
 
-fn verdict_of(error: &DbError) -> Verdict {
+fn is_in(classes: &[&str], error: &DbError) -> bool {
+    classes.iter().any(|class| error.code().code().starts_with(class))
+}
+
+fn is_of_server(error: &DbError) -> bool {
+    is_in(&CLASSES_OF_SERVERS, error) && !is_of_routine(error)
+}
+
+fn is_of_routine(error: &DbError) -> bool {
+    error.routine().is_some_and(|routine| ROUTINES_OF_ROWS.contains(&routine))
+}
+
+/// Returns true if an error of a single INSERT is certainly due to its row.
+fn is_of_row(error: &DbError) -> bool {
+    // The statement is sound without its values, so it points at one that its type cannot read. A type may choose any
+    // SQLSTATE for that, as `ltree` does.
+    let points_at_value = matches!(error.position(), Some(ErrorPosition::Original(_)));
+    points_at_value || is_of_routine(error) || is_in(&CLASSES_OF_ROWS, error)
+}
+
+fn refusal_of_row(error: &DbError) -> Refusal {
     let code = error.code().code();
-    let reason = format!("sql_{code}");
     let detail = [Some(error.message()), error.detail()].into_iter().flatten().collect::<Vec<_>>().join("; ");
-    let is_of_row = CLASSES_OF_ROWS.iter().any(|class| code.starts_with(class))
-        || error.routine().is_some_and(|routine| ROUTINES_OF_ROWS.contains(&routine));
-    if is_of_row {
-        return Verdict::Refused(Refusal { reason, summary: format!("the database refuses the row ({code})"), detail });
-    }
+    Refusal { reason: format!("sql_{code}"), summary: format!("the database refuses the row ({code})"), detail }
+}
+
+fn postponement(error: &DbError) -> Verdict {
+    let code = error.code().code();
     let summary = format!("the database answers: {} ({code})", error.message());
-    Verdict::Postponed(
-        Refusal { reason, summary, detail: error.detail().unwrap_or_default().to_owned() },
-        Duration::ZERO,
-    )
+    let detail = error.detail().unwrap_or_default().to_owned();
+    Verdict::Postponed(Refusal { reason: format!("sql_{code}"), summary, detail }, Duration::ZERO)
 }
 
 fn words(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(said), _) if *said.code() == SqlState::UNDEFINED_COLUMN => {
             format!("the database answers: {}; add it, or list the columns of your table in `columns`", said.message())
+        }
+        (Some(said), _) if *said.code() == SqlState::INVALID_COLUMN_REFERENCE => {
+            format!("the database answers: {}; create a unique index on the columns of `upsert_key`", said.message())
         }
         (Some(said), _) => format!("the database answers: {} ({})", said.message(), said.code().code()),
         (None, Some(cause)) => format!("{error}: {cause}"),

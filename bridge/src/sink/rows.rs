@@ -1,126 +1,281 @@
-//! Messages as rows in the text format of COPY (PostgreSQL manual, "COPY", "File Formats"). Pure.
+//! Messages as rows of PostgreSQL. Each value becomes the text that the type of its column reads exactly. Pure.
 
-use std::io::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 use jiff::Timestamp;
 use primer::Delivery;
-use serde_json::Value;
+use primer_payload::{Decimal, Tree, read_json, to_strict_json, trim};
 
-use super::id::MessageUuid;
-use crate::{
-    columns::{Column, Source},
-    plan::Plan,
-};
-
-const NULL: &[u8] = b"\\N";
-
-/// Smallest number that counts as milliseconds in a column for times. As seconds, it would be the year 5138.
-const MILLISECONDS_MIN: f64 = 1e11;
+use super::{Refusal, id::MessageUuid};
+use crate::{columns::Source, plan::Plan};
 
 /// Memory that the values of one payload may take.
-const TREE_BYTES_MAX: u64 = 16 << 20;
+const TREE_BYTES_MAX: usize = 16 << 20;
 
-/// Returns a line for each message.
+/// Texts of the columns; `None` for null.
+pub(super) type Row = Vec<Option<String>>;
+
+/// Kind of a column, by its type in the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Integer,
+    /// A float or a `numeric`.
+    Fraction,
+    Boolean,
+    Time,
+    Json,
+    Bytes,
+    Other,
+}
+
+impl Kind {
+    /// Returns the kind of a type, by the name that `regtype` gives it.
+    pub(super) fn of(sql_type: &str) -> Self {
+        match sql_type {
+            "smallint" | "integer" | "bigint" => Self::Integer,
+            "real" | "double precision" | "numeric" => Self::Fraction,
+            "boolean" => Self::Boolean,
+            "timestamp with time zone" | "timestamp without time zone" | "date" => Self::Time,
+            "json" | "jsonb" => Self::Json,
+            "bytea" => Self::Bytes,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// Value of JSON whose numbers have their digits.
+#[derive(Debug)]
+enum Json {
+    Null,
+    Boolean(bool),
+    Number(String),
+    NotFinite(f64),
+    Text(String),
+    Array(Vec<Self>),
+    Object(BTreeMap<String, Self>),
+}
+
+impl Tree for Json {
+    type Members = BTreeMap<String, Self>;
+
+    fn null() -> Self {
+        Self::Null
+    }
+
+    fn boolean(value: bool) -> Self {
+        Self::Boolean(value)
+    }
+
+    fn number(digits: &str) -> Self {
+        Self::Number(digits.to_owned())
+    }
+
+    fn not_finite(value: f64) -> Self {
+        Self::NotFinite(value)
+    }
+
+    fn text(text: &str) -> Self {
+        Self::Text(text.trim_end_matches('\0').to_owned())
+    }
+
+    fn array(elements: Vec<Self>) -> Self {
+        Self::Array(elements)
+    }
+
+    fn insert(members: &mut Self::Members, name: &str, value: Self) {
+        members.insert(name.to_owned(), value);
+    }
+
+    fn object(members: Self::Members) -> Self {
+        Self::Object(members)
+    }
+}
+
+impl Json {
+    /// Returns the value at a path such as `air.t` or `list.0`. A name may have dots itself, as `PM2.5` does.
+    fn find(&self, path: &str) -> Option<&Self> {
+        let child = |name: &str| match self {
+            Self::Object(members) => members.get(name),
+            Self::Array(elements) => elements.get(name.parse::<usize>().ok()?),
+            _ => None,
+        };
+        let below = |(dot, _): (usize, &str)| child(&path[..dot])?.find(&path[dot + 1..]);
+        child(path).or_else(|| path.rmatch_indices('.').find_map(below))
+    }
+
+    /// Returns the text for a column of this kind.
+    fn for_column(&self, kind: Kind) -> Option<String> {
+        Some(match (self, kind) {
+            (Self::Null, _) => return None,
+            (_, Kind::Json) => self.to_string(),
+            (Self::Boolean(value), Kind::Integer | Kind::Fraction) => u8::from(*value).to_string(),
+            (Self::NotFinite(value), _) => value.to_string(),
+            (Self::Number(digits), Kind::Time) => time_of_epoch(digits).unwrap_or_else(|| digits.clone()),
+            (Self::Number(text) | Self::Text(text), _) => text_for_column(text, kind),
+            (Self::Boolean(_) | Self::Array(_) | Self::Object(_), _) => self.to_string(),
+        })
+    }
+}
+
+impl std::fmt::Display for Json {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let quoted = |text: &str| serde_json::Value::from(text);
+        match self {
+            Self::Null | Self::NotFinite(_) => f.write_str("null"),
+            Self::Boolean(value) => value.fmt(f),
+            Self::Number(digits) => f.write_str(digits),
+            Self::Text(text) => quoted(text).fmt(f),
+            Self::Array(elements) => write!(f, "[{}]", Vec::from_iter(elements.iter().map(Self::to_string)).join(",")),
+            Self::Object(members) => {
+                let members = members.iter().map(|(name, value)| format!("{}:{value}", quoted(name)));
+                write!(f, "{{{}}}", Vec::from_iter(members).join(","))
+            }
+        }
+    }
+}
+
+/// Returns the row of a message. `kinds` has the kind of each column of the plan.
 ///
 /// # Errors
-/// A column needs a field of JSON, and a payload is no JSON.
-pub(super) fn encode(plan: &Plan, batch: &[Delivery]) -> Result<Vec<u8>, serde_json::Error> {
+/// A column cannot get its value from this message.
+pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Row, Refusal> {
     let columns = &plan.table.columns;
-    let has_fields = columns.iter().any(|column| matches!(&column.source, Source::Json(path) if !path.is_empty()));
-    let mut out = Vec::with_capacity(batch.iter().map(|one| one.message().len() + 64).sum());
-    for delivery in batch {
-        let json = if has_fields { read_json(delivery.payload())? } else { Value::Null };
-        let topic = plan.map_out(delivery.topic()).0;
-        for column in columns {
-            put_value(&mut out, column, delivery, &topic, &json);
-            out.push(b'\t');
+    let payload = delivery.payload();
+    let has_fields = columns.iter().any(|column| matches!(column.source, Source::Field(_)));
+    let no_json = |error| refusal("no_json", "a column needs a field of JSON, and the payload is no JSON", error);
+    let json = if has_fields { read_json(payload, TREE_BYTES_MAX).map_err(no_json)? } else { Json::Null };
+    let topic = plan.map_out(delivery.topic()).0;
+    let text = as_text(trim(payload));
+    let keeps_bytes = columns.iter().any(|column| matches!(column.source, Source::Binary | Source::Payload));
+
+    let mut row = Row::with_capacity(columns.len());
+    for (column, kind) in columns.iter().zip(kinds.iter().copied()) {
+        let no_text = || refusal("no_text", "a column needs a text, and gets bytes or the character 0", &column.name);
+        let converted = |text: &str| text_for_column(text, kind);
+        let value = match &column.source {
+            Source::Id => Some(MessageUuid::of(delivery).to_string()),
+            Source::Time if matches!(kind, Kind::Integer | Kind::Fraction) => Some(delivery.time_unix_ms().to_string()),
+            Source::Time => Some(time_of_publish(delivery)),
+            Source::Topic => Some(topic.to_string()),
+            Source::Level(index) => topic.split('/').nth(*index).map(converted),
+            Source::Text if keeps_bytes => text.map(converted),
+            Source::Binary if text.is_some_and(|text| text.len() == payload.len()) => None,
+            Source::Payload | Source::Binary if kind == Kind::Bytes => Some(hexadecimal(payload)),
+            Source::Json if matches!(kind, Kind::Json | Kind::Other) => {
+                Some(as_text(&to_strict_json(payload)).ok_or_else(no_text)?.to_owned())
+            }
+            Source::Json => read_json::<Json>(payload, TREE_BYTES_MAX).map_err(no_json)?.for_column(kind),
+            Source::Text | Source::Payload | Source::Binary => Some(converted(text.ok_or_else(no_text)?)),
+            Source::Field(path) => json.find(path).and_then(|field| field.for_column(kind)),
+            Source::ClientId => delivery.publisher().map(str::to_owned),
+            Source::Qos => Some(delivery.sent().qos.to_string()),
+            Source::Retain => Json::Boolean(delivery.sent().retain).for_column(kind),
+            Source::Property(name) => delivery.header(name).map(converted),
+        };
+        if value.as_ref().is_some_and(|value| value.contains('\0')) {
+            return Err(no_text());
+        }
+        if kind == Kind::Time && value.as_deref().is_some_and(is_ambiguous_date) {
+            let summary = "a date does not begin with its year, so day and month are unclear: convert it in a rule";
+            return Err(refusal("ambiguous_date", summary, &column.name));
+        }
+        row.push(value);
+    }
+    Ok(row)
+}
+
+fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> Refusal {
+    Refusal { reason: reason.to_owned(), summary: summary.to_owned(), detail: detail.to_string() }
+}
+
+/// Returns true for a date such as `01.07.2026`, which the database would read in the order of its own country.
+fn is_ambiguous_date(text: &str) -> bool {
+    let mut parts = text.trim_start().splitn(3, ['.', '/', '-']);
+    let is_day_or_month = |part: &str| part.len() <= 2 && part.parse::<u8>().is_ok();
+    parts.next().is_some_and(is_day_or_month) && parts.next().is_some_and(is_day_or_month)
+}
+
+/// Returns bytes as a text of PostgreSQL, which cannot hold the character 0.
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
+}
+
+/// Returns a text for a column, in another spelling if the database would not read this one.
+fn text_for_column(text: &str, kind: Kind) -> String {
+    // The database reads 20270104 as a date. An epoch of our years has 10 digits, or three more for each finer unit.
+    let is_epoch = |number: Decimal| matches!(number.whole_digits(), 10 | 13 | 16 | 19);
+    let respelled = match kind {
+        Kind::Integer | Kind::Boolean => Decimal::parse(text).and_then(|one| Some(one.to_integer()?.to_string())),
+        Kind::Time if Decimal::parse(text).is_some_and(is_epoch) => time_of_epoch(text),
+        _ => None,
+    };
+    respelled.unwrap_or_else(|| text.to_owned())
+}
+
+/// Returns the time of a number of seconds, milliseconds, microseconds or nanoseconds since 1970, whichever is the
+/// first to give a year before 5138.
+fn time_of_epoch(digits: &str) -> Option<String> {
+    let number = Decimal::parse(digits)?;
+    let power_to_nanoseconds = match number.whole_digits() {
+        // These are the digits of a date, or of a date with a time.
+        8 | 14 => return None,
+        ..=11 => 9,
+        12..=14 => 6,
+        15..=17 => 3,
+        _ => 0,
+    };
+    Some(Timestamp::from_nanosecond(number.to_scaled_integer(power_to_nanoseconds)?).ok()?.to_string())
+}
+
+fn time_of_publish(delivery: &Delivery) -> String {
+    Timestamp::from_millisecond(delivery.time_unix_ms().cast_signed()).unwrap_or(Timestamp::MAX).to_string()
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    let mut text = String::from("\\x");
+    for byte in bytes {
+        // A string takes everything.
+        let _ = write!(text, "{byte:02x}");
+    }
+    text
+}
+
+/// Returns rows in the text format of COPY (PostgreSQL manual, "COPY", "File Formats").
+pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r Row>) -> String {
+    let mut out = String::new();
+    for row in rows {
+        for value in row {
+            match value {
+                Some(text) => put_escaped(&mut out, text),
+                None => out.push_str("\\N"),
+            }
+            out.push('\t');
         }
         out.pop();
-        out.push(b'\n');
+        out.push('\n');
     }
-    Ok(out)
+    out
 }
 
-/// Reads a payload, unless its tree would take too much memory: seven bytes can become an object of 700.
-fn read_json(payload: &[u8]) -> Result<Value, serde_json::Error> {
-    let bytes_of = |byte: &u8| match byte {
-        b'{' => 700,
-        b'[' | b':' => 128,
-        b',' => 64,
-        _ => 0_u64,
+/// Returns a row for VALUES. Its literals have no type, so the database reads them as it reads those of COPY.
+pub(super) fn literals(row: &Row) -> String {
+    let literal = |text: &String| {
+        let mut escaped = String::new();
+        put_escaped(&mut escaped, text);
+        format!("E'{}'", escaped.replace('\'', "''"))
     };
-    if payload.iter().map(bytes_of).sum::<u64>() > TREE_BYTES_MAX {
-        return Err(serde::de::Error::custom("the payload has too many values to take fields from it"));
-    }
-    serde_json::from_slice(payload)
+    let all = row.iter().map(|value| value.as_ref().map_or_else(|| "NULL".to_owned(), literal));
+    format!("({})", Vec::from_iter(all).join(","))
 }
 
-fn put_value(out: &mut Vec<u8>, column: &Column, delivery: &Delivery, topic: &str, json: &Value) {
-    // A text of PostgreSQL cannot hold the character 0.
-    let text = || delivery.text().filter(|text| !text.contains('\0'));
-    match &column.source {
-        Source::Id => put_plain(out, MessageUuid::of(delivery)),
-        Source::Time => put_time(out, delivery.time_unix_ms().cast_signed()),
-        Source::Topic => put_text(out, Some(topic)),
-        Source::Level(index) => put_text(out, topic.split('/').nth(*index)),
-        Source::Text => put_text(out, text()),
-        Source::Binary if text().is_some() => out.extend_from_slice(NULL),
-        Source::Payload | Source::Binary if column.sql_type == "bytea" => put_bytes(out, delivery.payload()),
-        Source::Json(path) if !path.is_empty() => put_json(out, json.pointer(path), &column.sql_type),
-        Source::Payload | Source::Binary | Source::Json(_) => put_escaped(out, delivery.payload()),
-        Source::ClientId => put_text(out, delivery.publisher()),
-        Source::Qos => put_plain(out, delivery.sent().qos),
-        Source::Retain => put_plain(out, delivery.sent().retain),
-        Source::Property(name) => put_text(out, delivery.header(name)),
-    }
-}
-
-fn put_json(out: &mut Vec<u8>, value: Option<&Value>, sql_type: &str) {
-    match value {
-        None | Some(Value::Null) => out.extend_from_slice(NULL),
-        Some(Value::String(text)) if !sql_type.starts_with("json") => put_escaped(out, text.as_bytes()),
-        Some(Value::Number(number)) if sql_type.starts_with("timestamp") => {
-            let number = number.as_f64().unwrap_or_default();
-            put_time(out, if number < MILLISECONDS_MIN { number * 1e3 } else { number } as i64);
-        }
-        Some(other) => put_escaped(out, other.to_string().as_bytes()),
-    }
-}
-
-fn put_time(out: &mut Vec<u8>, unix_ms: i64) {
-    match Timestamp::from_millisecond(unix_ms) {
-        Ok(time) => put_plain(out, time),
-        Err(_) => put_plain(out, unix_ms), // the database refuses the row, and says why
-    }
-}
-
-/// Appends a value without characters that need an escape.
-fn put_plain(out: &mut Vec<u8>, value: impl std::fmt::Display) {
-    // A vector takes everything.
-    let _ = write!(out, "{value}");
-}
-
-fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
-    match text {
-        Some(text) => put_escaped(out, text.as_bytes()),
-        None => out.extend_from_slice(NULL),
-    }
-}
-
-fn put_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
-    for byte in bytes {
-        match byte {
-            b'\\' => out.extend_from_slice(b"\\\\"),
-            b'\t' => out.extend_from_slice(b"\\t"),
-            b'\n' => out.extend_from_slice(b"\\n"),
-            b'\r' => out.extend_from_slice(b"\\r"),
-            _ => out.push(*byte),
+fn put_escaped(out: &mut String, text: &str) {
+    for character in text.chars() {
+        match character {
+            '\\' => out.push_str("\\\\"),
+            '\t' => out.push_str("\\t"),
+            '\n' => out.push_str("\\n"),
+            '\r' => out.push_str("\\r"),
+            _ => out.push(character),
         }
     }
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    out.extend_from_slice(b"\\\\x");
-    out.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xF]).map(|half| DIGITS[usize::from(half)]));
 }

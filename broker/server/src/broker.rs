@@ -511,6 +511,7 @@ impl Frontend for Programs {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
         let mut batch = Batch::begin(&hub);
         batch.passage.is_anew = true;
+        batch.is_from_qos_0 = along.as_ref().is_some_and(|along| along.is_from_qos_0);
         for (message, sent) in messages {
             batch.hops = sent.hops;
             let publication = Publication::of_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);

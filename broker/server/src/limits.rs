@@ -346,9 +346,6 @@ pub(crate) const LOG_SUBSCRIPTION_BYTES: usize = 192 << 10;
 /// Time after which other nodes hear that a position in a log has moved, in milliseconds.
 pub(crate) const POSITIONS_MS: u64 = 1_000;
 
-/// Time after which a QoS 0 message in the outbox of a bridge is written, in milliseconds. A healthy link is faster.
-pub(crate) const UNWRITTEN_MS: u64 = 2_000;
-
 /// Maximum size of a packet from a device without credentials, in bytes. A certificate request with a key of 8,192 bits
 /// fits.
 pub(crate) const PROVISION_BYTES_MAX: u32 = 8 << 10;

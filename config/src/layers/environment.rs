@@ -121,7 +121,8 @@ fn nearly(name: &str) -> Option<String> {
     let of_named = named_keys().find_map(|(key_name, key)| {
         let variable = variable_of(&key_name);
         // Scripts use names such as PRIMER_URL and PRIMER_TIMEOUT for their own purposes.
-        let is_common = key_name.starts_with("hook.") || (key_name.starts_with("jwt.") && !key.name.contains("jwks"));
+        let is_of_jwt = key_name.starts_with("jwt.") && !key.name.contains("jwks");
+        let is_common = is_of_jwt || key_name.starts_with("hook.") || key.name == "timeout";
         let is_last_part = |name: &str| {
             !is_common && name.strip_prefix(VARIABLE_PREFIX).is_some_and(|rest| rest.eq_ignore_ascii_case(key.name))
         };

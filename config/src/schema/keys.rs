@@ -380,15 +380,32 @@ const STORAGE: &[Key] = &[
     ),
 ];
 
-const RULES: &[Key] = &[Key::new(
-    "directory",
-    Path(Wanted::Folder),
-    Nothing { means: "no rules", example: "\"rules\"" },
-    "Directory of mapping rules: *.rhai files, reloaded when they change, and *.csv and *.json tables for `lookup`.",
-)
-.flag("rules", "DIR")
-.variable("PRIMER_RULES")
-.fixed()];
+const RULES: &[Key] = &[
+    Key::new(
+        "directory",
+        Path(Wanted::Folder),
+        Nothing { means: "no rules", example: "\"rules\"" },
+        "Directory of mapping rules: *.rhai files, reloaded when they change, and *.csv and *.json tables for `lookup`.",
+    )
+    .flag("rules", "DIR")
+    .variable("PRIMER_RULES")
+    .fixed(),
+    Key::new("timeout", Time(1, 60 * SECOND, 1), Value("1s"), "Maximum processor time of a rule for one message.").fixed(),
+    Key::new(
+        "ingress_timeout",
+        Time(1, 60 * SECOND, 1),
+        Value("20ms"),
+        "Maximum processor time of a rule of stage `ingress` for one message. Other clients may wait that long.",
+    )
+    .fixed(),
+    Key::new(
+        "memory_limit",
+        Size(1 << 20, 1 << 30),
+        Value("32M"),
+        "Maximum memory of a rule for one message: of its variables, and again of its payloads and outputs.",
+    )
+    .fixed(),
+];
 
 const CLUSTER: &[Key] = &[
     Key::new(

@@ -82,6 +82,17 @@ pub struct Log {
     pub is_json: bool,
 }
 
+/// Limits for each call of a rule.
+#[derive(Debug, Clone, Copy)]
+pub struct RuleLimits {
+    /// Processor time at stage `group`.
+    pub timeout: Duration,
+    /// Processor time at stage `ingress`.
+    pub ingress_timeout: Duration,
+    /// Memory.
+    pub memory_bytes: usize,
+}
+
 /// A valid configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -95,6 +106,8 @@ pub struct Settings {
     pub devices: Option<devices::Devices>,
     /// Folder of the mapping rules.
     pub rules: Option<PathBuf>,
+    /// Limits for each call of a rule.
+    pub rule_limits: RuleLimits,
     /// Maximum duration of a graceful stop.
     pub drain_timeout: Duration,
     /// Options of the log.
@@ -139,6 +152,11 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         bridges: effective.bridges.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
         devices: devices::options(&effective),
         rules: effective.path("rules.directory"),
+        rule_limits: RuleLimits {
+            timeout: effective.time("rules.timeout").unwrap_or_default(),
+            ingress_timeout: effective.time("rules.ingress_timeout").unwrap_or_default(),
+            memory_bytes: effective.number("rules.memory_limit").unwrap_or_default() as usize,
+        },
         drain_timeout: effective.time("node.drain_timeout").unwrap_or_default(),
         log: Log {
             level: effective.text("log.level").unwrap_or_default().to_owned(),

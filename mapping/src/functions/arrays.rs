@@ -1,12 +1,12 @@
-//! Replacements for Rhai's array functions that call other functions. Their results count towards the limits while they
-//! grow, and exceeding a limit in a called function ends them.
+//! Replacements for Rhai's array functions that compare elements or call other functions. Their results count towards
+//! the limits while they grow, and exceeding a limit in a called function ends them.
 
 use std::cmp::Ordering;
 
 use rhai::{Array, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, SIZE_A_LOOK};
-use crate::{call::charge, footprint, meter};
+use super::{Outcome, SIZE_A_LOOK, failed, shown};
+use crate::{call::charge, footprint, meter, values};
 
 pub(super) fn module() -> Module {
     exported_module!(array_functions)
@@ -22,7 +22,7 @@ impl Pace {
             return Ok(());
         }
         self.0 = 0;
-        meter::look_now().map_or(Ok(()), |over| Err(over.terminate()))
+        meter::look_now()
     }
 }
 
@@ -54,8 +54,8 @@ fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize
 /// element comes first.
 fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dynamic) -> Outcome<Ordering> {
     let said = comparer.call_raw(ctx, None, [one.clone(), other.clone()])?;
-    if let Ok(number) = said.as_int() {
-        return Ok(number.cmp(&0));
+    if let Some(order) = values::compare(&said, &Dynamic::ZERO) {
+        return Ok(order);
     }
     match said.as_bool() {
         Ok(true) => Ok(Ordering::Less),
@@ -64,6 +64,15 @@ fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dy
             Err(format!("{}: the comparer's value is {found}; a number or a bool is needed", ctx.fn_name()).into())
         }
     }
+}
+
+/// Compares two numbers of any type, two texts, two characters or two booleans.
+fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> Outcome<Ordering> {
+    let of_texts = || Some(one.as_immutable_string_ref().ok()?.cmp(&*other.as_immutable_string_ref().ok()?));
+    let of_characters = || Some(one.as_char().ok()?.cmp(&other.as_char().ok()?));
+    let of_booleans = || Some(one.as_bool().ok()?.cmp(&other.as_bool().ok()?));
+    let order = values::compare(one, other).or_else(of_texts).or_else(of_characters).or_else(of_booleans);
+    order.ok_or_else(|| failed(ctx, format!("{} and {} have no order", shown(one), shown(other))))
 }
 
 /// Sorts the elements with a stable merge sort. It ends at the first error and tolerates an inconsistent comparer.
@@ -149,6 +158,33 @@ mod array_functions {
             made.push(value);
         }
         Ok(made)
+    }
+
+    /// Returns the numbers or texts of the array in ascending order.
+    #[rhai_fn(return_raw, pure)]
+    pub fn order(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+        let mut pace = Pace(0);
+        sorted(array.clone(), &mut |one, other| pace.go(0).and_then(|()| natural_order(&ctx, one, other)))
+    }
+
+    /// Returns the numbers or texts of the array in descending order.
+    #[rhai_fn(return_raw, pure)]
+    pub fn order_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+        Ok(order(ctx, array)?.into_iter().rev().collect())
+    }
+
+    /// Sorts numbers or texts in place, in ascending order.
+    #[rhai_fn(return_raw)]
+    pub fn sort(ctx: NativeCallContext, array: &mut Array) -> Outcome<()> {
+        *array = order(ctx, array)?;
+        Ok(())
+    }
+
+    /// Sorts numbers or texts in place, in descending order.
+    #[rhai_fn(return_raw)]
+    pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<()> {
+        *array = order_desc(ctx, array)?;
+        Ok(())
     }
 
     /// Sorts the array in place with a function that compares two elements. The function returns a number below, equal

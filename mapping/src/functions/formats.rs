@@ -30,13 +30,13 @@ mod format_functions {
         values::from_json(text.as_bytes()).map_err(|error| failed(&ctx, error))
     }
 
-    /// Returns a value as JSON. Blobs and numbers that are not finite are errors.
+    /// Returns a value as JSON. A blob is an error, and a number that is not finite becomes `null`.
     #[rhai_fn(return_raw)]
     pub fn to_json(ctx: NativeCallContext, value: Dynamic) -> Outcome<ImmutableString> {
         written(&ctx, &value)
     }
 
-    /// Returns a map as JSON. Blobs and numbers that are not finite are errors.
+    /// Returns a map as JSON. A blob is an error, and a number that is not finite becomes `null`.
     #[rhai_fn(name = "to_json", return_raw)]
     pub fn map_to_json(ctx: NativeCallContext, map: Map) -> Outcome<ImmutableString> {
         written(&ctx, &map.into())

@@ -3,7 +3,12 @@
 use rhai::{Dynamic, INT, ImmutableString, Map, Module, NativeCallContext, plugin::*};
 
 use super::{Outcome, failed, shown, text_fits};
-use crate::values;
+use crate::{
+    call::{Call, with_call},
+    values,
+};
+
+const NS_PER_MS: u64 = 1_000_000;
 
 pub(super) fn module() -> Module {
     exported_module!(influx_functions)
@@ -33,13 +38,13 @@ fn field(value: &Dynamic) -> Result<Option<String>, String> {
     }
 }
 
-fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ms: INT) -> Result<String, String> {
+fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ns: i128) -> Result<String, String> {
     if measurement.is_empty() || measurement.starts_with('#') {
         return Err("the measurement is empty, or begins with #, which makes the line a comment".to_owned());
     }
     let mut series = vec![escaped(measurement, ", ")?];
     for (name, value) in tags {
-        let value = value.to_string();
+        let value = values::number_text(value).unwrap_or_else(|| value.to_string());
         if !value.is_empty() {
             series.push(format!("{}={}", escaped(name, ",= ")?, escaped(&value, ",= ")?));
         }
@@ -53,7 +58,17 @@ fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ms: INT) -> Resul
     if pairs.is_empty() {
         return Err("a line needs at least one field with a value".to_owned());
     }
-    Ok(format!("{} {} {}", series.join(","), pairs.join(","), i128::from(time_unix_ms) * 1_000_000))
+    Ok(format!("{} {} {time_unix_ns}", series.join(","), pairs.join(",")))
+}
+
+/// Returns the time of a point in nanoseconds.
+///
+/// InfluxDB keeps one point for each series and time, and many messages arrive in one millisecond. A time of the
+/// broker therefore gets the message's position as its nanoseconds, which is the same when the message comes again.
+fn point_time(call: &Call, time_unix_ms: INT) -> i128 {
+    let is_of_broker = [call.origin.time_unix_ms, call.now_unix_ms].contains(&time_unix_ms.cast_unsigned());
+    let within_ms = if is_of_broker { call.origin.position % NS_PER_MS } else { 0 };
+    i128::from(time_unix_ms) * i128::from(NS_PER_MS) + i128::from(within_ms)
 }
 
 #[export_module]
@@ -61,6 +76,7 @@ fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ms: INT) -> Resul
 mod influx_functions {
     /// Returns a line for InfluxDB, with a time in milliseconds such as `msg.time`. All numbers are written as floats,
     /// since InfluxDB refuses a field that changes its type from 21 to 21.5. A tag or field of `()` is left out.
+    /// With `msg.time` or `now()`, the messages of one millisecond get different nanoseconds, and stay separate points.
     #[rhai_fn(return_raw)]
     pub fn line_protocol(
         ctx: NativeCallContext,
@@ -69,7 +85,8 @@ mod influx_functions {
         fields: Map,
         time: INT,
     ) -> Outcome<ImmutableString> {
-        let line = line(measurement, &tags, &fields, time).map_err(|why| failed(&ctx, why))?;
+        let time_unix_ns = with_call(&ctx, |call| point_time(call, time))?;
+        let line = line(measurement, &tags, &fields, time_unix_ns).map_err(|why| failed(&ctx, why))?;
         text_fits(&ctx, line.len())?;
         Ok(line.into())
     }

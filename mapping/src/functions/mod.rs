@@ -72,8 +72,9 @@ fn json_text(value: &Dynamic) -> String {
 
 /// Returns a number of any type as a float.
 fn number(ctx: &NativeCallContext, value: &Dynamic) -> Outcome<FLOAT> {
-    values::as_float(value)
-        .ok_or_else(|| failed(ctx, format!("{} is {}; a number is needed", shown(value), value.type_name())))
+    let advice = if value.is_string() { ", which to_number makes of a text" } else { "" };
+    let wrong = || failed(ctx, format!("{} is {}; a number is needed{advice}", shown(value), value.type_name()));
+    values::as_float(value).ok_or_else(wrong)
 }
 
 /// Calls `act` with the bytes of a text or blob.

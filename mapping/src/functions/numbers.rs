@@ -2,8 +2,8 @@
 
 use rhai::{Dynamic, FLOAT, INT, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, failed, number};
-use crate::values;
+use super::{Outcome, failed, number, shown};
+use crate::values::{self, Number};
 
 /// 0 degrees Celsius in kelvin.
 const KELVIN: FLOAT = 273.15;
@@ -82,7 +82,33 @@ mod number_functions {
         let value = number(&ctx, &x)?;
         let scale = FLOAT::powi(10.0, digits);
         let rounded = (value * scale).round() / scale;
-        Ok((if rounded.is_finite() { rounded } else { value }).into())
+        Ok(values::from_float(if rounded.is_finite() { rounded } else { value }))
+    }
+
+    /// Returns the quotient of two whole numbers, rounded down: `div(7, 2)` is 3, while `7 / 2` is 3.5. Unlike
+    /// `floor(a / b)`, it is exact for all integers of 64 bits.
+    #[rhai_fn(return_raw)]
+    pub fn div(ctx: NativeCallContext, dividend: INT, divisor: INT) -> Outcome<INT> {
+        let impossible = || failed(&ctx, format!("{dividend} cannot be divided by {divisor}"));
+        let towards_zero = dividend.checked_div(divisor).ok_or_else(impossible)?;
+        let is_rounded_up = dividend % divisor != 0 && (dividend < 0) != (divisor < 0);
+        Ok(towards_zero - INT::from(is_rounded_up))
+    }
+
+    /// Returns a number as it is, and the number in a text such as `"69.8"`. Any other value is an error.
+    #[rhai_fn(return_raw)]
+    pub fn to_number(ctx: NativeCallContext, value: Dynamic) -> Outcome<Dynamic> {
+        if values::as_float(&value).is_some() {
+            return Ok(value);
+        }
+        let parsed = value.as_immutable_string_ref().ok().and_then(|text| Number::parse(&text));
+        parsed.ok_or_else(|| failed(&ctx, format!("{} is no number, and no text with one", shown(&value))))
+    }
+
+    /// Returns a finite number, also from a text, or `default` for any other value.
+    #[rhai_fn(name = "to_number")]
+    pub fn to_number_or(ctx: NativeCallContext, value: Dynamic, default: Dynamic) -> Dynamic {
+        to_number(ctx, value).ok().filter(|number| is_number(number.clone())).unwrap_or(default)
     }
 
     /// Returns `true` if the value is a finite number within the range of a float.

@@ -73,7 +73,7 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex
 /// Checks the deadline between two matches. The time for a match is linear in the text, and each character of the
 /// text may be a match.
 fn in_time() -> Outcome<()> {
-    meter::look_now().map_or(Ok(()), |over| Err(over.terminate()))
+    meter::look_now()
 }
 
 fn groups(regex: &Regex, captures: &Captures<'_>) -> Dynamic {

@@ -1,9 +1,9 @@
 //! Script functions for nested maps and arrays: paths, flattening, merging.
 
+use primer_payload::DEPTH_MAX;
 use rhai::{Array, Dynamic, Identifier, Map, Module, NativeCallContext, plugin::*};
 
 use super::{Outcome, failed, map_fits, text_fits};
-use crate::values::DEPTH_MAX;
 
 pub(super) fn module() -> Module {
     exported_module!(structure_functions)

@@ -17,12 +17,12 @@ fn check(cases: &[(&str, &str)]) {
 #[test]
 fn json_and_cbor_are_read_and_written() {
     check(&[
-        (r#"json("{\"b\":1,\"a\":[80.0,null]}")"#, r#"{"a":[80.0,null],"b":1}"#),
+        (r#"json("{\"b\":1,\"a\":[80.0,null]}")"#, r#"{"a":[80,null],"b":1}"#),
         (r#"parse_json("18446744073709551615")"#, "18446744073709551615"),
         (r#"json("[1").len()"#, "!json: not JSON that can be read"),
         (r#"to_json(#{a: 1.5, b: [true, ()]})"#, r#""{\"a\":1.5,\"b\":[true,null]}""#),
         ("to_json(json(\"12345678901234567890123\"))", r#""12345678901234567890123""#),
-        ("to_json(1.0 / 0.0)", "!to_json: JSON has no number for inf"),
+        ("to_json(sqrt(-1))", r#""null""#),
         ("to_json(blob(2, 1))", "!base64(blob)"),
         ("to_json(|x| x)", "!to_json: a value of type"),
         ("cbor(to_cbor(#{a: [1, -1.5, \"x\"]}))", r#"{"a":[1,-1.5,"x"]}"#),
@@ -50,7 +50,7 @@ fn a_number_is_what_can_be_calculated_with() {
             r#"json("[0, -1.5, 18446744073709551615, 1e400, \"1\", null, true, [], {}]").map(|v| is_number(v))"#,
             "[true,true,true,false,false,false,false,false,false]",
         ),
-        ("is_number(0.0 / 0.0)", "false"),
+        ("is_number(sqrt(-1))", "false"),
     ]);
 }
 
@@ -69,7 +69,7 @@ fn large_numbers_calculate_and_compare() {
         (r#"json("18446744073709551615").to_string()"#, r#""18446744073709551615""#),
         (r#""id " + json("18446744073709551615")"#, r#""id 18446744073709551615""#),
         (r#"json("18446744073709551615").to_float()"#, "1.8446744073709552e19"),
-        (r#"json("18446744073709551615").to_int()"#, "!to_int: 18446744073709551615 is not an integer from"),
+        (r#"json("18446744073709551615").to_int()"#, "!Integer overflow"),
         (r#"-json("18446744073709551615")"#, "-1.8446744073709552e19"),
     ]);
 }
@@ -88,7 +88,7 @@ fn times_are_read_and_written() {
         ("format_time(1795896900250)", r#""2026-11-28T20:15:00.25Z""#),
         (r#"format_time(1795896900250, "%d.%m.%Y %H:%M")"#, r#""28.11.2026 20:15""#),
         (r#"format_time(1795896900250, "%H:%M", "+05:30")"#, r#""01:45""#),
-        (r#"format_time(0, "%H:%M", "CET")"#, "!format_time: \"CET\" is no offset"),
+        (r#"format_time(0, "%H:%M", "Mars")"#, "!format_time: \"Mars\" is no time zone"),
         ("format_time(9223372036854775807)", "!is no time in milliseconds"),
         ("let p = time_parts(1795896900250); [p.year, p.month, p.weekday, p.millisecond]", "[2026,11,6,250]"),
         (r#"time_parts(1795896900250, "+05:30").day"#, "29"),
@@ -182,18 +182,18 @@ fn texts_are_padded_and_cut() {
 #[test]
 fn units_and_scales_are_calculated() {
     check(&[
-        ("c_to_f(100)", "212.0"),
-        ("f_to_c(212.0)", "100.0"),
+        ("c_to_f(100)", "212"),
+        ("f_to_c(212.0)", "100"),
         ("c_to_k(0)", "273.15"),
-        ("k_to_c(273.15)", "0.0"),
+        ("k_to_c(273.15)", "0"),
         ("round(psi_to_bar(100), 3)", "6.895"),
         ("round(bar_to_psi(1), 3)", "14.504"),
-        ("[mph_to_kmh(100), kmh_to_mph(160.9344)]", "[160.9344,100.0]"),
-        ("[round(85.449, 1), round(-2.5, 0), round(7, 2)]", "[85.4,-3.0,7]"),
+        ("[mph_to_kmh(100), kmh_to_mph(160.9344)]", "[160.9344,100]"),
+        ("[round(85.449, 1), round(-2.5, 0), round(7, 2)]", "[85.4,-3,7]"),
         ("round(1.5, 16)", "!round: 16 digits; 0 to 15 are allowed"),
         ("[clamp(5, 0, 3), clamp(-1.5, 0, 3), clamp(2, 0, 3)]", "[3,0,2]"),
         ("clamp(1, 3, 0)", "!clamp: the least is 3 and the greatest 0"),
-        ("scale(12, 4, 20, 0, 100)", "50.0"),
+        ("scale(12, 4, 20, 0, 100)", "50"),
         ("scale(12, 4, 4, 0, 100)", "!scale: the scale of what comes in is from 4 to 4"),
         (r#"c_to_f("hot")"#, "!c_to_f: \"hot\" is string; a number is needed"),
     ]);
@@ -267,8 +267,9 @@ fn every_function_has_a_comment() {
         ours.iter().filter(|(signature, _)| of_rhai.iter().all(|(known, _)| known != signature)).collect();
     assert!(ours.len() > 90, "{}", ours.len());
     for (signature, function) in ours {
-        // The operators of `Number` are the usual ones and have no description.
-        if !signature.contains("Number") {
+        // Operators have no description, and neither have the overloads for numbers, whose types have no names.
+        let is_operator = !signature[1..].starts_with(char::is_alphabetic);
+        if !is_operator && !signature.contains("Number") && !signature.contains("(_") {
             assert!(function["docComments"][0].is_string(), "{signature}");
         }
     }

@@ -17,14 +17,18 @@ pub(super) fn module() -> Module {
     exported_module!(time_functions)
 }
 
-/// Returns a time at a UTC offset such as `Z` or `+01:00`.
-fn at_offset(ctx: &NativeCallContext, time_ms: INT, offset: &str) -> Outcome<Zoned> {
+/// Returns a time zone by its name in the IANA database, or by a UTC offset.
+fn zone_of(ctx: &NativeCallContext, zone: &str) -> Outcome<TimeZone> {
+    let found = offset_of(zone).map(TimeZone::fixed).or_else(|| TimeZone::get(zone).ok());
+    let allowed = "a name such as Europe/Berlin, an offset such as +01:00, and Z are allowed";
+    found.ok_or_else(|| failed(ctx, format!("\"{zone}\" is no time zone; {allowed}")))
+}
+
+fn in_zone(ctx: &NativeCallContext, time_ms: INT, zone: &str) -> Outcome<Zoned> {
     let time = Timestamp::from_millisecond(time_ms).map_err(|_| {
         failed(ctx, format!("{time_ms} is no time in milliseconds; the years -9999 to 9999 are allowed"))
     })?;
-    let offset = offset_of(offset)
-        .ok_or_else(|| failed(ctx, format!("\"{offset}\" is no offset; Z and +hh:mm or -hh:mm are allowed")))?;
-    Ok(time.to_zoned(TimeZone::fixed(offset)))
+    Ok(time.to_zoned(zone_of(ctx, zone)?))
 }
 
 fn offset_of(text: &str) -> Option<Offset> {
@@ -48,17 +52,21 @@ fn check_format(ctx: &NativeCallContext, format: &str) -> Outcome<()> {
     if format.len() > FORMAT_BYTES_MAX {
         return Err(failed(ctx, format!("a format of {} bytes; {FORMAT_BYTES_MAX} are allowed", format.len())));
     }
+    if !format.contains('%') {
+        return Err(failed(ctx, format!("\"{format}\" is no format such as \"%F %T\"; a zone follows the format")));
+    }
     Ok(())
 }
 
-/// Parses a time by a format. A time without an offset is in UTC; a date without a time is midnight.
-fn parsed(text: &str, format: &str) -> Result<INT, jiff::Error> {
+/// Parses a time by a format. A time without an offset or a zone is in `usual`; a date without a time is midnight.
+fn parsed(text: &str, format: &str, usual: TimeZone) -> Result<INT, jiff::Error> {
     let time = strtime::parse(format, text)?;
     if time.offset().is_some() || time.timestamp().is_some() {
         return Ok(time.to_timestamp()?.as_millisecond());
     }
+    let zone = time.iana_time_zone().map_or(Ok(usual), TimeZone::get)?;
     let time = time.to_datetime().or_else(|_| time.to_date().map(Into::into))?;
-    Ok(time.to_zoned(TimeZone::UTC)?.timestamp().as_millisecond())
+    Ok(time.to_zoned(zone)?.timestamp().as_millisecond())
 }
 
 #[export_module]
@@ -80,29 +88,38 @@ mod time_functions {
         }
     }
 
-    /// Parses a time in a strptime format such as `%d.%m.%Y %H:%M:%S`. Times without an offset are in UTC.
+    /// Parses a time in a strptime format such as `%d.%m.%Y %H:%M:%S`. A time without an offset (`%z`) or the name of a
+    /// zone (`%Q`) is in UTC.
     #[rhai_fn(name = "parse_time", return_raw)]
     pub fn parse_time_as(ctx: NativeCallContext, text: &str, format: &str) -> Outcome<INT> {
+        parse_time_in(ctx, text, format, "Z")
+    }
+
+    /// Parses the local time of a zone, such as `Europe/Berlin` or `+01:00`. Of the hour that a change of the clocks
+    /// repeats, the first one counts. A time in the hour that is skipped moves forward.
+    #[rhai_fn(name = "parse_time", return_raw)]
+    pub fn parse_time_in(ctx: NativeCallContext, text: &str, format: &str, zone: &str) -> Outcome<INT> {
         check_format(&ctx, format)?;
-        parsed(text, format).map_err(|error| failed(&ctx, format!("\"{text}\" as \"{format}\": {error}")))
+        let zone = zone_of(&ctx, zone)?;
+        parsed(text, format, zone).map_err(|error| failed(&ctx, format!("\"{text}\" as \"{format}\": {error}")))
     }
 
     /// Formats a time as RFC 3339, in UTC.
     #[rhai_fn(return_raw)]
     pub fn format_time(ctx: NativeCallContext, time_ms: INT) -> Outcome<String> {
-        Ok(at_offset(&ctx, time_ms, "Z")?.timestamp().to_string())
+        Ok(in_zone(&ctx, time_ms, "Z")?.timestamp().to_string())
     }
 
     /// Formats a time with a strftime format, in UTC.
     #[rhai_fn(name = "format_time", return_raw)]
     pub fn format_time_as(ctx: NativeCallContext, time_ms: INT, format: &str) -> Outcome<String> {
-        formatted(&ctx, format, &at_offset(&ctx, time_ms, "Z")?)
+        formatted(&ctx, format, &in_zone(&ctx, time_ms, "Z")?)
     }
 
-    /// Formats a time with a strftime format, at a UTC offset such as `+01:00`.
+    /// Formats a time with a strftime format, in a zone such as `Europe/Berlin` or `+01:00`.
     #[rhai_fn(name = "format_time", return_raw)]
-    pub fn format_time_at(ctx: NativeCallContext, time_ms: INT, format: &str, offset: &str) -> Outcome<String> {
-        formatted(&ctx, format, &at_offset(&ctx, time_ms, offset)?)
+    pub fn format_time_at(ctx: NativeCallContext, time_ms: INT, format: &str, zone: &str) -> Outcome<String> {
+        formatted(&ctx, format, &in_zone(&ctx, time_ms, zone)?)
     }
 
     /// Returns the parts of a time in UTC as a map: year, month, day, hour, minute, second, millisecond, weekday (1 is
@@ -112,10 +129,10 @@ mod time_functions {
         time_parts_at(ctx, time_ms, "Z")
     }
 
-    /// Returns the parts of a time at a UTC offset such as `+01:00`.
+    /// Returns the parts of a time in a zone such as `Europe/Berlin` or `+01:00`.
     #[rhai_fn(name = "time_parts", return_raw)]
-    pub fn time_parts_at(ctx: NativeCallContext, time_ms: INT, offset: &str) -> Outcome<Map> {
-        let time = at_offset(&ctx, time_ms, offset)?;
+    pub fn time_parts_at(ctx: NativeCallContext, time_ms: INT, zone: &str) -> Outcome<Map> {
+        let time = in_zone(&ctx, time_ms, zone)?;
         let parts = [
             ("year", time.year()),
             ("month", time.month().into()),

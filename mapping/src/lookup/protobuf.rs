@@ -5,13 +5,10 @@ use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescrip
 use rhai::{Array, Dynamic, INT, Map};
 
 use super::{LookupError, Lookups, Table};
-use crate::{
-    meter,
-    values::{self, ELEMENTS_MAX},
-};
+use crate::{meter, values};
 
-/// Maximum size of a message.
-const MESSAGE_BYTES_MAX: usize = 512 << 10;
+/// Memory of a value, which exists twice for a moment: as the decoder's, and as the script's.
+const VALUE_BYTES: usize = 128;
 
 /// Memory of a decoded message, in values. Four bytes on the wire can become such a message.
 const MESSAGE_ELEMENTS: usize = 32;
@@ -29,9 +26,7 @@ pub(super) fn table(bytes: &[u8]) -> Result<Table, LookupError> {
 
 pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dynamic, String> {
     meter::look_soon();
-    if bytes.len() > MESSAGE_BYTES_MAX {
-        return Err(format!("{} bytes, of which {MESSAGE_BYTES_MAX} are allowed", bytes.len()));
-    }
+    let elements_max = meter::memory_bytes() / VALUE_BYTES;
     // If several files have the type, the first by name counts at every node.
     let found = lookups.names().iter().find_map(|table| lookups.table(table)?.types.get_message_by_name(name));
     let unknown = || format!("no descriptor file has the type {name:?}; name it with its package, and see `{HOW_TO}`");
@@ -39,12 +34,12 @@ pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dyna
     let mut elements = 0;
     // The decoder stops at the same fault, and names it.
     let _ = count(&descriptor, &mut &*bytes, 0, &mut elements);
-    if elements > ELEMENTS_MAX {
-        return Err(format!("more than {ELEMENTS_MAX} values, with {MESSAGE_ELEMENTS} for each nested message"));
+    if elements > elements_max {
+        return Err(format!("more than {elements_max} values, with {MESSAGE_ELEMENTS} for each nested message"));
     }
     let message = DynamicMessage::decode(descriptor, bytes);
     let message = message.map_err(|error| format!("the bytes are no {name}: {error}"))?;
-    Converter { room: ELEMENTS_MAX }.message(&message).ok_or_else(|| format!("more than {ELEMENTS_MAX} values"))
+    Converter { room: elements_max }.message(&message).ok_or_else(|| format!("more than {elements_max} values"))
 }
 
 /// Adds the values that decoding would make to `elements`, without making them. Returns `None` at the first fault.

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, fs::File, io::Read, path::Path};
 
+use primer_payload::JsonError;
 use rhai::{Dynamic, Map};
 
 use super::{FILE_BYTES_MAX, LookupError, LookupFormat, ROWS_MAX, Table};
@@ -72,7 +73,7 @@ fn is_number(cell: &str) -> bool {
 fn json(text: &[u8]) -> Result<Table, LookupError> {
     // The file size already limits the number of elements.
     let value = values::from_json_within(text, usize::MAX).map_err(|error| match error {
-        ValueError::Json { line, column, what } => {
+        ValueError::Json(JsonError { line, column, what }) => {
             LookupError::Malformed { line: line as u64, what: format!("column {column}: {what}") }
         }
         other => LookupError::Malformed { line: 1, what: other.to_string() },
@@ -116,7 +117,7 @@ pub(super) fn key_of(value: &Dynamic) -> Option<String> {
     if let Some(number) = value.read_lock::<Number>() {
         return Some(number.to_string());
     }
-    value.as_int().ok().map(|int| int.to_string())
+    values::as_int(value).map(|int| int.to_string())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err gives it away")]

@@ -34,8 +34,8 @@ pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
     if value.is_map() || value.is_array() {
         return Ok(values::to_json(value).map_err(|error| format!("as JSON: {error}"))?.into());
     }
-    if value.is_int() || value.is_float() || value.is_bool() || value.is_char() {
-        return Ok(value.to_string().into_bytes().into());
+    if let Some(text) = values::scalar_text(value) {
+        return Ok(text.into_bytes().into());
     }
     Err(format!("{} cannot be a payload: give a text (\"\" for none), a blob, a map or an array", shown(value)).into())
 }
@@ -68,7 +68,7 @@ pub(super) fn cut(text: &str) -> &str {
 /// Converts a script value to a key or an identifier. `()` stands for none.
 ///
 /// # Errors
-/// The value is neither a text, a blob nor an integer.
+/// The value is neither a text, a blob nor a number.
 pub(super) fn bytes_of(what: &str, value: &Dynamic) -> Fallible<Option<Arc<[u8]>>> {
     if value.is_unit() {
         return Ok(None);
@@ -79,8 +79,8 @@ pub(super) fn bytes_of(what: &str, value: &Dynamic) -> Fallible<Option<Arc<[u8]>
     if let Some(blob) = value.read_lock::<Blob>() {
         return Ok(Some(blob.as_slice().into()));
     }
-    if value.is_int() {
-        return Ok(Some(value.to_string().into_bytes().into()));
+    if let Some(digits) = values::number_text(value) {
+        return Ok(Some(digits.into_bytes().into()));
     }
     Err(format!("{what} is a text, a blob or a number, and not {}", shown(value)).into())
 }
@@ -100,15 +100,15 @@ pub(super) fn priority_of(value: &Dynamic) -> Fallible<Option<u8>> {
     if value.is_unit() {
         return Ok(None);
     }
-    match value.as_int().ok().and_then(|priority| u8::try_from(priority).ok()) {
+    match values::as_int(value).and_then(|priority| u8::try_from(priority).ok()) {
         Some(priority @ 0..=9) => Ok(Some(priority)),
         _ => Err(format!("a priority is 0 to 9, and not {}", shown(value)).into()),
     }
 }
 
 pub(super) fn qos_of(value: &Dynamic) -> Fallible<u8> {
-    match value.as_int() {
-        Ok(qos @ 0..=2) => Ok(qos as u8),
+    match values::as_int(value) {
+        Some(qos @ 0..=2) => Ok(qos as u8),
         _ => Err(format!("a QoS is 0, 1 or 2, and not {}", shown(value)).into()),
     }
 }
@@ -182,8 +182,10 @@ pub(crate) mod message_functions {
             }
             match level.read_lock::<ImmutableString>() {
                 Some(level) => topic.push_str(&level),
-                None if level.is_int() => topic.push_str(&level.to_string()),
-                None => return Err(format!("a level is a text, and not {}", shown(level)).into()),
+                None => {
+                    let wrong = || format!("a level is a text, and not {}", shown(level));
+                    topic.push_str(&values::number_text(level).ok_or_else(wrong)?);
+                }
             }
         }
         set_topic(msg, topic.into())
@@ -226,13 +228,13 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// Payload as text. A payload that is not UTF-8 is an error. Can be set.
+    /// Payload as text, without NUL bytes at its end. A payload that is not UTF-8 is an error. Can be set.
     #[rhai_fn(get = "text", pure, return_raw)]
     pub fn text(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<ImmutableString> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         match std::str::from_utf8(payload) {
-            Ok(text) => Ok(text.into()),
+            Ok(text) => Ok(text.trim_end_matches('\0').into()),
             Err(error) => {
                 let at = error.valid_up_to();
                 Err(format!(
@@ -359,7 +361,7 @@ pub(crate) mod message_functions {
         optional(msg.content().origin.queue.as_ref())
     }
 
-    /// Position of the message in the queue.
+    /// Position of the message in the queue. At stage `ingress`, a number that counts the publishes.
     #[rhai_fn(get = "position", pure)]
     pub fn position(msg: &mut Msg) -> i64 {
         i64::try_from(msg.content().origin.position).unwrap_or(i64::MAX)

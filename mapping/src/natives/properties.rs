@@ -43,8 +43,10 @@ fn header_text(name: &str, value: &Dynamic) -> Fallible<ImmutableString> {
     match value.read_lock::<ImmutableString>() {
         Some(text) if text.contains('\0') => Err(format!("the header {:?} holds U+0000", cut(name)).into()),
         Some(text) => Ok(text.clone()),
-        None if value.is_int() || value.is_float() || value.is_bool() => Ok(value.to_string().into()),
-        None => Err(format!("the header {:?} is a text, and not {}", cut(name), shown(value)).into()),
+        None => {
+            let wrong = || format!("the header {:?} is a text, and not {}", cut(name), shown(value));
+            Ok(crate::values::scalar_text(value).ok_or_else(wrong)?.into())
+        }
     }
 }
 

@@ -19,9 +19,9 @@ use super::{
     trace::Wanted,
 };
 use crate::commands::{
-    Applied, ApplyScript, Difference, FailedFile, FiguresByRule, GetHistory, GetScript, GetStats, ListResting,
-    ListRules, Reload, ReloadReport, RemoveScript, Resting, RollbackScript, RolledBack, RuleCalls, RuleHistory,
-    RuleList, ScriptText, TraceRules, TryScript,
+    Applied, ApplyScript, Difference, FailedFile, FiguresByRule, FunctionList, GetHistory, GetScript, GetStats,
+    ListFunctions, ListResting, ListRules, Reload, ReloadReport, RemoveScript, Resting, RollbackScript, RolledBack,
+    RuleCalls, RuleHistory, RuleList, ScriptText, TraceRules, TryScript,
 };
 
 /// Maximum number of calls in one trace.
@@ -39,6 +39,7 @@ pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
         .on(rollback)
         .on(remove)
         .on(dry_run)
+        .on(list_functions)
         .on(list_resting)
         .on(reload_now)
         .on(stats)
@@ -165,6 +166,10 @@ async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, Comma
         RuleList { rules, scripts, tables: shared.lookups.names(), table_errors, warnings, directory, missing }
     };
     beside(&shared, complete).await
+}
+
+async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<FunctionList, CommandError> {
+    beside(&shared, |shared| FunctionList { functions: crate::reference::functions(&shared.host) }).await
 }
 
 async fn list_resting(shared: Arc<Shared>, _: ListResting) -> Result<Resting, CommandError> {

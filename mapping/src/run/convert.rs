@@ -49,11 +49,12 @@ pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64) -> Msg {
 }
 
 /// Converts an incoming publish for a rule.
-pub(crate) fn of_arriving(arriving: &Arriving<'_>, unix_ms: u64) -> Msg {
+pub(crate) fn of_arriving(arriving: &Arriving<'_>, unix_ms: u64, position: u64) -> Msg {
     let origin = Origin {
         client: arriving.client.cloned(),
         user: arriving.user.cloned(),
         time_unix_ms: unix_ms,
+        position,
         attempt: 1,
         ..Origin::default()
     };

@@ -41,12 +41,16 @@ pub(super) struct Trial {
     histories: BTreeMap<String, Vec<Msg>>,
     /// Messages for a rule without matching messages in any history.
     spare: Vec<Msg>,
+    /// Message that the user has typed, which replaces all others.
+    typed: Option<Msg>,
 }
 
 impl Trial {
     pub(super) fn new(request: TryScript) -> Result<Self, String> {
         let spare: Result<_, _> = request.messages.iter().flatten().map(record::from_json).collect();
+        let typed = request.message.as_ref().map(record::from_json).transpose();
         Ok(Self {
+            typed: typed.map_err(|error| format!("`message`: {error}"))?,
             name: folder::name(&request.name)?,
             text: request.text,
             last: within("last", request.last, 500, 1..=history::MESSAGES_MAX)?,
@@ -59,7 +63,7 @@ impl Trial {
     pub(super) async fn gather(&mut self, shared: &Shared) {
         let end = Instant::now() + PATIENCE;
         for member in shared.members() {
-            if member.rule().file() == self.name && Instant::now() < end {
+            if self.typed.is_none() && member.rule().file() == self.name && Instant::now() < end {
                 let messages = recent::of_cluster(shared, &member.id, self.last).await;
                 self.histories.insert(member.id.to_string(), messages);
             }
@@ -77,12 +81,15 @@ impl Trial {
         let mut seen = BTreeSet::new();
         let rules =
             old.rules().iter().chain(new.rules()).filter(|rule| rule.file() == self.name && seen.insert(rule.id()));
-        let rules = rules.map(|rule| compare(rule.id(), [&old, &new], self.messages(shared, rule), end)).collect();
+        let rules = rules.map(|rule| self.compare(rule.id(), [&old, &new], self.messages(shared, rule), end)).collect();
         Ok(Difference { rules, is_complete: Instant::now() < end })
     }
 
     /// Returns the history of a rule. A new rule gets the largest other source of matching messages.
     fn messages(&self, shared: &Shared, rule: &Rule) -> Vec<Msg> {
+        if let Some(typed) = &self.typed {
+            return vec![typed.clone()];
+        }
         if let Some(own) = self.histories.get(rule.id()).filter(|own| !own.is_empty()) {
             return own.clone();
         }
@@ -97,39 +104,38 @@ impl Trial {
             .max_by_key(Vec::len)
             .unwrap_or_default()
     }
-}
 
-fn compare(id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> RuleDifference {
-    let mut runs = sets.map(|set| DryRun::new(set, Some(id)));
-    let mut outcomes = BTreeMap::<String, [u64; 2]>::new();
-    let mut cases = Vec::new();
-    let mut tried = 0;
-    let mut differing = 0;
-    for message in messages.into_iter().take_while(|_| Instant::now() < end) {
-        let given = Given { message, to: To::Rule(id) };
-        let mut calls = [Vec::new(), Vec::new()];
-        for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
-            runs[side].is_traced = cases.len() < CASES_MAX;
-            runs[side].take(&given, &mut |_, message, called| {
-                let call = view::call(id, message, called, called.trace.as_ref(), Duration::ZERO, view::message);
-                names_of(&call).for_each(|name| outcomes.entry(name).or_default()[side] += 1);
-                calls[side].push(call);
-            });
-        }
-        tried += 1;
-        let [before, after] = calls;
-        if before.len() != after.len() || !before.iter().zip(&after).all(has_same_effects) {
-            differing += 1;
-            if cases.len() < CASES_MAX {
+    fn compare(&self, id: &str, sets: [&Ruleset; 2], messages: Vec<Msg>, end: Instant) -> RuleDifference {
+        let mut runs = sets.map(|set| DryRun::new(set, Some(id)));
+        let mut outcomes = BTreeMap::<String, [u64; 2]>::new();
+        let mut cases = Vec::new();
+        let mut tried = 0;
+        let mut differing = 0;
+        for message in messages.into_iter().take_while(|_| Instant::now() < end) {
+            let given = Given { message, to: To::Rule(id) };
+            let mut calls = [Vec::new(), Vec::new()];
+            for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
+                runs[side].is_traced = cases.len() < CASES_MAX;
+                runs[side].take(&given, &mut |_, message, called| {
+                    let call = view::call(id, message, called, called.trace.as_ref(), Duration::ZERO, view::message);
+                    names_of(&call).for_each(|name| outcomes.entry(name).or_default()[side] += 1);
+                    calls[side].push(call);
+                });
+            }
+            tried += 1;
+            let [before, after] = calls;
+            let differs = before.len() != after.len() || !before.iter().zip(&after).all(has_same_effects);
+            differing += usize::from(differs);
+            if (differs || self.typed.is_some()) && cases.len() < CASES_MAX {
                 cases.push(DifferingCase { message: view::message(&given.message), before, after });
             }
         }
+        let mut outcomes =
+            Vec::from_iter(outcomes.into_iter().map(|(name, [before, after])| Outcome { name, before, after }));
+        outcomes.sort_by_key(|one| std::cmp::Reverse(one.before.abs_diff(one.after)));
+        outcomes.truncate(OUTCOMES_MAX);
+        RuleDifference { id: id.to_owned(), messages: tried, differing, outcomes, cases }
     }
-    let mut outcomes =
-        Vec::from_iter(outcomes.into_iter().map(|(name, [before, after])| Outcome { name, before, after }));
-    outcomes.sort_by_key(|one| std::cmp::Reverse(one.before.abs_diff(one.after)));
-    outcomes.truncate(OUTCOMES_MAX);
-    RuleDifference { id: id.to_owned(), messages: tried, differing, outcomes, cases }
 }
 
 fn has_same_effects((one, other): (&RuleCall, &RuleCall)) -> bool {

@@ -90,8 +90,7 @@ fn row(shared: &Shared, member: &Member) -> RuleRow {
         line: rule.line(),
         queue: queue_of(&rule),
         on_error: format!("{:?}", rule.options().on_error),
-        operations_max: rule.limits().operations,
-        wall_ms_max: millis(rule.limits().wall),
+        timeout_ms: millis(rule.limits().timeout),
         targets: targets.collect(),
         figures: RuleFigures {
             waiting,

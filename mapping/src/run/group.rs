@@ -45,7 +45,13 @@ pub(crate) async fn run(
     let mut watch = Watch::new();
     // Opening the table shares it with the other nodes.
     let _ = shared.node.shared_table(member.table.name());
+    let mut is_pipelined = false;
     loop {
+        // Only a message that comes again later can be overtaken.
+        if is_pipelined == member.rule().may_retry {
+            is_pipelined = !is_pipelined;
+            consumer.set_pipelined(is_pipelined);
+        }
         watch.look(&shared, &member, &consumer).await;
         if backlog.is_empty() {
             backlog = tokio::select! {
@@ -101,7 +107,12 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     };
     *backlog = left;
     let mut pause = member.breaker.after(took);
+    // State that survives a crash must not lose the outputs that belong to it.
+    let is_unpromised = |(delivery, called): &(Delivery, Called)| delivery.is_unpromised() && called.changes.is_empty();
     let mut transaction = shared.node.transaction();
+    if done.iter().all(is_unpromised) {
+        transaction.give_up_atomicity();
+    }
     let mut changes: Vec<StateChange> = Vec::new();
     let mut retries = Vec::new();
     let mut outputs = 0;

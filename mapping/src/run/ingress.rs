@@ -3,7 +3,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use parking_lot::RwLock;
@@ -53,6 +53,8 @@ pub(crate) struct Gate {
     pub(crate) clock: Clock,
     pub(crate) guards: Arc<Guarding>,
     pub(crate) tracers: Arc<Tracers>,
+    /// Number of publishes that rules have got, which stands in for the position in a queue.
+    pub(crate) admitted: AtomicU64,
 }
 
 /// Results for a publish so far.
@@ -98,8 +100,9 @@ impl Ingress for Gate {
         if indexes.is_empty() {
             return Admission::Pass;
         }
+        let position = self.admitted.fetch_add(1, Ordering::Relaxed);
         let mut passing = Passing {
-            message: convert::of_arriving(arriving, self.clock.unix_ms()),
+            message: convert::of_arriving(arriving, self.clock.unix_ms(), position),
             is_changed: false,
             outputs: Vec::new(),
             draft: Draft::default(),

@@ -151,7 +151,8 @@ impl Mapping {
         reload::tables(&shared);
         shared.active.lock().begin(&shared);
         reload::tell(&reload::now(&shared, true));
-        node.backend().set_ingress(Arc::new(Gate { clock: node.backend().clock(), guards, tracers }));
+        let gate = Gate { clock: node.backend().clock(), guards, tracers, admitted: 0.into() };
+        node.backend().set_ingress(Arc::new(gate));
         node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
         figures::serve(&shared);
         recent::serve(&shared);

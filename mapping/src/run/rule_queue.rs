@@ -39,8 +39,8 @@ impl RuleQueue {
         };
         let from_now = options.from == Begin::Now;
         Some(match rule.source() {
-            Source::Topic(filter) => {
-                let definition = definition(rule, filter);
+            Source::Topics(_) => {
+                let definition = definition(rule);
                 Self { queue, group: OWN_GROUP.to_owned(), mode, from_now, definition: Some(definition), feed: None }
             }
             source if source.log().is_some() => {
@@ -50,12 +50,7 @@ impl RuleQueue {
                     mode,
                     from_now,
                 });
-                let definition = Some(Definition {
-                    bind: Vec::new(),
-                    overflow: Full::Reject,
-                    by_key: false,
-                    ..definition(rule, "")
-                });
+                let definition = Some(Definition { overflow: Full::Reject, by_key: false, ..definition(rule) });
                 Self { queue, group: OWN_GROUP.to_owned(), mode, from_now: false, definition, feed }
             }
             Source::Queue(_) => Self {
@@ -145,7 +140,7 @@ impl RuleQueue {
     }
 }
 
-fn definition(rule: &Rule, filter: &str) -> Definition {
+fn definition(rule: &Rule) -> Definition {
     let options = rule.options();
     let default = Definition::default();
     let messages_max = options.messages_max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
@@ -167,7 +162,7 @@ fn definition(rule: &Rule, filter: &str) -> Definition {
             KeyBy::None => KeyOf::Nothing,
             KeyBy::Header(name) => KeyOf::Property(name.clone()),
         },
-        bind: vec![filter.to_owned()],
+        bind: rule.source().filters().to_vec(),
         ..default
     }
 }

@@ -230,7 +230,7 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     if rule.next_silence_ms(&state, 0).is_some() && running_ms.saturating_sub(state.running_ms()) >= apart_ms {
         noted = state.note_running(running_ms);
     }
-    let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(|called| rule.has_more(called));
+    let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(crate::timer::has_more);
     let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
     Looked { calls, noted, has_more, ticked_unix_ms }
 }

@@ -136,7 +136,7 @@ fn span(window: &Dynamic) -> Result<Span, StateError> {
     if let Ok(text) = window.as_immutable_string_ref() {
         return length_ms(&text).map(Span::Ms);
     }
-    match window.as_int().ok().and_then(|values| usize::try_from(values).ok()) {
+    match values::as_int(window).and_then(|values| usize::try_from(values).ok()) {
         Some(values @ 1..=VALUES_MAX) => Ok(Span::Values(values)),
         _ => Err(StateError::Other(format!(
             "the window is {window}; a number of values from 1 to {VALUES_MAX} or a length of time like \"5m\" is \
@@ -219,8 +219,8 @@ fn sweep(state: &mut RuleState, now: u64, under: &str, length: u64) -> usize {
 
 /// Returns true if two values are equal for a script. Numbers are compared by value, not by type.
 fn same(one: &Dynamic, other: &Dynamic) -> Result<bool, ValueError> {
-    if (one.is_int() || one.is_float()) && (other.is_int() || other.is_float()) {
-        return Ok(as_float(one) == as_float(other));
+    if let Some(order) = values::compare(one, other) {
+        return Ok(order.is_eq());
     }
     Ok(values::to_cbor(one)? == values::to_cbor(other)?)
 }
@@ -303,7 +303,8 @@ mod state_functions {
     pub fn incr_by(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, by: INT) -> Outcome<INT> {
         within(&ctx, key, |state, now| {
             let value = super::get(state, key)?.map_or(Dynamic::from_int(0), |(_, value)| value);
-            let counter = value.as_int().map_err(|found| StateError::Other(format!("{found} is there, no integer")))?;
+            let counter = values::as_int(&value)
+                .ok_or_else(|| StateError::Other(format!("{} is there, no integer", value.type_name())))?;
             let counter = counter
                 .checked_add(by)
                 .ok_or_else(|| StateError::Other(format!("{counter} + {by} is beyond 64 bits")))?;

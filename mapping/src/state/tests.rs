@@ -247,14 +247,14 @@ fn values_are_kept_and_forgotten() {
         (
             r#"let a = state.average("w", 1, 3); state.average("w", 2, 3); state.average("w", 3, 3);
                 [a, state.average("w", 7, 3)]"#,
-            "[1.0,4.0]",
+            "[1,4]",
         ),
         (
             r#"[state.sum("w", 2, 2), state.min("w", 5, 2), state.max("w", 9.5, 2), state.count("w", 1, 2),
                 state.count("v", 9)]"#,
-            "[2.0,5.0,9.5,1,1]",
+            "[2,5,9.5,1,1]",
         ),
-        (r#"[state.remove("w"), state.average("w", 10, 3)]"#, "[true,10.0]"),
+        (r#"[state.remove("w"), state.average("w", 10, 3)]"#, "[true,10]"),
     ] {
         assert_eq!(bench.json(script), expected, "{script}");
     }
@@ -281,12 +281,12 @@ fn time_is_that_of_the_call() {
     at(29_999, r#"state.seen("i", "x", "10s")"#, "true");
     at(30_000, r#"state.seen("i", "x", "10s")"#, "false");
     at(40_000, r#"[state.rate_of("r", 10), state.rate_of("r", 12)]"#, "[null,null]");
-    at(42_000, r#"state.rate_of("r", 20)"#, "5.0");
+    at(42_000, r#"state.rate_of("r", 20)"#, "5");
     at(50_000, r#"state.rate("e", "10s")"#, "0.1");
     at(51_000, r#"state.rate("e", "10s")"#, "0.2");
     at(60_500, r#"state.rate("e", "10s")"#, "0.2");
-    at(70_000, r#"state.average("t", 1, "5m")"#, "1.0");
-    at(370_000, r#"state.average("t", 3, "5m")"#, "3.0");
+    at(70_000, r#"state.average("t", 1, "5m")"#, "1");
+    at(370_000, r#"state.average("t", 3, "5m")"#, "3");
 }
 
 #[test]
@@ -346,6 +346,6 @@ fn entries_whose_time_is_over_make_room() {
         }
         let kept =
             r#"[state.get("kept"), state.sum("kept", 1, 5), state.rate_of("kept", 1), state.once("kept", "1h")]"#;
-        assert_eq!(bench.json(kept), "[1,2.0,0.0,false]", "{call}");
+        assert_eq!(bench.json(kept), "[1,2,0,false]", "{call}");
     }
 }

@@ -5,7 +5,10 @@ use rhai::{Array, Dynamic, Map, Module, NativeCallContext, plugin::*};
 use super::script::{Outcome, StateHandle, broken, int, length_ms, number, within};
 use crate::call::with_call;
 
-const PREFIX: &str = "~window/";
+pub(crate) const PREFIX: &str = "~window/";
+
+/// Maximum number of closed windows that one call gets, so that the time of a call does not grow with the site.
+pub(crate) const CLOSED_MAX: usize = 100;
 
 /// Numbers of one window.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -89,16 +92,15 @@ mod tumbling_functions {
     }
 
     /// Takes the windows that have ended by the time of the message or the tick out of the state, oldest first. Each is
-    /// a map of `key`, `time` (its beginning), `count`, `sum`, `average`, `min` and `max`. Returns no more windows than
-    /// the call may still make outputs; a tick then comes again for the rest.
+    /// a map of `key`, `time` (its beginning), `count`, `sum`, `average`, `min` and `max`. Returns at most 100 windows;
+    /// a tick then comes again for the rest.
     #[rhai_fn(return_raw, pure)]
     pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> Outcome<Array> {
         with_call(&ctx, |call| {
-            let room = call.fan_out.saturating_sub(call.outputs.len());
             let time_unix_ms = call.origin.time_unix_ms;
             let has_ended = |kept_under: &&str| split(kept_under).is_some_and(|(end, _)| end <= time_unix_ms);
             let all = call.state.beginning_with(PREFIX).map(|(kept_under, _)| kept_under);
-            let ended: Vec<String> = all.take_while(has_ended).take(room).map(str::to_owned).collect();
+            let ended: Vec<String> = all.take_while(has_ended).take(CLOSED_MAX).map(str::to_owned).collect();
             let take = |kept_under: &String| {
                 let summary = call.state.get(kept_under).and_then(Summary::read);
                 call.state.remove(kept_under);

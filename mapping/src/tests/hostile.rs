@@ -8,7 +8,10 @@ use std::{
 use super::{call, failure, load, message, run};
 use crate::{Content, Failure, FailureReason, Host, Limits, Msg, Ruleset, Stage, Verdict};
 
-/// Returns the failure of a script under a very long time limit, because tests run unoptimised on busy machines.
+/// Limits under which memory runs out before time does, although tests run unoptimised on busy machines.
+const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::GROUP };
+
+/// Returns the failure of a script under [`PATIENT`].
 fn slow_failure(body: &str) -> Failure {
     slow_failure_of(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"))
 }
@@ -18,7 +21,7 @@ fn slow_failure_of(script: &str) -> Failure {
 }
 
 fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
-    let host = Host::new().limits(Stage::Group, Limits { wall: Duration::from_secs(60), ..Limits::GROUP });
+    let host = Host::new().limits(Stage::Group, PATIENT);
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     call(&rules.rules()[0], message).result
 }
@@ -27,8 +30,6 @@ fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
 #[ignore = "slow"]
 fn each_limit_ends_the_call_with_its_reason() {
     for (script, reason) in [
-        ("loop { }", FailureReason::Operations),
-        ("let n = 0; while true { n += 1; }", FailureReason::Operations),
         ("let s = \"x\"; loop { s += s; }", FailureReason::Size),
         ("let a = [1]; a.pad(100000000, 1);", FailureReason::Size),
         ("let b = blob(100000000, 1);", FailureReason::Size),
@@ -43,37 +44,35 @@ fn each_limit_ends_the_call_with_its_reason() {
              let all = #{}; let n = 0; loop { n += 1; try { all[n.to_string()] = m; } catch { } }",
             FailureReason::Size,
         ),
-        ("loop { publish(\"t\", \"x\"); }", FailureReason::FanOut),
-        ("loop { try { publish(\"t\", \"x\"); } catch { } }", FailureReason::Operations),
-        ("for n in 0..200 { try { publish(\"t\", \"x\"); } catch { } }", FailureReason::FanOut),
+        ("loop { publish(\"t\", \"x\"); }", FailureReason::Size),
+        ("for n in 0..10000 { try { publish(\"t\", \"x\"); } catch { } }", FailureReason::Size),
         ("throw \"enough\";", FailureReason::Error),
         ("msg = 5; ok", FailureReason::Result),
     ] {
         let begun = Instant::now();
         let failure = slow_failure(script);
-        // A script that catches the error for too many outputs ends at either limit.
-        let is_same =
-            failure.reason == reason || reason == FailureReason::Operations && failure.reason == FailureReason::FanOut;
-        assert!(is_same, "{script}: {failure}");
+        assert_eq!(failure.reason, reason, "{script}: {failure}");
         assert!(begun.elapsed() < Duration::from_secs(60), "{script} took {:?}", begun.elapsed());
     }
 }
 
-/// Each step measures the whole map, so the operations of stage `group` would take half a minute of the processor.
 #[test]
-fn a_map_that_grows_by_assignment_ends_by_the_operations() {
-    let limits = Limits { operations: Limits::INGRESS.operations, wall: Duration::from_secs(60), ..Limits::GROUP };
-    let script = r#"rule("r", "a", |msg| { let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; } });"#;
-    let rules = Ruleset::load(&Host::new().limits(Stage::Group, limits), &[("a", script)]).expect("loads");
-    let failure = call(&rules.rules()[0], &message("a", "x")).result.expect_err("fails");
-    assert_eq!(failure.reason, FailureReason::Operations, "{failure}");
+fn an_endless_loop_ends_by_the_clock() {
+    for script in ["loop { }", "let n = 0; while true { n += 1; }", "loop { try { throw 1; } catch { } }"] {
+        let failure = failure(script);
+        assert_eq!(failure.reason, FailureReason::Time, "{script}: {failure}");
+        assert!(failure.message.contains("rules.timeout"), "{script}: {failure}");
+    }
 }
 
 #[test]
 fn what_grows_slowly_ends_by_the_clock() {
-    for script in
-        ["let a = []; loop { a.push(1); }", "let s = \"\"; loop { s += \"x\"; }", "let a = []; loop { a += [a]; }"]
-    {
+    for script in [
+        "let a = []; loop { a.push(1); }",
+        "let s = \"\"; loop { s += \"x\"; }",
+        "let a = []; loop { a += [a]; }",
+        "let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; }",
+    ] {
         let begun = Instant::now();
         let failure = failure(script);
         assert!(failure.reason.is_limit(), "{script}: {failure}");
@@ -228,10 +227,10 @@ fn natives_know_what_they_are_about_to_make() {
             "let t = repeat(\"x\", 60000); regex_replace(t, \"x+\", repeat(\"$0\", 20000));",
             "a replacement of 40000 bytes",
         ),
-        ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries, of which 16384 are allowed"),
+        ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries, of which 32768 are allowed"),
     ] {
         let keys: Vec<String> = (0..8_000).map(|n| format!("\"{n}{}\":1", ".a".repeat(50))).collect();
-        let host = Host::new().limits(Stage::Group, Limits { wall: Duration::from_secs(60), ..Limits::GROUP });
+        let host = Host::new().limits(Stage::Group, PATIENT);
         let script = format!("rule(\"r\", \"a\", |msg| {{ {script} ok }});");
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         let failure = call(&rules.rules()[0], &message("a", &format!("{{{}}}", keys.join(",")))).result;
@@ -250,11 +249,12 @@ fn small_elements_do_not_make_large_values() {
         (message("a", &format!("[{}0]", "{\"\":1},".repeat(40_000))), "msg.json"),
         (of_cbor, "msg.cbor"),
     ] {
-        let failure = super::run_on(&format!("let x = {body};"), &message).result.expect_err("fails");
-        assert!(failure.message.contains("than are read"), "{failure}");
+        let script = format!("rule(\"r\", \"a\", |msg| {{ let x = {body}; }});");
+        let failure = slow_result(&script, &message).expect_err("fails");
+        assert!(failure.message.contains("memory limit"), "{failure}");
     }
-    let script = "rule(\"r\", \"a\", |msg| { if msg.json.len() != 16001 { throw 1; } ok });";
-    let allowed = message("a", &format!("[{}0]", "{\"a\":1},".repeat(16_000)));
+    let script = "rule(\"r\", \"a\", |msg| { if msg.json.len() != 6001 { throw 1; } ok });";
+    let allowed = message("a", &format!("[{}0]", "{\"a\":1},".repeat(6_000)));
     assert_eq!(slow_result(script, &allowed), Ok(Verdict::Ok));
 }
 
@@ -281,8 +281,8 @@ fn what_callers_hold_counts() {
     let script = r#"
         fn f(n) { let m = []; for i in 0..16 { m.push(blob(60000, i)); } let s = f(n + 1); m.len() + s }
         rule("r", "a", |msg| { f(0); ok });"#;
-    let host =
-        Host::new().limits(Stage::Group, Limits { wall: Duration::from_secs(60), array_len: 1 << 20, ..Limits::GROUP });
+    let host = Host::new()
+        .limits(Stage::Group, Limits { timeout: Duration::from_secs(60), memory_bytes: 16 << 20, ..Limits::GROUP });
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     let failure = call(&rules.rules()[0], &message("a", "x")).result.expect_err("fails");
     assert!(matches!(failure.reason, FailureReason::Size | FailureReason::Depth), "{failure}");
@@ -436,7 +436,7 @@ fn arrays_are_searched_and_compared() {
     for (body, says) in [
         ("[1, 2.5, \"x\", [1, 2], #{ a: 1 }].map(|v| [1, 2.5, \"x\", [1, 2], #{ a: 1 }].index_of(v))", "[0,1,2,3,4]"),
         (
-            "[[1, 2, 1].contains(2), [1, 2].contains(3), [1].contains(\"1\"), [].contains(1)]",
+            "[[1, 2, 1].contains(2), [1, 2].contains(3), [1].contains(\"a\"), [].contains(1)]",
             "[true,false,false,false]",
         ),
         (

@@ -1,7 +1,7 @@
 //! Tests of loading: the errors for invalid files, and valid files without errors.
 
 use super::{load, load_errors};
-use crate::{Begin, Delivery, Host, KeyBy, Limits, OnError, Ruleset, Source, Stage};
+use crate::{Begin, Delivery, Host, KeyBy, OnError, Ruleset, Source, Stage};
 
 fn first(script: &str) -> String {
     load_errors(script).0.remove(0).to_string()
@@ -76,8 +76,7 @@ fn options_are_read() {
     let rules = load(
         r#"
         rule("a", "t/#", #{ mode: "at_least_once", on_error: "retry", retries: 5, retry_delay: "2s", key: "machine",
-            messages_max: 1000, bytes_max: 1000000, overflow: "drop_oldest", may_loop: true, operations: 1000, wall: 5,
-            fan_out: 3 }, |msg| ok);
+            messages_max: 1000, bytes_max: 1000000, overflow: "drop_oldest", may_loop: true }, |msg| ok);
         rule("b", "$queue/jobs", #{ from: "now", mode: "at_most_once" }, |msg| ok);
         rule("c", "queue jobs", |msg| ok);
         rule("d", "$dead/jobs", |msg| ok);
@@ -87,7 +86,6 @@ fn options_are_read() {
     let options = rules.rules()[0].options();
     assert_eq!((options.mode, options.on_error, options.retries), (Delivery::AtLeastOnce, OnError::Retry, 5));
     assert_eq!((&options.key, options.may_loop), (&KeyBy::Header("machine".into()), true));
-    assert_eq!(rules.rules()[0].limits().operations, 1_000);
     let options = rules.rules()[1].options();
     assert_eq!((options.from, options.mode), (Begin::Now, Delivery::AtMostOnce));
     let sources: Vec<&Source> = rules.rules().iter().map(|rule| rule.source()).collect();
@@ -95,7 +93,7 @@ fn options_are_read() {
     assert_eq!(sources[2], sources[1]);
     assert_eq!(sources[3], &Source::Queue("$dead/jobs".into()));
     assert_eq!(rules.rules()[4].options().on_error, OnError::Refuse);
-    assert_eq!((rules.rules()[4].stage(), rules.rules()[4].line()), (Stage::Ingress, 8));
+    assert_eq!((rules.rules()[4].stage(), rules.rules()[4].line()), (Stage::Ingress, 7));
 }
 
 #[test]
@@ -113,14 +111,13 @@ fn what_a_rule_says_wrongly_is_named() {
         ("rule(\"a\", \"t\", #{ from: \"now\" }, |msg| ok);", "a rule on a topic"),
         ("rule(\"a\", \"t\", #{ on_error: \"refuse\" }, |msg| ok);", "\"dead_letter\" or \"retry\" or \"pass\""),
         ("rule(\"a\", \"$queue/q\", #{ stage: \"ingress\" }, |msg| ok);", "topic filter"),
-        ("rule(\"a\", \"t\", #{ operations: 1000000000 }, |msg| ok);", "to 500000"),
-        ("rule(\"a\", \"t\", #{ wall: \"1h\" }, |msg| ok);", "at most 250 ms"),
+        ("rule(\"a\", \"t\", #{ operations: 1000000000 }, |msg| ok);", "allowed are"),
         ("rule(\"a\", \"t\", || ok);", "one parameter"),
         ("rule(\"a\", \"t\", |a, b| ok);", "has 2"),
         ("rule(\"a\", \"t\", Fn(\"nope\"));", "nope"),
         ("rule(\"a\", \"t\", |msg| { ok );", "1:"),
         ("publish(\"a\", \"b\");", "within a rule"),
-        ("loop { }", "operations"),
+        ("loop { }", "more time"),
         ("rule(\"a\", \"t\", |msg| { rule(\"b\", \"t\", |msg| ok); ok }); throw 5;", "5"),
     ] {
         let error = first(rule);
@@ -128,14 +125,6 @@ fn what_a_rule_says_wrongly_is_named() {
         assert!(error.starts_with("rules/heat.rhai:1:"), "{rule}: {error}");
     }
     assert!(first(&" ".repeat(300_000)).contains("262144"));
-}
-
-#[test]
-fn a_program_can_let_rules_take_more() {
-    let host = Host::new().limits_max(Limits { operations: 2_000_000, ..Limits::GROUP });
-    let script = "rule(\"a\", \"t\", #{ operations: 1_500_000 }, |msg| ok);";
-    let rules = Ruleset::load(&host, &[("a", script)]).expect("is allowed");
-    assert_eq!(rules.rules()[0].limits().operations, 1_500_000);
 }
 
 #[test]

@@ -8,16 +8,15 @@
 //!   otherwise with 64 bits.
 //! - Maps are written in the order of their keys, so equal values have equal bytes.
 
-use std::cell::Cell;
-
 use minicbor::{
     Decoder, Encoder,
     data::{Int, Tag, Type},
     decode,
 };
+use primer_payload::{DEPTH_MAX, NUMBER_BYTES_MAX, Room};
 use rhai::{Array, Dynamic, FLOAT, Identifier, Map};
 
-use super::{DEPTH_MAX, ELEMENTS_MAX, NUMBER_BYTES_MAX, Number, Room, ValueError};
+use super::{Number, ValueError};
 
 const TAG_INTEGER: u64 = 2;
 const TAG_INTEGER_NEGATIVE: u64 = 3;
@@ -29,8 +28,7 @@ const INTEGER_BYTES_MAX: usize = NUMBER_BYTES_MAX * 5 / 12;
 /// Reads a single CBOR value. Bytes after the value are an error.
 pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Dynamic, ValueError> {
     let mut source = Decoder::new(bytes);
-    let elements = Cell::new(ELEMENTS_MAX);
-    let value = read(&mut source, Room { depth: DEPTH_MAX, elements: &elements })?;
+    let value = read(&mut source, &mut Room::new(crate::meter::memory_bytes()), DEPTH_MAX)?;
     if source.position() < bytes.len() {
         return Err(wrong(&source, "more than one value"));
     }
@@ -44,7 +42,7 @@ pub(crate) fn to_cbor(value: &Dynamic) -> Result<Vec<u8>, ValueError> {
     Ok(out.into_writer())
 }
 
-fn read(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueError> {
+fn read(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let unreadable = |error: decode::Error| unreadable(&error, start);
     Ok(match source.datatype().map_err(unreadable)? {
@@ -61,9 +59,9 @@ fn read(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueError>
             parts.collect::<Result<String, _>>().map_err(unreadable)?.into()
         }
         Type::Bytes | Type::BytesIndef => Dynamic::from_blob(read_bytes(source)?),
-        Type::Array | Type::ArrayIndef => read_array(source, inner(source, room)?)?,
-        Type::Map | Type::MapIndef => read_map(source, inner(source, room)?)?,
-        Type::Tag => read_tagged(source, inner(source, room)?)?,
+        Type::Array | Type::ArrayIndef => read_array(source, room, inner(source, depth_left)?)?,
+        Type::Map | Type::MapIndef => read_map(source, room, inner(source, depth_left)?)?,
+        Type::Tag => read_tagged(source, room, inner(source, depth_left)?)?,
         other => return Err(wrong(source, &format!("{other}, which is no value"))),
     })
 }
@@ -77,25 +75,25 @@ fn read_bytes(source: &mut Decoder<'_>) -> Result<Vec<u8>, ValueError> {
     Ok(bytes)
 }
 
-fn read_array(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueError> {
+fn read_array(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let len = source.array().map_err(|error| unreadable(&error, start))?;
     let mut array = Array::new();
     let mut left = len;
     while more(source, &mut left)? {
-        take(source, room, false)?;
-        array.push(read(source, room)?);
+        room.take(false).map_err(|what| wrong(source, what))?;
+        array.push(read(source, room, depth_left)?);
     }
     Ok(array.into())
 }
 
-fn read_map(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueError> {
+fn read_map(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let mut left = source.map().map_err(|error| unreadable(&error, start))?;
     let mut map = Map::new();
     while more(source, &mut left)? {
         let at = source.position();
-        let key = read(source, Room { depth: 0, ..room })?;
+        let key = read(source, room, 0)?;
         let key = match key.as_immutable_string_ref() {
             Ok(text) => Identifier::from(text.as_str()),
             Err(_) if key.is_int() => Identifier::from(key.to_string()),
@@ -104,8 +102,8 @@ fn read_map(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueEr
                 return Err(ValueError::Cbor { offset: at, what });
             }
         };
-        take(source, room, map.is_empty())?;
-        map.insert(key, read(source, room)?);
+        room.take(map.is_empty()).map_err(|what| wrong(source, what))?;
+        map.insert(key, read(source, room, depth_left)?);
     }
     Ok(map.into())
 }
@@ -125,7 +123,7 @@ fn more(source: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, ValueE
     Ok(false)
 }
 
-fn read_tagged(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, ValueError> {
+fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let tag = source.tag().map_err(|error| unreadable(&error, start))?.as_u64();
     match tag {
@@ -138,7 +136,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, Valu
             Ok(Number::read(&decimal_of(&bytes, negative)))
         }
         TAG_DECIMAL => {
-            let parts = read(source, room)?.into_array().unwrap_or_default();
+            let parts = read(source, room, depth_left)?.into_array().unwrap_or_default();
             let [exponent, mantissa] = parts.as_slice() else {
                 return Err(wrong(source, "a decimal fraction that is not an exponent and a mantissa"));
             };
@@ -151,7 +149,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: Room<'_>) -> Result<Dynamic, Valu
                 _ => Err(wrong(source, "a decimal fraction that is not of integers")),
             }
         }
-        _ => read(source, room),
+        _ => read(source, room, depth_left),
     }
 }
 
@@ -230,7 +228,7 @@ fn bytes_of(digits: &str, less_one: bool) -> Vec<u8> {
 type Out = Encoder<Vec<u8>>;
 
 fn write(out: &mut Out, value: &Dynamic, depth: usize) -> Result<(), ValueError> {
-    if let Ok(int) = value.as_int() {
+    if let Some(int) = super::as_int(value) {
         return done(out.i64(int));
     }
     if let Ok(float) = value.as_float() {
@@ -297,12 +295,10 @@ fn done<T>(result: Result<&mut T, minicbor::encode::Error<std::convert::Infallib
     result.map(|_| ()).map_err(|error| ValueError::Type(error.to_string()))
 }
 
-fn inner<'r>(source: &Decoder<'_>, room: Room<'r>) -> Result<Room<'r>, ValueError> {
-    room.within().ok_or_else(|| wrong(source, &format!("more than {DEPTH_MAX} arrays, maps and tags in each other")))
-}
-
-fn take(source: &Decoder<'_>, room: Room<'_>, is_first_of_map: bool) -> Result<(), ValueError> {
-    if room.take(is_first_of_map) { Ok(()) } else { Err(wrong(source, "more elements and entries than are read")) }
+/// Returns the depth that is left inside of an array, a map or a tag.
+fn inner(source: &Decoder<'_>, depth_left: usize) -> Result<usize, ValueError> {
+    let too_deep = || wrong(source, &format!("more than {DEPTH_MAX} arrays, maps and tags in each other"));
+    depth_left.checked_sub(1).ok_or_else(too_deep)
 }
 
 fn unreadable(error: &decode::Error, start: usize) -> ValueError {

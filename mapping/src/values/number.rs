@@ -1,31 +1,45 @@
 //! Numbers beyond the precision or range of `i64` and `f64`, kept as digits.
 
-use std::{cmp::Ordering, fmt, str::FromStr};
+use std::fmt;
 
-use rhai::{Dynamic, Engine, EvalAltResult, FLOAT, INT, ImmutableString};
+use primer_payload::Decimal;
+use rhai::{Dynamic, Engine, FLOAT, INT, ImmutableString};
+
+use super::from_float;
+
+/// Number of significant digits that every `f64` in its normal range preserves.
+const FLOAT_DIGITS: usize = 15;
 
 /// Number with its original text, in the grammar of JSON.
 ///
 /// In calculations, and in comparisons with floats, the number counts as the nearest `f64`. Comparisons with integers
-/// and other numbers use the digits, so large identifiers are distinguished. Results of calculations are `FLOAT`s.
+/// and other numbers use the digits, so large identifiers are distinguished.
 #[derive(Debug, Clone)]
 pub(crate) struct Number(ImmutableString);
 
 impl Number {
-    /// Converts a JSON number to the type that can hold it. The text must be a valid JSON number.
+    /// Converts a number in the grammar of JSON to the type that its value calls for.
     pub(crate) fn read(text: &str) -> Dynamic {
-        if is_integer(text) {
-            return match text.parse::<INT>() {
-                // Only a float can be a negative zero.
-                Ok(0) if text.starts_with('-') => Dynamic::from_float(-0.0),
-                Ok(int) => Dynamic::from_int(int),
-                Err(_) => Self::keep(text),
-            };
+        if let Ok(int) = text.parse::<INT>() {
+            return Dynamic::from_int(int);
         }
-        match text.parse::<FLOAT>() {
-            Ok(float) if float.is_finite() && holds(float, text) => Dynamic::from_float(float),
-            _ => Self::keep(text),
+        let float = text.parse().unwrap_or(FLOAT::NAN);
+        // The usual reading, which is spared the exact comparison. The point is no digit.
+        if text.len() <= FLOAT_DIGITS + 1 && !text.contains(['e', 'E']) {
+            return from_float(float);
         }
+        let Some(exact) = Decimal::parse(text) else { return Self::keep(text) };
+        let is_identifier = !text.contains(['.', 'e', 'E']);
+        match exact.to_integer() {
+            Some(integer) => Self::from_i128(integer),
+            None if !is_identifier && is_printed_from(&exact, float) => float.into(),
+            None => Self::keep(text),
+        }
+    }
+
+    /// Returns the number that a text holds, such as `"69.8"` or `" +007 "`.
+    pub(crate) fn parse(text: &str) -> Option<Dynamic> {
+        Decimal::parse(text).map(|exact| Self::read(&exact.to_string()))
     }
 
     /// Converts an integer that may be beyond `i64`.
@@ -41,11 +55,6 @@ impl Number {
         self.0.parse().unwrap_or(FLOAT::NAN)
     }
 
-    /// Returns the number as an integer, or `None` if it is not a whole number within `i64`.
-    pub(crate) fn to_int(&self) -> Option<INT> {
-        Digits::of(&self.0).to_int()
-    }
-
     /// Returns the text of the number.
     pub(crate) fn as_str(&self) -> &str {
         &self.0
@@ -54,7 +63,8 @@ impl Number {
     /// Returns whether the number is negative, its digits as an integer, and the exponent of the power of
     /// ten for the digits.
     pub(crate) fn decimal(&self) -> (bool, String, i64) {
-        let (mantissa, exponent) = split_exponent(&self.0);
+        let (mantissa, exponent) = self.0.split_once(['e', 'E']).unwrap_or((&self.0, "0"));
+        let exponent = exponent.parse().unwrap_or(if exponent.starts_with('-') { i64::MIN } else { i64::MAX });
         let unsigned = mantissa.trim_start_matches('-');
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         let scale = i64::try_from(fraction.len()).unwrap_or(i64::MAX);
@@ -72,151 +82,23 @@ impl fmt::Display for Number {
     }
 }
 
-impl PartialEq for Number {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp_text(&other.0) == Ordering::Equal
+/// Returns true if the digits say no more than the float does.
+///
+/// C prints the float 21.3 as 21.300000000000001 with `%.17g`. A float that needs more digits itself gets no such
+/// leave: one time in 250, a time with nanoseconds looks like its long form by chance, and would lose digits.
+fn is_printed_from(exact: &Decimal, float: FLOAT) -> bool {
+    let Some(shortest) = Decimal::parse(&format!("{float:e}")) else { return false };
+    let decimals = exact.precision().saturating_sub(1);
+    let is_long_form = || Decimal::parse(&format!("{float:.decimals$e}")).as_ref() == Some(exact);
+    shortest == *exact || shortest.precision() <= FLOAT_DIGITS && is_long_form()
+}
+
+/// Registers the type for scripts, and lets a whole float print like an integer.
+pub(super) fn register(engine: &mut Engine) {
+    engine.register_type_with_name::<Number>("Number");
+    engine.register_fn("to_float", |number: Number| number.to_float());
+    for name in ["to_string", "to_debug"] {
+        engine.register_fn(name, |number: Number| number.0);
+        engine.register_fn(name, |float: FLOAT| super::number_text(&float.into()).unwrap_or_default());
     }
-}
-
-impl Number {
-    fn cmp_text(&self, other: &str) -> Ordering {
-        Digits::of(&self.0).cmp(&Digits::of(other))
-    }
-}
-
-/// Returns true if a JSON number has neither a point nor an exponent.
-fn is_integer(text: &str) -> bool {
-    !text.bytes().any(|byte| matches!(byte, b'.' | b'e' | b'E'))
-}
-
-/// Returns true if the shortest text for `float` has the same digits as `text`.
-fn holds(float: FLOAT, text: &str) -> bool {
-    // An `f64` in its normal range preserves any 15 digits, and 16 characters with a point cannot leave that range.
-    if text.len() <= 16 && !text.bytes().any(|byte| matches!(byte, b'e' | b'E')) {
-        return true;
-    }
-    Digits::of(&format!("{float:e}")) == Digits::of(text)
-}
-
-fn split_exponent(text: &str) -> (&str, i64) {
-    match text.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, i64::from_str(exponent).unwrap_or(saturated(exponent))),
-        None => (text, 0),
-    }
-}
-
-/// Returns the replacement for an exponent beyond `i64`. Sums of these values do not overflow.
-fn saturated(exponent: &str) -> i64 {
-    if exponent.starts_with('-') { i64::MIN / 4 } else { i64::MAX / 4 }
-}
-
-/// Decimal number: `0.digits` times ten to the `exponent`, without zeros at either end. Zero has no digits.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Digits {
-    negative: bool,
-    exponent: i64,
-    digits: Vec<u8>,
-}
-
-impl Digits {
-    pub(super) fn of(text: &str) -> Self {
-        let (mantissa, exponent) = split_exponent(text);
-        let unsigned = mantissa.trim_start_matches('-');
-        let whole = unsigned.split('.').next().map_or(0, str::len);
-        let all: Vec<u8> = unsigned.bytes().filter(u8::is_ascii_digit).collect();
-        let zeros = all.iter().take_while(|digit| **digit == b'0').count();
-        let end = all.iter().rposition(|digit| *digit != b'0').map_or(zeros, |at| at + 1);
-        let digits = all.get(zeros..end).unwrap_or_default().to_vec();
-        if digits.is_empty() {
-            return Self { negative: mantissa.starts_with('-'), exponent: 0, digits };
-        }
-        let shift = i64::try_from(whole).unwrap_or(0) - i64::try_from(zeros).unwrap_or(0);
-        Self { negative: mantissa.starts_with('-'), exponent: exponent.saturating_add(shift), digits }
-    }
-
-    fn to_int(&self) -> Option<INT> {
-        if self.digits.is_empty() {
-            return Some(0);
-        }
-        let places = usize::try_from(self.exponent).ok().filter(|places| *places <= 19)?;
-        let zeros = places.checked_sub(self.digits.len())?;
-        let sign = if self.negative { "-" } else { "" };
-        format!("{sign}{}{}", String::from_utf8_lossy(&self.digits), "0".repeat(zeros)).parse().ok()
-    }
-
-    fn sign(&self) -> i8 {
-        match (self.digits.is_empty(), self.negative) {
-            (true, _) => 0,
-            (false, true) => -1,
-            (false, false) => 1,
-        }
-    }
-
-    pub(super) fn cmp(&self, other: &Self) -> Ordering {
-        let size = || self.exponent.cmp(&other.exponent).then_with(|| self.digits.cmp(&other.digits));
-        self.sign().cmp(&other.sign()).then_with(|| if self.negative { size().reverse() } else { size() })
-    }
-}
-
-/// Registers the type and its operators for scripts.
-pub(crate) fn register(engine: &mut Engine) {
-    engine
-        .register_type_with_name::<Number>("Number")
-        .register_fn("to_string", |number: &mut Number| number.0.clone())
-        .register_fn("to_debug", |number: &mut Number| number.0.clone())
-        .register_fn("to_float", |number: &mut Number| number.to_float())
-        .register_fn("to_int", |number: &mut Number| -> Result<INT, Box<EvalAltResult>> {
-            number
-                .to_int()
-                .ok_or_else(|| format!("to_int: {number} is not an integer from {} to {}", INT::MIN, INT::MAX).into())
-        })
-        .register_fn("-", |number: Number| -number.to_float());
-    register_calculations(engine);
-    register_comparisons(engine);
-}
-
-fn register_calculations(engine: &mut Engine) {
-    type Operator = fn(FLOAT, FLOAT) -> FLOAT;
-    const OPERATORS: [(&str, Operator); 6] = [
-        ("+", |a, b| a + b),
-        ("-", |a, b| a - b),
-        ("*", |a, b| a * b),
-        ("/", |a, b| a / b),
-        ("%", |a, b| a % b),
-        ("**", FLOAT::powf),
-    ];
-    for (name, operator) in OPERATORS {
-        engine
-            .register_fn(name, move |a: Number, b: Number| operator(a.to_float(), b.to_float()))
-            .register_fn(name, move |a: Number, b: FLOAT| operator(a.to_float(), b))
-            .register_fn(name, move |a: FLOAT, b: Number| operator(a, b.to_float()))
-            .register_fn(name, move |a: Number, b: INT| operator(a.to_float(), float(b)))
-            .register_fn(name, move |a: INT, b: Number| operator(float(a), b.to_float()));
-    }
-}
-
-fn register_comparisons(engine: &mut Engine) {
-    // `None` is the order for NaN: only `!=` returns true.
-    type Is = fn(Option<Ordering>) -> bool;
-    const OPERATORS: [(&str, Is); 6] = [
-        ("==", |order| order == Some(Ordering::Equal)),
-        ("!=", |order| order != Some(Ordering::Equal)),
-        ("<", |order| order == Some(Ordering::Less)),
-        ("<=", |order| order.is_some_and(Ordering::is_le)),
-        (">", |order| order == Some(Ordering::Greater)),
-        (">=", |order| order.is_some_and(Ordering::is_ge)),
-    ];
-    for (name, is) in OPERATORS {
-        engine
-            .register_fn(name, move |a: Number, b: Number| is(Some(a.cmp_text(&b.0))))
-            .register_fn(name, move |a: Number, b: FLOAT| is(a.to_float().partial_cmp(&b)))
-            .register_fn(name, move |a: FLOAT, b: Number| is(a.partial_cmp(&b.to_float())))
-            .register_fn(name, move |a: Number, b: INT| is(Some(a.cmp_text(&b.to_string()))))
-            .register_fn(name, move |a: INT, b: Number| is(Some(b.cmp_text(&a.to_string()).reverse())));
-    }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "that is what calculating as f64 means")]
-fn float(int: INT) -> FLOAT {
-    int as FLOAT
 }

@@ -84,8 +84,7 @@ proptest! {
                 player.now_ms += ms;
                 let message = player::publish(TOPICS[*at], payload, player.now_ms);
                 if let Err(failure) = player.try_message(&message) {
-                    let is_said = failure.reason == FailureReason::FanOut && file == "fan-out.rhai";
-                    prop_assert!(is_said, "{}: {} of {}", file, failure, message);
+                    prop_assert!(false, "{}: {} of {}", file, failure, message);
                 }
             }
         }

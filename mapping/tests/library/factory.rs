@@ -26,8 +26,7 @@ fn sparkplug_becomes_averages_by_the_minute_without_a_next_message() {
         let rest = format!(r#""max":{max},"min":{min},"sum":{sum},"time":{BEGIN_MS}"#);
         format!(r#"averages/{key} {{"average":{average},"count":2,"key":"{key}",{rest}}}"#)
     };
-    let expected =
-        [line("Pressure", ["4.15", "4.3", "4.0", "8.3"]), line("Temp/In_1", ["-6.0", "-5.0", "-7.0", "-12.0"])];
+    let expected = [line("Pressure", ["4.15", "4.3", "4", "8.3"]), line("Temp/In_1", ["-6", "-5", "-7", "-12"])];
     assert_eq!(player.tick(1), expected);
     assert_eq!(player.tick(60_000), [""; 0]);
 }
@@ -93,7 +92,7 @@ fn protobuf_is_read_by_a_descriptor_file() {
     if !is_built_in {
         return assert!(call("plant.Reading", READING).contains("without the feature"));
     }
-    let last = r#"{"celsius":0.0,"mode":"OFF","steps":[],"total":1}"#;
+    let last = r#"{"celsius":0,"mode":"OFF","steps":[],"total":1}"#;
     let expected =
         format!(r#"out/json {{"celsius":21.3,"last":{last},"mode":"ON","steps":[-1,2],"total":{}}}"#, u64::MAX);
     assert_eq!(call("plant.Reading", READING), expected);

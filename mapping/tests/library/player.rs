@@ -25,7 +25,7 @@ pub(crate) const ODD: &[&[u8]] = &[
     b"[1,[2,{\"a\":3}]]",
     b"{}",
     b"{\"celsius\":null,\"percent\":null,\"ampere\":null,\"temp_f\":null}",
-    b"{\"celsius\":\"80\",\"percent\":[1],\"ampere\":{},\"temp_f\":true}",
+    b"{\"celsius\":\"warm\",\"percent\":[1],\"ampere\":{},\"temp_f\":true}",
     b"{\"celsius\":1e400,\"percent\":-1e999,\"ampere\":1e400,\"temp_f\":1e400}",
 ];
 
@@ -144,7 +144,7 @@ pub(crate) fn line(output: &Output) -> String {
 
 /// Returns a host with the usual limits, except for time: a busy machine must not decide what a rule answers.
 fn patient_host() -> Host {
-    let wall = std::time::Duration::from_secs(60);
-    let host = Host::new().limits(Stage::Group, Limits { wall, ..Limits::GROUP });
-    host.limits(Stage::Ingress, Limits { wall, ..Limits::INGRESS })
+    let timeout = std::time::Duration::from_secs(60);
+    let host = Host::new().limits(Stage::Group, Limits { timeout, ..Limits::GROUP });
+    host.limits(Stage::Ingress, Limits { timeout, ..Limits::INGRESS })
 }

@@ -9,7 +9,7 @@ fn flatten_json_makes_one_flat_object() {
     let mut player = Player::of("flatten-json.rhai");
     assert_eq!(
         player.publish("nested/pump", r#"{"motor": {"rpm": 1480, "phases": [3.1, 3.0, 3.2]}, "on": true}"#),
-        [r#"flat/pump {"motor_phases_0":3.1,"motor_phases_1":3.0,"motor_phases_2":3.2,"motor_rpm":1480,"on":true}"#]
+        [r#"flat/pump {"motor_phases_0":3.1,"motor_phases_1":3,"motor_phases_2":3.2,"motor_rpm":1480,"on":true}"#]
     );
     assert_eq!(player.publish("nested/a/b/c", r#"{"x":{"y":null}}"#), [r#"flat/a/b/c {"x_y":null}"#]);
     assert_eq!(player.publish("nested", r#"{"x":{},"y":[]}"#), [r#"flat {"x":{},"y":[]}"#]);
@@ -69,8 +69,8 @@ fn fan_out_makes_a_message_of_each_part() {
 fn fan_out_makes_all_parts_or_none() {
     let mut player = Player::of("fan-out.rhai");
     let parts = |count: usize| format!("[{}]", vec!["1"; count].join(","));
-    assert_eq!(player.publish("batches/a", parts(100)).len(), 100);
-    let message = player::publish("batches/a", parts(101).as_bytes(), player.now_ms);
+    assert_eq!(player.publish("batches/a", parts(1_001)).len(), 1_001);
+    let message = player::publish(&format!("batches/{}", "a".repeat(50_000)), parts(1_001).as_bytes(), player.now_ms);
     let failure = player.try_message(&message).expect_err("are too many");
-    assert_eq!(failure.reason, FailureReason::FanOut);
+    assert_eq!(failure.reason, FailureReason::Size);
 }

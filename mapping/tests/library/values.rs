@@ -13,7 +13,7 @@ fn threshold_alarm_says_once_that_it_is_too_high_and_once_that_it_is_well() {
     assert_eq!(
         say("85.5"),
         [&*format!(
-            r#"alarms/boiler {{"alarm":true,"device":"boiler","limit":80.0,"time":"{TIME}","value":85.5}} (retained)"#
+            r#"alarms/boiler {{"alarm":true,"device":"boiler","limit":80,"time":"{TIME}","value":85.5}} (retained)"#
         )]
     );
     for within in ["90", "79", "75.1", "80.0"] {
@@ -22,7 +22,7 @@ fn threshold_alarm_says_once_that_it_is_too_high_and_once_that_it_is_well() {
     assert_eq!(
         say("75"),
         [&*format!(
-            r#"alarms/boiler {{"alarm":false,"device":"boiler","limit":75.0,"time":"{TIME}","value":75}} (retained)"#
+            r#"alarms/boiler {{"alarm":false,"device":"boiler","limit":75,"time":"{TIME}","value":75}} (retained)"#
         )]
     );
     for below in ["75.1", "79.9", "-40"] {
@@ -70,9 +70,9 @@ fn units_are_converted_and_the_rest_stays() {
     let mut player = Player::of("units.rhai");
     assert_eq!(
         player.publish("yard/7", r#"{"temp_f": 186.8, "pressure_psi": 100, "wind_mph": 10, "door": "open"}"#),
-        [r#"metric/yard/7 {"celsius":86.0,"door":"open","pressure_bar":6.89,"wind_kmh":16.1}"#]
+        [r#"metric/yard/7 {"celsius":86,"door":"open","pressure_bar":6.89,"wind_kmh":16.1}"#]
     );
-    assert_eq!(player.publish("yard/7", r#"{"temp_f": -40}"#), [r#"metric/yard/7 {"celsius":-40.0}"#]);
+    assert_eq!(player.publish("yard/7", r#"{"temp_f": -40}"#), [r#"metric/yard/7 {"celsius":-40}"#]);
     assert_eq!(player.publish("yard/", r#"{"x":[1,{"temp_f":1}]}"#), [r#"metric/yard/ {"x":[1,{"temp_f":1}]}"#]);
     // Values that cannot be converted are unchanged, with all digits.
     for same in [r#"{"temp_f":null}"#, r#"{"temp_f":"warm","wind_mph":[1]}"#, r#"{"temp_f":1e400}"#, "{}"] {
@@ -99,7 +99,7 @@ fn downsample_says_each_minute_once() {
     // Minutes without messages produce no output. Messages with an older publisher time join the current minute.
     assert_eq!(
         player.after(3_600_000).publish(topic, r#"{"ampere":1}"#),
-        [r#"slow/motor/current {"average":9.0,"count":1,"max":9,"min":9,"time":"2026-11-28T20:16:00Z"}"#]
+        [r#"slow/motor/current {"average":9,"count":1,"max":9,"min":9,"time":"2026-11-28T20:16:00Z"}"#]
     );
     player.now_ms -= 120_000;
     assert!(player.publish(topic, r#"{"ampere":2}"#).is_empty());

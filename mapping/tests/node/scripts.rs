@@ -59,7 +59,7 @@ async fn what_is_wrong_changes_nothing_and_says_where() {
         ("rule(\"r\", \"a/+/#/b\", |msg| ok);", ["test.rhai:1:1", "a/+/#/b"]),
         ("rule(\"r\", \"a/+\", #{ mod: 1 }, |msg| ok);", ["test.rhai:1:1", "allowed are stage"]),
         ("rule(\"r\", \"a/+\", |msg| { publish(\"a/b\", msg); ok });", ["test.rhai:1:1", "circles"]),
-        ("rule(\"r\", \"$reply/#\", |msg| ok);", ["test.rhai:1", "the node's own"]),
+        ("rule(\"r\", \"$reply/#\", |msg| ok);", ["test.rhai:1", "can be bound"]),
     ] {
         let why = rules.apply("test", text).await.unwrap_err();
         assert!(words.iter().all(|word| why.contains(word)), "{why}");

@@ -51,6 +51,12 @@ pub const PROVISION_REQUEST: &str = "/provision/request";
 /// Topic of the answers to [`PROVISION_REQUEST`].
 pub const PROVISION_RESPONSE: &str = "/provision/response";
 
+/// Returns true if a queue can be bound to a topic or a filter. Of those with `$`, only some are publishes to topics.
+#[must_use]
+pub fn is_bindable(topic: &str) -> bool {
+    !topic.starts_with('$') || [SYS, DEVICE, SHADOW].iter().any(|prefix| topic.starts_with(prefix))
+}
+
 /// Destination that a topic name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Address<'a> {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use primer_core::{
-    address::SYS,
+    address::{DEVICE, SHADOW, SYS, is_bindable},
     limits::{GROUPS_MAX, PRIORITY_MAX},
     queue::{GroupOptions, Mode, Order, Overflow, Terms, name},
     topic,
@@ -356,10 +356,10 @@ impl Definition {
             if let Err(error) = topic::check_filter(filter) {
                 return wrong("bind", &format!("{filter:?} is no topic filter: {error}"));
             }
-            if filter.starts_with('$') && !filter.starts_with(SYS) {
+            if !is_bindable(filter) {
                 return wrong(
                     "bind",
-                    &format!("{filter:?}: topics that begin with $ are the node's own, and only $SYS/ can be bound"),
+                    &format!("{filter:?}: of the topics with $, only {SYS}, {DEVICE} and {SHADOW} can be bound"),
                 );
             }
         }

@@ -42,6 +42,8 @@ pub struct Along {
     pub awaits_earlier: bool,
     /// Answers of other nodes that the commit waits for.
     pub confirmations: Vec<Arc<Confirmation>>,
+    /// True if the messages were made from publishes at QoS 0, and so need no more care than those.
+    pub is_from_qos_0: bool,
     told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
     records: Vec<PreparedRecord>,
 }
@@ -145,6 +147,13 @@ impl Node {
 }
 
 impl Transaction {
+    /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so that a crash may lose
+    /// their results too. With [`commit_lazily`](Self::commit_lazily), results that leave through an outbox soon then
+    /// cost no write, and the messages do not come back if the commit fails. Call this before anything is added.
+    pub const fn give_up_atomicity(&mut self) {
+        self.along.is_from_qos_0 = true;
+    }
+
     /// Pushes a message into a queue. Its consumers receive the message after the commit.
     ///
     /// # Errors
@@ -198,6 +207,7 @@ impl Transaction {
         is_tapped: bool,
     ) -> Result<(), PublishError> {
         let mut step = Step::default();
+        step.along.is_from_qos_0 = self.along.is_from_qos_0;
         let mut published = Vec::new();
         let mut taken =
             products.iter().try_for_each(|product| step.push(&self.node, product, is_tapped, &mut published));
@@ -218,9 +228,6 @@ impl Transaction {
 
     /// Acknowledges a message with the commit. Until then, the message stays with its consumer.
     pub fn ack(&mut self, delivery: Delivery) {
-        if let Some((queue, position)) = delivery.in_store() {
-            self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
-        }
         self.acked.push(delivery);
     }
 
@@ -280,11 +287,11 @@ impl Transaction {
     /// Fails if the store cannot write the changes.
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
         let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.along.records.is_empty();
-        let stored_sources = self.acked.iter().filter(|source| source.in_store().is_some()).count();
-        if !has_outputs && self.entries.is_empty() && self.along.draft.has_only_moves(stored_sources) {
+        let has_changes = !self.entries.is_empty() || !self.along.draft.is_empty();
+        // A log may refuse its records for now, and the sources then have to come again.
+        let may_lose_outputs = self.along.is_from_qos_0 && self.along.records.is_empty();
+        if may_lose_outputs || !has_outputs && !has_changes {
             Delivery::ack_all(std::mem::take(&mut self.acked));
-            self.node.inner.drops.add(Reason::RejectedByConsumer, self.ended);
-            return Ok(());
         }
         // In a cluster, the other nodes learn that the sources are done, and would not deliver them again.
         let unsynced_qos_max = u8::from(!self.node.inner.replicator.is_on());
@@ -297,6 +304,9 @@ impl Transaction {
         if !await_sources(&node, &self.acked).await || append(std::mem::take(&mut self.along.records)).await.is_err() {
             // Dropping the transaction removes the pushed messages.
             return Err(NotCommitted { deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
+        }
+        for (queue, position) in self.acked.iter().filter_map(Delivery::in_store) {
+            self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
         }
         if let Err(why) = node.show(&std::mem::take(&mut self.published), Some(&mut self.along)) {
             node.inner.drops.add(reason_of(why), 1);
@@ -359,6 +369,8 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 /// messages would be published again. Returns false if the store could not write one of the messages.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
     let Some(store) = node.inner.journal().map(Journal::store) else { return true };
+    let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
+    deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
     // At-most-once messages have left the store before their delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
     let mut underway: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
@@ -449,6 +461,7 @@ impl Step {
             time_unix_ms: Some(delivery.time_unix_ms()),
             is_own: true,
             is_held: true,
+            deferral: None,
         };
         self.push_in_draft(node, &dead, push)
     }
@@ -460,11 +473,9 @@ impl Step {
         message: &Stored,
         options: &PushOptions,
     ) -> Result<(), PublishError> {
-        self.push_in_draft(
-            node,
-            shared_queue,
-            PushInDraft { message, options, time_unix_ms: None, is_own: false, is_held: true },
-        )
+        let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.along.is_from_qos_0);
+        let push = PushInDraft { message, options, time_unix_ms: None, is_own: false, is_held: true, deferral };
+        self.push_in_draft(node, shared_queue, push)
     }
 
     fn push_in_draft(

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_harness::{ScratchDir, certificates::Authority, peers, port::free_port};
+use primer_harness::{ScratchDir, certificates::Authority, eventually, peers, port::free_port};
 
 /// Password of the user `primer`, and the same for a URL.
 const PASSWORD: &str = "p@ss/word";
@@ -26,12 +26,13 @@ pub(crate) struct Database {
     pub(crate) files: ScratchDir,
     port: u16,
     server: Option<Child>,
+    pooler: Option<peers::Running>,
 }
 
 impl Database {
     /// Starts a server with a new database. `ca.pem` is its authority.
     pub(crate) fn start() -> Self {
-        let mut database = Self { files: ScratchDir::new("postgres"), port: free_port(), server: None };
+        let mut database = Self { files: ScratchDir::new("postgres"), port: free_port(), server: None, pooler: None };
         let files = &database.files;
         let mut authority = Authority::new("database");
         let issued = authority.server(&["localhost"]);
@@ -76,6 +77,23 @@ impl Database {
             }
             std::thread::sleep(Duration::from_millis(30));
         }
+    }
+
+    /// Starts PgBouncer, which resets the connection after each transaction. Returns its address.
+    pub(crate) fn start_pooler(&mut self) -> String {
+        let port = free_port();
+        let settings = format!(
+            "[databases]\npostgres = host=127.0.0.1 port={} user=primer password={PASSWORD}\n\
+             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
+             pool_mode = transaction\nserver_reset_query_always = 1\n",
+            self.port
+        );
+        self.files.write("pooler.ini", settings);
+        let mut command = self.program("pgbouncer");
+        self.pooler =
+            Some(peers::Running(command.arg("pooler.ini").stderr(Stdio::null()).spawn().expect("pgbouncer starts")));
+        eventually("PgBouncer listens", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
+        format!("postgres://primer@127.0.0.1:{port}/postgres")
     }
 
     /// Kills all processes of the server with SIGKILL.

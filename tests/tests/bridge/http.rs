@@ -1,13 +1,17 @@
 //! HTTP services as remotes.
 
 use std::{
+    collections::BTreeSet,
     io::{self, BufRead, BufReader, Read, Write},
     net::{Ipv4Addr, TcpListener, TcpStream},
+    process::Stdio,
     sync::mpsc::{self, Receiver, Sender},
     thread,
 };
 
-use primer_harness::{Client, SILENCE, ScratchDir, TIMEOUT, ran::against, wire::prop};
+use primer_harness::{
+    Client, SILENCE, ScratchDir, TIMEOUT, eventually, peers, port::free_port, ran::against, wire::prop,
+};
 use serde_json::{Value, json};
 
 use crate::bridge::fixture::{Edge, publish_numbers};
@@ -136,4 +140,48 @@ fn a_time_out_halves_the_batch_and_a_body_without_an_end_does_not_undo_a_200() {
     assert_eq!(second.lines(), ["0", "1", "2", "3"]);
     write!(second.stream, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").expect("the bridge waits");
     assert_eq!(next(&posts).lines()[0], "4");
+}
+
+#[test]
+fn a_line_on_which_the_service_crashes_holds_up_no_other_and_an_outage_costs_none() {
+    let (edge, posts) = start("body = \"lines\"");
+    publish_numbers(edge.addr(), "a/1", 0..20, 1);
+    against(&edge.broker, "bridge resume up").text();
+    (0..60).for_each(|_| next(&posts).answer("500 Internal Server Error"));
+    let mut taken = BTreeSet::new();
+    for _ in 0..200 {
+        let Ok(post) = posts.recv_timeout(10 * SILENCE) else { break };
+        let is_bad = post.lines().contains(&"7");
+        taken.extend(post.lines().into_iter().filter(|_| !is_bad).map(|line| line.parse::<u32>().expect("a number")));
+        post.answer(if is_bad { "500 Internal Server Error" } else { "200 OK" });
+    }
+    assert!(taken.iter().copied().eq((0..20).filter(|number| *number != 7)), "{taken:?}");
+    edge.await_status("backlog", 0);
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 1);
+}
+
+#[test]
+#[ignore = "needs InfluxDB"]
+fn influxdb_keeps_each_point_of_a_burst() {
+    let files = ScratchDir::new("edge");
+    let base = format!("127.0.0.1:{}", free_port());
+    let mut influxd = peers::command("influxd");
+    influxd.args(["-config", "/dev/null"]).env("HOME", &*files).env("INFLUXDB_REPORTING_DISABLED", "true");
+    influxd.env("INFLUXDB_HTTP_BIND_ADDRESS", &base).env("INFLUXDB_BIND_ADDRESS", format!("127.0.0.1:{}", free_port()));
+    let _influxd = peers::Running(influxd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("influxd starts"));
+    let query = |text: &str| {
+        let mut curl = peers::command("curl");
+        curl.args(["-s", &format!("http://{base}/query?db=plant"), "--data-urlencode", &format!("q={text}")]);
+        serde_json::from_slice::<Value>(&curl.output().expect("curl runs").stdout).unwrap_or_default()
+    };
+    eventually("InfluxDB answers", || !query("CREATE DATABASE plant").is_null());
+
+    let rule =
+        r#"rule("r", "a/1", |msg| { enqueue("bridge/up", line_protocol("m", #{}, #{ v: msg.json }, msg.time)); ok });"#;
+    std::fs::create_dir(files.join("rules")).expect("a folder");
+    files.write("rules/r.rhai", rule);
+    let keys = format!("address = \"http://{base}/write?db=plant\"\nbody = \"lines\"\n[rules]\ndirectory = \"rules\"");
+    let edge = Edge::start(files, &keys);
+    publish_numbers(edge.addr(), "a/1", 0..100, 1);
+    eventually("100 points", || query("SELECT count(v) FROM m")["results"][0]["series"][0]["values"][0][1] == 100);
 }

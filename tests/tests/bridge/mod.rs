@@ -2,6 +2,7 @@
 
 mod crashes;
 pub(crate) mod database;
+mod devices;
 mod fixture;
 mod http;
 mod kafka;

@@ -47,7 +47,7 @@ fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_
     }
     database.await_rows("messages", 6);
     let rows = database.query("SELECT topic, to_json(payload), payload_bytes FROM messages ORDER BY id");
-    let expected = [r#""21.5"|"#, r#""21.5"|"#, r#""tab\tand\\N\n\\."|"#, r"|\xff00", r"|\x6e756c00", r#"""|"#];
+    let expected = [r#""21.5"|"#, r#""21.5"|"#, r#""tab\tand\\N\n\\."|"#, r"|\xff00", r#""nul"|\x6e756c00"#, r#"""|"#];
     assert_eq!(rows, expected.map(|rest| format!("a/t|{rest}")).join("\n"));
     assert_eq!(database.query("SELECT bool_and(time > now() - interval '1 hour') FROM messages"), "t");
     assert_eq!(
@@ -71,7 +71,9 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
     let mut sensor = Client::v5(edge.addr(), "sensor");
     let first = wire::publish(Version::V5, "a/hall", br#"{"ts":1700000000500,"air":{"t":21.5}}"#);
     sensor.publish_packet(first.props(&[prop::user_property("unit", "C")]), 1);
-    for payload in [r#"{"air":{"t":500}}"#, r#"{"air":{"t":"warm"}}"#, "no JSON", r#"{"ts":1700000001}"#] {
+    for payload in
+        [r#"{"air":{"t":500}}"#, r#"{"air":{"t":"warm"}}"#, "no JSON", r#"{"ts":"01.07.2026"}"#, r#"{"ts":1700000001}"#]
+    {
         sensor.publish("a/cellar", payload, 1);
     }
     against(&edge.broker, "bridge resume up").printed(0, &[]);
@@ -81,7 +83,9 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
         "2023-11-14 22:13:20.5+00|hall|21.5|C\n2023-11-14 22:13:21+00|cellar||"
     );
     let mut dead = reader(edge.addr(), "$queue/$dead/bridge/up");
-    for words in ["violates check constraint", "invalid input syntax for type double precision", "is no JSON"] {
+    for words in
+        ["violates check constraint", "invalid input syntax for type double precision", "is no JSON", "day and month"]
+    {
         let letter = format!("{:?}", dead.recv());
         assert!(letter.contains(words), "{letter}");
     }
@@ -135,14 +139,15 @@ fn a_user_with_few_rights_writes_past_a_policy_and_a_trigger_that_each_refuse_a_
          ALTER TABLE messages ENABLE ROW LEVEL SECURITY;
          CREATE POLICY small ON messages USING (payload::int <> 10);
          CREATE FUNCTION judge() RETURNS trigger LANGUAGE plpgsql
-             AS $$ BEGIN IF NEW.payload::int = 11 THEN RAISE SQLSTATE 'U0001'; END IF; RETURN NEW; END $$;
+             AS $$ BEGIN IF NEW.payload::int = 11 THEN RAISE SQLSTATE 'U0001'; END IF;
+                 IF NEW.payload::int = 12 THEN RAISE SQLSTATE '55000'; END IF; RETURN NEW; END $$;
          CREATE TRIGGER judge BEFORE INSERT ON messages FOR EACH ROW EXECUTE FUNCTION judge()",
     );
     let edge = edge(&database.address(), "username = \"gateway\"\npassword = \"few\"");
-    publish_numbers(edge.addr(), "a/1", 0..12, 1);
+    publish_numbers(edge.addr(), "a/1", 0..13, 1);
     edge.await_status("backlog", 0);
     database.expect_each_once(10);
-    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 2);
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 3);
 }
 
 #[test]
@@ -154,4 +159,65 @@ fn an_address_in_another_form_is_refused_without_its_password() {
         let ran = primer_harness::ran::run(&["config", "check", "-c", &files.arg("primer.toml")], b"");
         assert!(ran.code == Some(1) && !format!("{ran:?}").contains("SEK"), "{ran:?}");
     }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn bad_rows_of_any_type_cost_no_commit_and_hold_up_no_other_row() {
+    let database = Database::start();
+    database.query("CREATE EXTENSION ltree");
+    let edge = edge(&database.address(), "columns = { path = \"text::ltree\" }");
+    edge.await_status("state", "connected");
+    against(&edge.broker, "bridge pause up").printed(0, &[]);
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    for number in 0..2_000 {
+        sensor.publish("a/1", if number % 20 == 0 { "no path!".to_owned() } else { format!("hall.{number}") }, 0);
+    }
+    sensor.publish("a/1", "last", 1);
+    let lsn = database.query("SELECT pg_current_wal_flush_lsn()");
+    against(&edge.broker, "bridge resume up").printed(0, &[]);
+    edge.await_status("backlog", 0);
+    assert_eq!(database.await_rows("messages", 0), 1_901);
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 100);
+    database.query("CREATE EXTENSION pg_walinspect");
+    let records = format!("pg_get_wal_records_info('{lsn}', pg_current_wal_flush_lsn())");
+    let commits = database.query(&format!("SELECT count(*) FROM {records} WHERE record_type = 'COMMIT'"));
+    assert!(commits.parse::<u32>().expect("a number") < 10, "{commits} commits");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn an_upsert_keeps_the_latest_state_of_each_device() {
+    let database = Database::start();
+    let columns = r#"columns = { device = "topic.2", time = "time", value = "text::int" }"#;
+    let edge = edge(&database.address(), &format!("{columns}\nupsert_key = [\"device\"]"));
+    let mut sensor = Client::v5(edge.addr(), "sensor");
+    // Each round is one batch. The second has a bad row, and so is inserted row by row.
+    for (values, expected) in [(["1", "2", "3", "4"], "fan|4\npump|3"), (["5", "6", "7", "bad"], "fan|6\npump|7")] {
+        against(&edge.broker, "bridge pause up").printed(0, &[]);
+        for (topic, value) in ["a/pump", "a/fan"].iter().cycle().zip(values) {
+            sensor.publish(topic, value, 1);
+        }
+        against(&edge.broker, "bridge resume up").printed(0, &[]);
+        edge.await_status("backlog", 0);
+        assert_eq!(database.query("SELECT device, value FROM messages ORDER BY device"), expected);
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
+fn a_pooler_may_give_each_transaction_another_connection() {
+    let mut database = Database::start();
+    let address = database.start_pooler();
+    let edge = edge(&address, "batch = 7\ncolumns = { payload = \"text::int\" }");
+    for round in 0..5 {
+        Client::v5(edge.addr(), "broken").publish("a/1", "no number", 1);
+        publish_numbers(edge.addr(), "a/1", round * 100..(round + 1) * 100, 1);
+        edge.await_status("backlog", 0);
+    }
+    database.expect_each_once(500);
+    assert_eq!(
+        (&edge.status()["lanes"][0]["dead_letters"], &edge.status()["counters"]["again"]),
+        (&5.into(), &0.into())
+    );
 }

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     fs,
     net::{SocketAddr, TcpStream},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread::sleep,
     time::Duration,
 };
@@ -18,8 +18,20 @@ use primer_harness::{
 };
 use serde_json::json;
 
-const LOGINS: [Option<(&str, &str)>; 5] =
-    [None, Some(("alice", "alice")), Some(("bob", "bob")), Some(("alice", "wrong")), Some(("eve", "eve"))];
+/// User names and passwords. The last six are unusual: either is empty or missing.
+const LOGINS: [(Option<&str>, Option<&str>); 11] = [
+    (None, None),
+    (Some("alice"), Some("alice")),
+    (Some("bob"), Some("bob")),
+    (Some("alice"), Some("wrong")),
+    (Some("eve"), Some("eve")),
+    (Some("alice"), None),
+    (Some("alice"), Some("")),
+    (Some("eve"), None),
+    (Some(""), None),
+    (Some(""), Some("")),
+    (None, Some("alice")),
+];
 const FILTERS: [&str; 5] = ["#", "sensors/#", "sensors/secret", "users/alice/#", "state/#"];
 const TOPICS: [&str; 6] =
     ["sensors/t", "sensors/secret", "users/alice/x", "users/bob/x", "commands/go", "site/commands/go"];
@@ -67,15 +79,6 @@ const SHAPES: [&str; 13] = [
 
 const CERTIFIED: &str = "listener {tls}\ncafile {dir}/ca.crt\ncertfile {dir}/localhost.crt\n\
                          keyfile {dir}/localhost.key\nrequire_certificate true\nuse_identity_as_username true";
-
-/// Process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).expect("the process ends");
-    }
-}
 
 fn run(mut command: Command, files: &ScratchDir, line: &str) {
     let output = command.args(line.split_whitespace()).current_dir(files).output().expect("the program runs");
@@ -176,7 +179,7 @@ impl<'t> Trial<'t> {
         self.files.arg(name)
     }
 
-    fn start(&self, is_primer: bool) -> Running {
+    fn start(&self, is_primer: bool) -> peers::Running {
         let conf = self.write("mosquitto.conf", &self.shape);
         let mut command = if is_primer { program::command() } else { peers::command("mosquitto") };
         if is_primer {
@@ -188,8 +191,9 @@ impl<'t> Trial<'t> {
             command.args(["-c", &conf]);
         }
         let log = fs::File::create(self.files.join("log")).expect("a file");
-        let running =
-            Running(command.current_dir(self.files).stdout(Stdio::null()).stderr(log).spawn().expect("it starts"));
+        let running = peers::Running(
+            command.current_dir(self.files).stdout(Stdio::null()).stderr(log).spawn().expect("it starts"),
+        );
         for port in ["{a}", "{b}", "{tls}"].into_iter().filter_map(|name| self.port(name)) {
             eventually(&format!("the port {port} of {}", self.shape), || TcpStream::connect(local(port)).is_ok());
         }
@@ -213,8 +217,8 @@ impl<'t> Trial<'t> {
         for (name, port) in ["{a}", "{b}"].into_iter().filter_map(|name| Some((name, self.port(name)?))) {
             for (number, login) in LOGINS.into_iter().enumerate() {
                 let connect = wire::connect(Version::V5, &format!("client-{port}-{number}"));
-                let connect =
-                    login.into_iter().fold(connect, |it, (user, password)| it.user(user).password(password.as_bytes()));
+                let connect = login.0.into_iter().fold(connect, |connect, user| connect.user(user));
+                let connect = login.1.into_iter().fold(connect, |connect, word| connect.password(word.as_bytes()));
                 clients.extend(
                     Client::try_open(local(port), &connect).ok().map(|client| (format!("{login:?} at {name}"), client)),
                 );

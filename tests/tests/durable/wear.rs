@@ -146,7 +146,9 @@ fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
         publisher.publish("t", "20", (number % 2) as u8);
         std::thread::sleep(Duration::from_millis(10));
     }
-    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED);
+    // Those at QoS 0 do not even reach the store.
+    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED / 2);
+    assert!(figure(&broker, "commits") < MESSAGES / 5, "changes about these messages were written");
     assert_eq!(publisher.publish("t", "81", 1), 0);
     bounce(&mut broker, Stop::Kill);
     let mut worker = Client::v5(broker.addr(), "worker");

@@ -123,7 +123,7 @@ fn a_client_over_tls_stays_for_another_certificate_of_the_server_and_goes_for_a_
     let port = address.port().to_string();
     let authority = site.place.arg("ca.pem");
     let words = ["pub", "-l", "-q", "1", "-t", "t", "-h", "127.0.0.1", "-p", &port, "--cafile", &authority];
-    let mut publisher = Killed(primer_harness::ran::start(&words));
+    let mut publisher = peers::Running(primer_harness::ran::start(&words));
     let mut passes = |line: &str| {
         use std::io::Write;
         writeln!(publisher.0.stdin.as_mut().unwrap(), "{line}").unwrap();
@@ -242,16 +242,6 @@ const ACTIVATE: &str = "import os, sys\n\
     os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS='1', LISTEN_FDNAMES='tcp.given')\n\
     os.execv(sys.argv[1], sys.argv[1:])\n";
 
-/// Ends a process when a test ends.
-struct Killed(std::process::Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        // The process may have ended by itself.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 #[test]
 #[ignore = "needs Python"]
 fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
@@ -269,7 +259,7 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());
     command.args(["serve", "--no-http", "--config", &place.arg("primer.toml")]);
     command.env_remove("PRIMER_BIN").stdin(std::os::fd::OwnedFd::from(socket)).stderr(std::process::Stdio::null());
-    let _broker = Killed(command.spawn().expect("python3"));
+    let _broker = peers::Running(command.spawn().expect("python3"));
     let mut client = Client::v5(given, "c");
     let reload = |config: &str| {
         write(config);

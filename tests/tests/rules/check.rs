@@ -8,16 +8,17 @@ use crate::rules::fixture::{Place, rules};
 #[test]
 fn good_files_are_listed_with_their_rules() {
     let place = Place::new();
-    let file = place.file("set/a.rhai", "rule(\"a\", \"x/+\", #{ stage: \"ingress\", wall: \"5ms\" }, |msg| { ok });");
+    let file =
+        place.file("set/a.rhai", "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: \"5ms\" }, |msg| { ok });");
     place.file("set/b.rhai", "\nrule(\"b\", \"$queue/q\", |msg| { ok });");
     place.file("set/devices.csv", "id,name\n1,x\n");
     let ran = rules(&["check", &place.arg("set")], "");
     let listed = lines(ran.text());
-    assert_eq!(listed[0], "RULE STAGE SOURCE OPERATIONS TIME SCRIPT");
-    assert_eq!(listed[1], format!("a ingress x/+ 50,000 5 ms {file}:1"));
-    assert!(listed[2].starts_with("b group $queue/q 500,000 250 ms ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
+    assert_eq!(listed[0], "RULE STAGE SOURCE TIME SCRIPT");
+    assert_eq!(listed[1], format!("a ingress x/+ 5 ms {file}:1"));
+    assert!(listed[2].starts_with("b group $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
     let json = rules(&["check", "--json", &file], "").json_with(0);
-    assert_eq!((&json["rules"][0]["id"], &json["rules"][0]["wall_ms_max"]), (&json!("a"), &json!(5)));
+    assert_eq!((&json["rules"][0]["id"], &json["rules"][0]["timeout_ms"]), (&json!("a"), &json!(5)));
     assert!(rules(&["check", &place.file("none.rhai", "let x = 1;")], "").text().contains("there is no rule"));
 }
 
@@ -30,13 +31,13 @@ fn what_is_wrong_is_shown_where_it_is() {
         ("unknown", "rule(\"a\", \"t\", |msg| {\n  publsh(msg);\n});", &["unknown.rhai:2:3", "publsh"]),
         ("option", "rule(\"a\", \"t\", #{ retrys: 1 }, |msg| { ok });", &["option.rhai:1:", "retrys", "retries"]),
         ("filter", "rule(\"a\", \"t/#/x\", |msg| { ok });", &["filter.rhai:1:", "t/#/x"]),
-        ("limit", "rule(\"a\", \"t\", #{ operations: 999999999 }, |msg| { ok });", &["limit.rhai:1:", "500000"]),
+        ("limit", "rule(\"a\", \"t\", #{ timeout: 999999999 }, |msg| { ok });", &["limit.rhai:1:", "1000 ms"]),
         (
             "loop",
             "rule(\"a\", \"x\", |msg| { publish(\"y\", 1); });\nrule(\"b\", \"y\", |msg| { publish(\"x\", 1); });",
             &["loop.rhai:1:", "a -> b -> a", "may_loop"],
         ),
-        ("evaluate", "while true {}", &["evaluate.rhai", "operations"]),
+        ("evaluate", "while true {}", &["evaluate.rhai", "more time"]),
     ] {
         let file = place.file(&format!("{name}.rhai"), script);
         let ran = rules(&["check", &file], "");

@@ -16,7 +16,7 @@ fn run(broker: &Answering, words: &[&str]) -> (Ran, Vec<Value>) {
 fn rule(id: &str) -> Value {
     json!({
         "id": id, "source": "yard/+", "stage": "group", "script": "units.rhai", "line": 8, "queue": null,
-        "on_error": "DeadLetter", "operations_max": 500_000, "wall_ms_max": 250, "waiting": 12, "targets": [],
+        "on_error": "DeadLetter", "timeout_ms": 1_000, "waiting": 12, "targets": [],
         "stats": {"calls": 2, "ok": 1, "dropped": 0, "retried": 0, "dead": 0, "refused": 0, "passed": 0, "outputs": 0,
             "outputs_refused": 0, "commits_failed": 0, "rested": 0, "operations": 60, "micros": 30, "micros_max": 20,
             "failures": {"error": 1}},

@@ -37,11 +37,11 @@ fn a_message_is_shown_with_what_would_come_of_it() {
         "1. rule units: ok",
         "message yard/7 (QoS 0): {\"door\":\"open\",\"temp_f\":186.8}",
         "message header unit = \"F\"",
-        "change + payload.celsius: 86.0",
+        "change + payload.celsius: 86",
         "change - payload.temp_f: 186.8",
         "print was yard/7",
-        "output to $queue/alarms, after 5 s: {\"celsius\":86.0,\"door\":\"open\"}",
-        "output to metric/yard/7: {\"celsius\":86.0,\"door\":\"open\"}",
+        "output to $queue/alarms, after 5 s: {\"celsius\":86,\"door\":\"open\"}",
+        "output to metric/yard/7: {\"celsius\":86,\"door\":\"open\"}",
         "state changed: seen",
     ] {
         assert!(shown.iter().any(|known| known == line), "no {line:?} in {}", ran.stdout);
@@ -53,7 +53,7 @@ fn a_message_is_shown_with_what_would_come_of_it() {
 #[test]
 fn failures_are_counted_by_reason_and_are_no_success() {
     let place = Place::new();
-    let script = r#"rule("f", "+", #{ operations: 1000 }, |msg| {
+    let script = r#"rule("f", "+", #{ timeout: 20 }, |msg| {
   if msg.text == "loop" { loop {} }
   if msg.text == "bad" { throw "no good"; }
   if msg.text == "gone" { return drop; }
@@ -64,13 +64,13 @@ fn failures_are_counted_by_reason_and_are_no_success() {
     let rule = &data["rules"]["f"];
     assert_eq!((&data["messages"], &rule["calls"], &rule["changed"]), (&json!(5), &json!(5), &json!(0)));
     assert_eq!(rule["verdicts"], json!({"ok": 1, "drop": 1}));
-    assert_eq!((&rule["failures"]["error"]["count"], &rule["failures"]["operations"]["count"]), (&json!(2), &json!(1)));
+    assert_eq!((&rule["failures"]["error"]["count"], &rule["failures"]["time"]["count"]), (&json!(2), &json!(1)));
     let first = rule["failures"]["error"]["first"].as_str().unwrap_or_default();
     assert!(first.starts_with("3:26: error: no good"), "{first}");
     for name in ["mean", "p99", "max"] {
         assert!(rule["micros"][name].as_f64().is_some_and(|time| time > 0.0), "{rule}");
     }
-    assert!(rule["operations"]["max"].as_u64().is_some_and(|most| (900..1100).contains(&most)), "{rule}");
+    assert!(rule["operations"]["max"].as_u64().is_some_and(|most| most >= 256), "{rule}");
     let shown = rules(&["test", &file, "--stdin", "--topic", "t"], "bad\n");
     shown.said(1, &[]);
     assert!(shown.stdout.contains("failed      1 error; the first: 3:26: error: no good"), "{}", shown.stdout);

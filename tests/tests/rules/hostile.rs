@@ -9,7 +9,7 @@ use crate::rules::serving::{serve, stats, until};
 
 /// Name and body of each script, and the reason of its failure. An empty reason stands for any.
 const HARM: [(&str, &str, &str); 10] = [
-    ("loop", "loop { }", "operations"),
+    ("loop", "loop { }", "time"),
     ("text", "let s = \"x\"; loop { s += s; }", "size"),
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
     ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
@@ -17,7 +17,7 @@ const HARM: [(&str, &str, &str); 10] = [
     ("doubling", "let a = [1]; loop { a = [a, a]; }", "size or time"),
     ("deep", "let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }", ""),
     ("recursion", "fn_f(0)", "depth"),
-    ("storm", "loop { publish(\"storm/out\", \"x\"); }", "fan_out"),
+    ("storm", "loop { publish(\"storm/out\", \"x\"); }", "size or time"),
     ("pattern", "let s = \"a\"; s.pad(100000, 'a'); loop { regex_is_match(s, \"(a+)+$\"); }", ""),
     ("circle", "publish(\"harm/circle\", msg); publish(\"harm/circle\", msg); ok", ""),
 ];

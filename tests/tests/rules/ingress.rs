@@ -47,7 +47,7 @@ fn a_publish_is_rewritten_before_anybody_sees_it() {
         );
         let message = sub.recv();
         assert_eq!((message.topic.as_str(), message.qos), (&*format!("yard/{qos}"), qos));
-        assert_eq!(message.text(), r#"{"celsius":100.0,"id":18446744073709551615}"#, "digits stay as they came");
+        assert_eq!(message.text(), r#"{"celsius":100,"id":18446744073709551615}"#, "digits stay as they came");
         assert_eq!(user_properties(&message.props), [("by", "units")]);
         at.push(message.topic);
     }

@@ -12,5 +12,6 @@ mod ingress;
 mod killing;
 mod reload;
 mod serving;
+mod several;
 mod silence;
 mod sources;

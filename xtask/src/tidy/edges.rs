@@ -22,14 +22,18 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-mqtt", These(&["primer-core"])),
     ("primer-storage", These(&[])),
     ("primer", These(&["primer-core", "primer-mesh", "primer-storage"])),
-    ("primer-mapping", These(&["primer", "primer-core"])),
+    ("primer-payload", These(&[])),
+    ("primer-mapping", These(&["primer", "primer-core", "primer-payload"])),
     ("primer-access", These(&["primer-core"])),
     ("primer-devices", These(&["primer-access", "primer-core"])),
     (
         "primer-broker",
         These(&["primer", "primer-access", "primer-core", "primer-dial", "primer-mapping", "primer-mqtt"]),
     ),
-    ("primer-bridge", These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt"])),
+    (
+        "primer-bridge",
+        These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt", "primer-payload"]),
+    ),
     (
         "primer-admin",
         These(&[

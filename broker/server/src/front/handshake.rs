@@ -146,9 +146,8 @@ fn judge(
     mut grant: Option<Grant>,
 ) -> Result<(Identity, Option<Permit>), Denial> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
-        let username = request.username.as_ref().filter(|name| !name.is_empty());
         let why = "clients are named by their user names here, and there is none";
-        request.client_id = username.map(Arc::clone).ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
+        request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
     let mut identity = identity(request, origin, standing);
     if hub.authenticator.is_realm(origin.listener.name()) {

@@ -128,7 +128,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     Ok(Request {
         prefetch,
         client_id,
-        username: connect.username.and_then(|name| without_metrics(hub, name)).map(Into::into),
+        username: connect.username.and_then(|given| user_name(hub, given)).map(Into::into),
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
@@ -141,13 +141,13 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     })
 }
 
-/// Removes the metrics that AWS's SDKs append to the user name, in a broker with twins. The older SDKs send the metrics
-/// also without a name.
-fn without_metrics<'n>(hub: &Hub, username: &'n str) -> Option<&'n str> {
-    match username.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW)) {
-        Some((name, _)) => Some(name).filter(|name| !name.is_empty()),
-        None => Some(username),
-    }
+/// Returns the name of the user. An empty one is none, as in mosquitto: many libraries send it for an unset option.
+///
+/// A broker with twins removes the metrics that AWS's SDKs append to the name.
+fn user_name<'n>(hub: &Hub, given: &'n str) -> Option<&'n str> {
+    let with_metrics = given.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW));
+    let name = with_metrics.map_or(given, |(name, _)| name);
+    Some(name).filter(|name| !name.is_empty())
 }
 
 /// Reads the user property `primer-prefetch` of a CONNECT.

@@ -32,6 +32,7 @@ use crate::{
     limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
     loops::Passage,
     options::Options,
+    publish::ack_collector::AckCollector,
     schema,
     session::delivery::{Delivered, DeliveryOptions},
 };
@@ -90,6 +91,8 @@ pub(crate) struct Batch<'b> {
     pub(crate) moved: Vec<u64>,
     /// True if the messages come from another node.
     pub(crate) is_foreign: bool,
+    /// True if rules have made the messages from publishes at QoS 0.
+    pub(crate) is_from_qos_0: bool,
     /// Number of rules that have made the current burst.
     pub(crate) hops: u8,
     /// Way on which the current burst has come from other brokers.
@@ -173,6 +176,7 @@ impl<'b> Batch<'b> {
             elsewhere: None,
             moved: Vec::new(),
             is_foreign: false,
+            is_from_qos_0: false,
             hops: 0,
             passage: Passage::default(),
             marking: None,
@@ -190,6 +194,11 @@ impl<'b> Batch<'b> {
     /// Returns false for wills, delayed messages and outputs of rules. No client would repeat such a message.
     pub(crate) const fn has_publisher(&self) -> bool {
         self.by.is_some() || self.is_foreign
+    }
+
+    /// Returns true if no acknowledgement stands for a burst, or for the publishes from which rules have made it.
+    pub(crate) fn is_unpromised(&self, burst: Burst<'_, '_>, collector: &AckCollector<'_>) -> bool {
+        self.is_from_qos_0 || burst.first().qos == QoS::AtMostOnce && !collector.is_awaited()
     }
 
     /// Begins a new burst, which reuses nothing of the last one.

@@ -17,7 +17,6 @@ use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 use crate::{
     access::Identity,
     hub::Hub,
-    limits::UNWRITTEN_MS,
     loops::{Exit, Passage, Source, Trust},
     outlet::{Outlet, OutletRoute},
     publish::{
@@ -201,8 +200,8 @@ fn give_to_outbox(
     collector: &mut AckCollector<'_>,
 ) {
     let is_connected = outlet.state.is_connected.load(Ordering::Relaxed);
-    let deferral = if burst.first().qos == QoS::AtMostOnce && !collector.is_awaited() {
-        Some(Deferral { delay_ms: UNWRITTEN_MS, is_awaited: false })
+    let deferral = if batch.is_unpromised(burst, collector) {
+        Some(Deferral::QOS_0)
     } else {
         // The state of a QoS 2 exchange has to be in the same commit as its message.
         let may_hold = outlet.hold_ms > 0 && is_connected && burst.first().qos == QoS::AtLeastOnce;

@@ -39,15 +39,17 @@ pub(crate) fn is_queue(topic: &str) -> bool {
     matches!(Address::of(topic), Address::Queue(_))
 }
 
-/// Gives a burst to the queues of its topic, for delivery after `delay_ms` if set. Calls `answer` with the result of
+/// Gives a burst to the queues of its topic, for delivery after `delay_ms` if set. The collector gets the result of
 /// each publication at each queue.
 pub(crate) fn enqueue(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     delay_ms: Option<u64>,
-    mut answer: impl FnMut(usize, Delivered),
+    collector: &mut AckCollector<'_>,
 ) {
+    let is_unpromised = batch.is_unpromised(burst, collector);
+    let mut answer = |index, delivered| collector.count_queue(index, delivered);
     let topic = burst.first().topic;
     let queues = match hub.plane.node.backend().queues_of(topic) {
         Ok(queues) => queues,
@@ -60,7 +62,7 @@ pub(crate) fn enqueue(
         }
     };
     let is_tapped = !is_queue(topic);
-    let how = || Offering { delay_ms, is_tapped, ..Offering::default() };
+    let how = || Offering { delay_ms, is_tapped, is_unpromised, ..Offering::default() };
     for mut queue in queues {
         if !may_begin(hub, burst.first(), &queue) {
             hub.plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
@@ -303,6 +305,6 @@ pub(crate) fn push_delayed(
     let Some(burst) = Burst::new(publications) else { return };
     batch.next_burst();
     let delay_ms = Some(u64::from(seconds) * 1000);
-    enqueue(hub, batch, burst, delay_ms, |index, delivered| collector.count_queue(index, delivered));
+    enqueue(hub, batch, burst, delay_ms, collector);
     batch.store(hub, burst);
 }

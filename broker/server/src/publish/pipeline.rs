@@ -381,7 +381,7 @@ fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, c
 
 /// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
 fn give_to_queues(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    enqueue::enqueue(hub, batch, burst, None, |index, delivered| collector.count_queue(index, delivered));
+    enqueue::enqueue(hub, batch, burst, None, collector);
     if hub.plane.node.backend().has_bound_logs() {
         append::give_to_logs(hub, batch, burst, collector);
     }

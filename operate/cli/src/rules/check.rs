@@ -125,8 +125,7 @@ fn json(checked: &Result<Ruleset, LoadErrors>) -> Value {
                     "stage": stage(rule.stage()),
                     "script": rule.file(),
                     "line": rule.line(),
-                    "operations_max": limits.operations,
-                    "wall_ms_max": units::millis(limits.wall),
+                    "timeout_ms": units::millis(limits.timeout),
                 })
             });
             json!({"rules": rules.collect::<Vec<Value>>(), "errors": [], "warnings": told(set.warnings())})
@@ -142,7 +141,6 @@ fn table(set: &Ruleset) -> String {
         ("RULE", Align::Left),
         ("STAGE", Align::Left),
         ("SOURCE", Align::Left),
-        ("OPERATIONS", Align::Right),
         ("TIME", Align::Right),
         ("SCRIPT", Align::Left),
     ]);
@@ -152,8 +150,7 @@ fn table(set: &Ruleset) -> String {
             plain(rule.id()),
             stage(rule.stage()).to_owned(),
             super::source(&rule.source().to_string(), silence_ms(rule)),
-            units::count(limits.operations),
-            units::span(units::millis(limits.wall)),
+            units::span(units::millis(limits.timeout)),
             format!("{}:{}", plain(rule.file()), rule.line()),
         ]);
     }
@@ -177,15 +174,12 @@ mod tests {
 
     #[test]
     fn rules_are_listed_with_their_limits() {
-        let script = "rule(\"a\", \"x/+\", #{ stage: \"ingress\", operations: 1000 }, |msg| { ok });";
+        let script = "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: 5 }, |msg| { ok });";
         let set = Ruleset::load(&Host::new(), &[("f.rhai", script)]);
         let data = json(&set);
-        assert_eq!(
-            (&data["rules"][0]["stage"], &data["rules"][0]["operations_max"]),
-            (&json!("ingress"), &json!(1000))
-        );
+        assert_eq!((&data["rules"][0]["stage"], &data["rules"][0]["timeout_ms"]), (&json!("ingress"), &json!(5)));
         let lines = table(&set.unwrap());
-        assert!(lines.ends_with("a     ingress  x/+          1,000  20 ms  f.rhai:1\n"), "{lines}");
+        assert!(lines.ends_with("a     ingress  x/+     5 ms  f.rhai:1\n"), "{lines}");
         assert!(table(&Ruleset::default()).contains("no rule"));
         let wrong = Ruleset::load(&Host::new(), &[("f.rhai", "rule(\"a\", \"x/+\", |msg| { jsn(msg) });")]);
         let errors = &json(&wrong)["errors"];

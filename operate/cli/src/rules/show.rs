@@ -259,7 +259,7 @@ mod tests {
     fn rules_and_scripts_are_listed() {
         let data = json!({
             "rules": [{"id": "units", "stage": "group", "source": "yard/+", "script": "u.rhai", "line": 8,
-                "on_error": "Retry", "operations_max": 9, "wall_ms_max": 9, "targets": [], "is_resting": false,
+                "on_error": "Retry", "timeout_ms": 9, "targets": [], "is_resting": false,
                 "stats": busy().stats, "waiting": null}],
             "scripts": [{"name": "u.rhai", "active": 2, "error": "u.rhai:1:1: no", "versions": [
                 {"version": 1, "from": "applied", "time": 0, "bytes": 9},

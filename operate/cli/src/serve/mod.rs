@@ -111,7 +111,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
         parts = Some(Services {
             bridges,
             #[cfg(feature = "rules")]
-            mapping: Mapping::start(node, Host::new(), settings.rules.clone()),
+            mapping: Mapping::start(node, host_of_rules(settings.rule_limits), settings.rules.clone()),
             registry,
             _levels: levels,
             #[cfg(feature = "http")]
@@ -170,4 +170,12 @@ async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
         }
     };
     broker.shutdown_with(drain, last).await
+}
+
+#[cfg(feature = "rules")]
+fn host_of_rules(limits: primer_config::RuleLimits) -> Host {
+    use primer_mapping::{Limits, Stage};
+    let group = Limits { timeout: limits.timeout, memory_bytes: limits.memory_bytes, ..Limits::GROUP };
+    let ingress = Limits { timeout: limits.ingress_timeout, memory_bytes: limits.memory_bytes, ..Limits::INGRESS };
+    Host::new().limits(Stage::Group, group).limits(Stage::Ingress, ingress)
 }

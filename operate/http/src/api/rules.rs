@@ -7,10 +7,10 @@ use axum::{
     response::IntoResponse,
 };
 #[cfg(feature = "openapi")]
-use primer_mapping::commands::{Applied, Difference};
+use primer_mapping::commands::{Applied, Difference, FunctionList};
 use primer_mapping::commands::{
-    ApplyScript, GetHistory, GetScript, GetState, GetStats, ListRules, RemoveScript, ResetState, RollbackScript,
-    RuleCalls, RuleHistory, RuleRow, Script, ScriptText, StateEntries, TraceRules, TryScript,
+    ApplyScript, GetHistory, GetScript, GetState, GetStats, ListFunctions, ListRules, RemoveScript, ResetState,
+    RollbackScript, RuleCalls, RuleHistory, RuleRow, Script, ScriptText, StateEntries, TraceRules, TryScript,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -29,7 +29,7 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_rules), route!(get_rule), route!(get_rule_metrics)]);
+    all.add(Role::Viewer, [route!(list_rules), route!(get_rule), route!(get_rule_metrics), route!(list_functions)]);
     all.add(
         Role::Operator,
         [
@@ -286,4 +286,14 @@ async fn dry_run(
 ) -> Result<impl IntoResponse, ApiError> {
     let request: TryScript = with_path(body.0, "name", name.0)?;
     Ok((Extension(Audit::Nothing), app.call(request).await))
+}
+
+/// Lists the functions that scripts can call.
+#[cfg_attr(feature = "openapi", utoipa::path(
+    get,
+    path = "/api/v5/script-functions",
+    responses((status = 200, body = FunctionList))
+))]
+async fn list_functions(app: AppState) -> impl IntoResponse {
+    app.call(ListFunctions {}).await
 }

@@ -8,7 +8,7 @@ import { clock, count, most, plural, sum } from '../format.js';
 import { frame, may, state } from '../live.js';
 import { alarmList } from '../remedies.js';
 import {
-  action, asCommand, code, field, figures, form, go, heading, hint, html, link, pending, table, trouble,
+  action, asCommand, code, field, figures, form, go, heading, hint, html, link, pending, prose, table, trouble,
 } from '../ui.js';
 
 const EXAMPLE = `rule("overheat", "plant/+/temp", |msg| {
@@ -104,6 +104,12 @@ function Script({ name }) {
   async function dryRun() {
     setTrial({ text, ...(await request('post', '/scripts/{name}/dry-run', { name }, { text, messages: sampled() })) });
   }
+  async function tryMessage({ topic, payload }) {
+    const queue = topic.match(/^\$queue\/(.+)/)?.[1] ?? (/^\$(dead|log)\//.test(topic) ? topic : undefined);
+    const message = { topic, payload, queue, time: Date.now() };
+    const { rules } = await request('post', '/scripts/{name}/dry-run', { name }, { text, message });
+    setTrial({ text, calls: rules.flatMap(({ cases }) => cases.flatMap(({ after }) => after)) });
+  }
   const apply = () => request('put', '/scripts/{name}', { name }, { text }).then(() => (change(null), setTrial(null)));
   const remove = () => request('delete', '/scripts/{name}', { name });
   const rollBack = ({ version }) => {
@@ -125,8 +131,11 @@ function Script({ name }) {
       ${draft !== null && action('administrator', 'Discard the edits', () => change(null), 'Discard the edits?')}
       ${script?.active && action('administrator', 'Remove', remove, `End all rules of ${name}?${ofFile}`)}
     </div>
-    ${trial?.text === text &&
-      [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')]}
+    ${may('administrator') && form('Try this message', tryMessage,
+      field('Topic', 'topic', { required: true, placeholder: 'plant/7/temp' }),
+      field('Payload', 'payload', { placeholder: '{"celsius": 81.5}', size: 48 }))}
+    ${trial?.text === text && (trial.calls ? typedCalls(trial.calls) : differences(trial))}
+    <${Functions} />
     ${rules.map(({ id }) => html`<${History} key=${id} kind="rule" name=${id} isNamed />`)}
     <h2>Versions</h2>
     ${table([...(script?.versions ?? [])].reverse(), [
@@ -135,6 +144,22 @@ function Script({ name }) {
       ['', (one) => (one.version === script?.active ? 'active' : rollBack(one)), 'right'],
     ])}
     ${asCommand(['primer', 'rules', 'test', 'FILE', '--last', '500'], url('/scripts/{name}', { name }))}`;
+}
+
+function Functions() {
+  const [wanted, setWanted] = useState('');
+  const { data, error } = useGet('/script-functions', {}, true, Infinity);
+  const matches = (one) => Object.values(one).join(' ').toLowerCase().includes(wanted.toLowerCase());
+  return html`
+    <details>
+      <summary>Functions</summary>
+      <input type="search" aria-label="Find a function" placeholder="Find a function…" autocapitalize="off"
+        onInput=${(event) => setWanted(event.target.value)} />
+      ${table(data?.functions.filter(matches), [
+        ['Function', (one) => code(one.signature)],
+        ['Description', (one) => prose(one.description)],
+      ], { error, empty: 'No function matches. Those of Rhai itself are not listed.' })}
+    </details>`;
 }
 
 const shown = ({ payload }) => payload.hex ?? payload;
@@ -146,6 +171,13 @@ const steps = (calls) => calls.flatMap((call) => [
   ...call.outputs.map(({ to, message }) => `→ ${to} ${shown(message)}`),
   call.verdict,
 ]).join('\n') || 'not called';
+
+function typedCalls(calls) {
+  if (!calls.length) return trouble('warning', 'No rule of this script was called: check the topic.');
+  return calls.map((call) => html`<h2>${call.rule}</h2><pre>${steps([call])}</pre>`);
+}
+
+const differences = (trial) => [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')];
 
 /** @param {import('../live.js').Schemas['RuleDifference']} rule */
 function difference({ id, messages, differing, outcomes, cases }) {

@@ -80,6 +80,8 @@ pub(super) struct Consumer {
     pub(super) is_free: bool,
     /// True while the consumer gets no messages, whatever its credit.
     pub(super) is_standby: bool,
+    /// True if the consumer gets the next message of a key before it has finished the last one.
+    pub(super) is_pipelined: bool,
 }
 
 impl Consumer {
@@ -399,6 +401,7 @@ impl<T: Content> Queue<T> {
             window: Window::new(Credit::default()),
             is_free: false,
             is_standby: false,
+            is_pipelined: false,
         });
         group.with_window(id, |window| window.set_credit(credit));
         Some(id)

@@ -1,5 +1,5 @@
 //! Groups that keep keys in order. At most one message of a key is in flight, at the consumer that owns the key. The
-//! owner stays the same as long as the consumers of the group do.
+//! owner stays the same as long as the consumers of the group do. Only a pipelined consumer holds several of a key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +7,7 @@ use foldhash::fast::FixedState;
 use hashbrown::{HashMap, hash_map::Entry};
 
 use super::{
-    Attempts, ConsumerId, Content, Queue,
+    Attempts, ConsumerId, Content, GroupId, Queue,
     dispatch::{Look, Ready},
     group::ConsumerGroup,
 };
@@ -18,6 +18,13 @@ use crate::limits::ASIDE_MAX;
 pub(super) struct Key {
     /// Positions of the messages set aside, with their earlier deliveries.
     pub(super) waiting: VecDeque<(u64, Attempts)>,
+}
+
+/// Whether a message has been dispatched before.
+#[derive(Clone, Copy)]
+enum Age {
+    Fresh,
+    Returned,
 }
 
 /// Keys of a group. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next
@@ -86,9 +93,24 @@ const fn mix(mut x: u64) -> u64 {
 }
 
 impl<T: Content> Queue<T> {
+    /// Lets a consumer hold several messages of one key, or ends that. The order then holds only if the consumer is
+    /// the only one of its group, handles its messages in sequence, and returns none for a retry.
+    pub fn set_pipelined(&mut self, group: GroupId, consumer: ConsumerId, is_pipelined: bool) {
+        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
+            group.with_consumer(consumer, |known| known.is_pipelined = is_pipelined);
+        }
+    }
+
     /// Dispatches one message of a group that keeps keys in order. Returns false if no message can be dispatched.
     pub(super) fn dispatch_by_key(&mut self, slot: usize, now_ms: u64) -> bool {
-        self.dispatch_parked(slot, now_ms) || self.dispatch_fresh(slot, now_ms)
+        // Returned messages are older than those that are set aside.
+        while let Some(ready) = self.next_returned(slot, now_ms) {
+            if self.route(slot, now_ms, ready, Age::Returned) {
+                return true;
+            }
+        }
+        let awaits_load = self.groups.get(slot).and_then(Option::as_ref).is_some_and(|one| !one.returned.is_empty());
+        !awaits_load && (self.dispatch_parked(slot, now_ms) || self.dispatch_fresh(slot, now_ms))
     }
 
     /// Dispatches a message of a parked key to a consumer with free credit.
@@ -157,15 +179,12 @@ impl<T: Content> Queue<T> {
             if self.is_aside_full(slot) {
                 return false;
             }
-            let ready = match self.next_returned(slot, now_ms) {
-                Some(ready) => ready,
-                None => match self.next_in_line(slot, now_ms) {
-                    Some(Look::Ready(ready)) => ready,
-                    Some(Look::Not) => continue,
-                    Some(Look::Cold) | None => return false,
-                },
+            let ready = match self.next_in_line(slot, now_ms) {
+                Some(Look::Ready(ready)) => ready,
+                Some(Look::Not) => continue,
+                Some(Look::Cold) | None => return false,
             };
-            if self.route(slot, now_ms, ready) {
+            if self.route(slot, now_ms, ready, Age::Fresh) {
                 return true;
             }
         }
@@ -204,7 +223,7 @@ impl<T: Content> Queue<T> {
     }
 
     /// Dispatches a message or sets the message aside for its key. Returns true if the message was dispatched.
-    fn route(&mut self, slot: usize, now_ms: u64, ready: Ready<T>) -> bool {
+    fn route(&mut self, slot: usize, now_ms: u64, ready: Ready<T>, age: Age) -> bool {
         let Some(Some(group)) = self.groups.get_mut(slot) else { return false };
         let Some(key) = ready.item.key() else {
             let Some(consumer) = group.next_consumer() else { return false };
@@ -215,7 +234,12 @@ impl<T: Content> Queue<T> {
         let Some(keys) = &mut group.keys else { return false };
         match keys.busy.entry(key) {
             Entry::Occupied(mut busy) => {
-                busy.get_mut().waiting.push_back((ready.position, ready.attempts));
+                let waiting = &mut busy.get_mut().waiting;
+                let first_younger = match age {
+                    Age::Returned => waiting.iter().position(|(position, _)| *position > ready.position),
+                    Age::Fresh => None,
+                };
+                waiting.insert(first_younger.unwrap_or(waiting.len()), (ready.position, ready.attempts));
                 keys.aside += 1;
                 return false;
             }
@@ -245,13 +269,11 @@ impl<T: Content> Queue<T> {
     }
 
     fn give_of_key(&mut self, slot: usize, now_ms: u64, consumer: ConsumerId, ready: Ready<T>, key: u64) {
-        let is_once = self
-            .groups
-            .get(slot)
-            .and_then(Option::as_ref)
-            .is_some_and(|group| group.options.mode == super::Mode::AtMostOnce);
-        self.give(slot, now_ms, consumer, ready, Some(key));
-        if is_once {
+        let Some(Some(group)) = self.groups.get(slot) else { return };
+        let is_once = group.options.mode == super::Mode::AtMostOnce;
+        let is_pipelined = group.consumer(consumer).is_some_and(|known| known.is_pipelined);
+        self.give(slot, now_ms, consumer, ready, (!is_pipelined).then_some(key));
+        if is_once || is_pipelined {
             self.free_key(slot, key);
         }
     }

@@ -98,6 +98,7 @@ pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mu
     let message = crate::message::Message::new(request.encode_to_vec());
     let built = message.build(now_ms, queue.name()).map_err(|_| Refused::RecordTooLarge)?;
     let push = PushInDraft {
+        deferral: None,
         message: &built,
         options: &message.push_options(&built, &queue.definition()),
         time_unix_ms: None,

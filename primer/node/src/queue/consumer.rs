@@ -182,6 +182,14 @@ impl Consumer {
         shared_queue.state.lock().is_active(&node.inner, *group, *consumer)
     }
 
+    /// Lets the consumer have the next message of a key before it has settled the last one, which is much faster with
+    /// few keys. The order then holds only if no other consumer of the group is active, and if this one handles its
+    /// messages in sequence and returns none for a retry. In a cluster, this has an effect at the leader of the queue.
+    pub fn set_pipelined(&self, is_pipelined: bool) {
+        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(&node.inner, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
+    }
+
     fn deliver(&self, parcel: Parcel) -> Delivery {
         Delivery::new(&self.place, parcel)
     }
@@ -439,6 +447,20 @@ impl Delivery {
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
+    }
+
+    /// Returns true for a message that is in memory only, and for which no publisher has got or awaits an
+    /// acknowledgement. That is one at QoS 0 in the queue of a rule or a bridge.
+    #[must_use]
+    pub fn is_unpromised(&self) -> bool {
+        let Some((_, position)) = self.in_store() else { return false };
+        let state = self.lease.place.shared_queue.state.lock();
+        state.deferred.as_ref().is_some_and(|deferred| deferred.is_unawaited(position.0))
+    }
+
+    /// Makes the queue write the message, if that write is deferred.
+    pub(crate) fn end_deferral(&self) {
+        self.lease.place.shared_queue.end_deferrals(&self.lease.place.node.inner);
     }
 
     /// Returns true for the input of a rule on topics that would drop its input rather than wait for ever.

@@ -271,7 +271,14 @@ impl PendingDeadLetter {
         let pushed = match &dead {
             Ok(dead) => {
                 let message = &message;
-                let push = PushInDraft { message, options: &options, time_unix_ms: time, is_own: true, is_held: false };
+                let push = PushInDraft {
+                    message,
+                    options: &options,
+                    time_unix_ms: time,
+                    is_own: true,
+                    is_held: false,
+                    deferral: None,
+                };
                 dead.push_in_draft(inner, now_ms, push, draft)
             }
             Err(_) => Err(Refused::QueueFull),

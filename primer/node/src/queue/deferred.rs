@@ -19,6 +19,11 @@ pub struct Deferral {
     pub is_awaited: bool,
 }
 
+impl Deferral {
+    /// Deferral of a QoS 0 message on its way through a rule or an outbox. A healthy link is faster.
+    pub const QOS_0: Self = Self { delay_ms: 2_000, is_awaited: false };
+}
+
 /// Queued message, not yet in the store.
 #[derive(Debug)]
 pub(super) struct Unwritten {
@@ -57,6 +62,11 @@ impl DeferredWrites {
         }
         self.bytes = 0;
         self.lines.iter_mut().flat_map(|line| line.drain(..)).collect()
+    }
+
+    /// Returns true if the message at this position is unwritten, and no publisher waits for it.
+    pub(super) fn is_unawaited(&self, position: u64) -> bool {
+        self.lines[0].binary_search_by_key(&position, |one| one.place.1).is_ok()
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {

@@ -7,13 +7,13 @@ use primer_core::{
     commit::Refused,
     limits::READY_HOT_BYTES,
     message::Message,
-    queue::{Attempts, ConsumerId, Event, Fate, GroupId, Left, Position},
+    queue::{Attempts, ConsumerId, Event, Fate, GroupId, Left, Position, name},
 };
 
 use super::{
     cluster::replicated::RUN_BYTES,
     dead_letter::Verdict,
-    deferred::Unwritten,
+    deferred::{Deferral, Unwritten},
     inbox::{Inbox, Parcel},
     item::{Item, PushOptions, Shared},
     record,
@@ -290,6 +290,8 @@ pub(crate) struct PushInDraft<'a> {
     pub(crate) is_own: bool,
     /// True if the queue must not deliver anything until the draft is submitted.
     pub(crate) is_held: bool,
+    /// Permission to write the message later, and not in the draft.
+    pub(crate) deferral: Option<Deferral>,
 }
 
 /// Result of a push that is part of a draft.
@@ -389,6 +391,18 @@ impl SharedQueue {
         }
     }
 
+    /// Returns the deferral for a message that nobody was promised, if messages only pass through this queue.
+    pub(crate) fn deferral_of_qos_0(&self) -> Option<Deferral> {
+        [name::OF_RULES, name::OF_BRIDGES].iter().any(|prefix| self.name.starts_with(prefix)).then_some(Deferral::QOS_0)
+    }
+
+    /// Writes the deferred messages now.
+    pub(crate) fn end_deferrals(&self, inner: &Arc<Inner>) {
+        if let Some(deferred) = &mut self.state.lock().deferred {
+            write_deferred(inner, deferred.advance(0, true));
+        }
+    }
+
     /// Releases the holds of messages. The queue delivers again after the last one.
     pub(crate) fn let_go(self: &Arc<Self>, inner: &Arc<Inner>, held: &[Position]) {
         self.with(inner, |state, _| {
@@ -409,7 +423,7 @@ impl SharedQueue {
         self: &Arc<Self>,
         inner: &Arc<Inner>,
         now_ms: u64,
-        PushInDraft { message, options, time_unix_ms, is_own, is_held }: PushInDraft<'_>,
+        PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral }: PushInDraft<'_>,
         draft: &mut Draft,
     ) -> Result<PushedInDraft, Refused> {
         let ticket = inner.journal().map(|_| Arc::default());
@@ -440,7 +454,14 @@ impl SharedQueue {
                 // The definition of the queue has to be stored before its first message, and before concurrent pushes.
                 journal.store().note(std::mem::take(&mut state.draft));
             }
-            content::write(draft, journal, ticket, queue, position.0, &note, message);
+            if let Some(Deferral { delay_ms, .. }) = deferral {
+                let due_ms = now_ms.saturating_add(delay_ms);
+                let place = (queue, position.0);
+                let one = Unwritten { due_ms, ticket, place, note, message: message.clone(), confirmation: None };
+                state.deferred.get_or_insert_default().add(one);
+            } else {
+                content::write(draft, journal, ticket, queue, position.0, &note, message);
+            }
             let is_held = is_held && !is_duplicate;
             if is_held {
                 state.machine.hold();

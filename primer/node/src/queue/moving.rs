@@ -129,7 +129,14 @@ impl Queue {
         let now_ms = inner.clock.now_ms();
         let time = Some(item.time_unix_ms);
         let message = &item.message;
-        let push = PushInDraft { message, options: &options, time_unix_ms: time, is_own: true, is_held: false };
+        let push = PushInDraft {
+            message,
+            options: &options,
+            time_unix_ms: time,
+            is_own: true,
+            is_held: false,
+            deferral: None,
+        };
         let is_taken = target.push_in_draft(inner, now_ms, push, &mut draft);
         if is_taken.is_err() {
             let options = PushOptions { extra: item.extra(), ..options };

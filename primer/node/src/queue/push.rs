@@ -116,6 +116,8 @@ pub struct Offering<'a> {
     pub in_transit: Option<InTransit>,
     /// True if the queue gets the message by a binding.
     pub is_tapped: bool,
+    /// True if no acknowledgement stands for the message. The queue of a rule then writes it only if it has to wait.
+    pub is_unpromised: bool,
 }
 
 /// Terms for a message that passes through a queue on its way to another broker.
@@ -440,8 +442,10 @@ impl Queue {
             accepts_under_replication,
             in_transit,
             is_tapped,
+            is_unpromised,
         } = how;
-        let deferral = in_transit.and_then(|terms| terms.deferral);
+        let own_deferral = || self.shared_queue.deferral_of_qos_0().filter(|_| is_unpromised);
+        let deferral = in_transit.map_or_else(own_deferral, |terms| terms.deferral);
         let mut options = match in_transit {
             Some(terms) => {
                 PushOptions::in_transit(&message, publisher, &state.definition, terms.priority, terms.ttl_ms)

@@ -12,7 +12,7 @@ use std::{
 use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use primer_core::{
-    address::SYS,
+    address::is_bindable,
     queue::name::{self, NameError},
     trie::Trie,
 };
@@ -354,7 +354,7 @@ impl Registry {
     /// Returns the queues that are bound to a filter matching this topic.
     pub(crate) fn bound_to(&self, topic: &str) -> Vec<Arc<SharedQueue>> {
         let mut bound: Vec<Arc<SharedQueue>> = Vec::new();
-        if !self.has_bindings.load(Ordering::Acquire) || topic.starts_with('$') && !topic.starts_with(SYS) {
+        if !self.has_bindings.load(Ordering::Acquire) || !is_bindable(topic) {
             return bound;
         }
         let bindings = self.bindings.read();

@@ -41,7 +41,7 @@ pub(super) fn feed(
     let mut filters = BTreeSet::new();
     for rule in set.rules().iter().filter(|rule| only.is_none_or(|only| only == rule.id())) {
         match rule.source() {
-            Source::Topic(filter) => drop(filters.insert(filter.clone())),
+            Source::Topics(own) => filters.extend(own.iter().cloned()),
             Source::Queue(queue) => eprintln!(
                 "primer: rule {:?} is on the queue {queue:?}, from which --live would take messages: \
                  try --last or --dump",

@@ -233,3 +233,19 @@ fn what_is_set_aside_is_bounded_and_what_was_taken_out_does_not_count() {
     slow[0].ack(&mut queue);
     assert_eq!(drain(&mut queue, 10), [1 << 21]);
 }
+
+/// Regression: the messages that were set aside overtook those that came back.
+#[test]
+fn a_pipelined_consumer_holds_several_of_a_key_and_gets_them_back_in_order() {
+    let (mut queue, group) = by_key();
+    let consumer = queue.attach(group, Credit { lease_ms: None, ..credit(3) }).unwrap();
+    (0..6).for_each(|id| _ = push(&mut queue, keyed(id, 7)));
+    dispatch(&mut queue, 0)[0].ack(&mut queue);
+    queue.set_pipelined(group, consumer, true);
+    let held = dispatch(&mut queue, 0);
+    assert_eq!(ids(&held), [1, 2, 3]);
+    for one in &held {
+        one.settle(&mut queue, 0, Verdict::Release).unwrap();
+    }
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 2, 3]);
+}

@@ -1,0 +1,118 @@
+//! Test that every function and operator gives the same result for each spelling of a number.
+
+use std::{any::TypeId, collections::BTreeSet};
+
+use proptest::{prelude::*, test_runner::Config};
+use rhai::{Array, Blob, Dynamic, FLOAT, INT, ImmutableString, Map};
+
+use crate::{testing::Bench, values::to_cbor};
+
+const OPERATORS: &str = "+ - * / % ** == != < <= > >= & | ^ << >>";
+
+/// Other places of a number in the language. `A` and `B` stand for two numbers.
+const CONSTRUCTS: [&str; 14] = [
+    "let x = A; -x",
+    "let x = A; x += B; x",
+    "let x = A; x /= B; x",
+    "`${A}`",
+    "\"at \" + A",
+    "A in [1, 2.5, B]",
+    "A in 0..10",
+    "[A] == [B]",
+    "#{ a: A } == #{ a: B }",
+    "let all = [A, 3, B, 2.5]; all.sort(); all",
+    "let sum = 0; for n in A..B { sum += n; } sum",
+    "switch A { 0..5 => \"low\", 5..20 => \"high\", _ => \"other\" }",
+    "\"7.5\" < A",
+    "state.remove(\"k\"); state.changed(\"k\", A); state.changed(\"k\", B)",
+];
+
+/// Functions that ask for the type of a value, write to the console, wait, or have no result to compare.
+const EXEMPT: [&str; 9] = ["type_of", "print", "debug", "sleep", "random", "exit", "tag", "set_tag", "range"];
+
+/// Returns expressions for a number of tenths, as devices and authors of scripts write it.
+fn spellings(tenths: i32) -> Vec<String> {
+    let value = FLOAT::from(tenths) / 10.0;
+    let printed = [format!("{value}"), format!("{value:.3}"), format!("{value:.16e}"), format!("{tenths}E-1")];
+    let mut all = Vec::from_iter(printed.iter().map(|text| format!("json(\"{text}\")")));
+    all.push(format!("cbor(from_hex(\"fb{:016x}\"))", value.to_bits()));
+    all.push(format!("({value:?})"));
+    all
+}
+
+/// Returns an argument for a parameter of this type.
+fn argument(parameter: TypeId, index: usize) -> Option<&'static str> {
+    let number = ["A", "B"][index % 2];
+    let known = [
+        (TypeId::of::<INT>(), number),
+        (TypeId::of::<FLOAT>(), number),
+        (TypeId::of::<Dynamic>(), number),
+        (TypeId::of::<ImmutableString>(), "\"some text\""),
+        (TypeId::of::<Array>(), "[3, 1.5, 2, 7]"),
+        (TypeId::of::<Blob>(), "blob(9, 65)"),
+        (TypeId::of::<Map>(), "#{ a: 1 }"),
+        (TypeId::of::<char>(), "'t'"),
+    ];
+    known.into_iter().find_map(|(id, text)| (id == parameter).then_some(text))
+}
+
+/// Returns a script for each function that takes a number, for each operator and for each construct.
+fn scripts(bench: &Bench) -> BTreeSet<String> {
+    let call = |info: rhai::FuncInfo<'_>| {
+        let name = info.metadata.name.as_str();
+        let is_function = name.starts_with(char::is_alphabetic) && !name.contains('$') && !EXEMPT.contains(&name);
+        let types = info.metadata.param_types.iter().enumerate();
+        let arguments = types.map(|(index, one)| argument(*one, index)).collect::<Option<Vec<_>>>()?;
+        let (first, rest) = arguments.split_first()?;
+        let has_number = arguments.iter().any(|one| ["A", "B"].contains(one));
+        let rest = String::from_iter(rest.iter().map(|one| format!(", {one}")));
+        // The function may change its first argument.
+        (is_function && has_number).then(|| format!("let x = {first}; let y = {name}(x{rest}); [x, y]"))
+    };
+    let mut all = BTreeSet::from_iter(bench.engine.collect_fn_metadata(None, call, true));
+    all.extend(OPERATORS.split(' ').map(|operator| format!("A {operator} B")));
+    all.extend(CONSTRUCTS.map(str::to_owned));
+    all
+}
+
+/// Returns the value of a script as text; `None` if the script fails.
+fn outcome(bench: &Bench, script: &str, numbers: [&str; 2]) -> Option<String> {
+    let script =
+        format!("let a = {}; let b = {}; {}", numbers[0], numbers[1], script.replace('A', "a").replace('B', "b"));
+    match bench.eval(&script) {
+        Ok(value) => Some(to_cbor(&value).map_or_else(|_| value.to_string(), |cbor| format!("{cbor:x?}"))),
+        Err(error) => {
+            // Some functions take a text as the name of a callback.
+            let is_missing = error.contains("Function not found") && !error.contains("some text");
+            assert!(!is_missing, "{script}: {error}");
+            None
+        }
+    }
+}
+
+fn tenths() -> impl Strategy<Value = i32> {
+    prop_oneof![(-2..12).prop_map(|whole| whole * 10), -20..250]
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 12, max_shrink_iters: 0, ..Config::default() })]
+
+    #[test]
+    fn a_number_behaves_by_its_value(one in tenths(), other in tenths(), shift in 0..6_usize) {
+        let bench = Bench::new();
+        let scripts = scripts(&bench);
+        prop_assert!(scripts.len() > 150, "{}", scripts.len());
+        let [ones, others] = [one, other].map(spellings);
+        let mut differences = Vec::new();
+        for script in &scripts {
+            let expected = outcome(&bench, script, [&ones[0], &others[0]]);
+            for (one, other) in ones.iter().zip(others.iter().cycle().skip(shift)) {
+                let found = outcome(&bench, script, [one, other]);
+                if found != expected {
+                    differences.push(format!("{script} with {one} and {other}: {found:?}, not {expected:?}"));
+                }
+            }
+        }
+        prop_assert!(differences.is_empty(), "{}", differences.join("\n"));
+    }
+}

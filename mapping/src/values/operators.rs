@@ -1,0 +1,206 @@
+//! Operators of numbers, whose results depend on the values alone. They replace those of Rhai, in which `21 / 2` is 10
+//! and `"69.8" > 60` is false.
+
+use std::{
+    any::TypeId,
+    cmp::Ordering,
+    ops::{Range, RangeInclusive},
+};
+
+use primer_payload::Decimal;
+use rhai::{Array, Dynamic, Engine, EvalAltResult, FLOAT, INT, ImmutableString, Map, NativeCallContext};
+
+use super::{Number, as_float, from_float, number_text, overloads::number_types};
+use crate::duration::shown;
+
+type Outcome<T> = Result<T, Box<EvalAltResult>>;
+
+/// Operator of comparison, with the orders for which it is true.
+type Comparison = (&'static str, fn(Ordering) -> bool);
+
+/// Function that rounds, with its name.
+type Rounding = (&'static str, fn(FLOAT) -> FLOAT);
+
+/// Operator of arithmetic.
+#[derive(Clone, Copy)]
+struct Arithmetic {
+    name: &'static str,
+    /// Calculation with integers; `None` if the result is no integer of 64 bits.
+    exact: fn(INT, INT) -> Option<INT>,
+    float: fn(FLOAT, FLOAT) -> FLOAT,
+}
+
+const ARITHMETIC: [Arithmetic; 6] = [
+    Arithmetic { name: "+", exact: INT::checked_add, float: |a, b| a + b },
+    Arithmetic { name: "-", exact: INT::checked_sub, float: |a, b| a - b },
+    Arithmetic { name: "*", exact: INT::checked_mul, float: |a, b| a * b },
+    Arithmetic { name: "/", exact: |a, b| a.checked_div(b).filter(|_| a % b == 0), float: |a, b| a / b },
+    Arithmetic { name: "%", exact: INT::checked_rem, float: |a, b| a % b },
+    Arithmetic { name: "**", exact: |a, b| a.checked_pow(b.try_into().ok()?), float: FLOAT::powf },
+];
+
+const COMPARISONS: [Comparison; 6] = [
+    ("==", Ordering::is_eq),
+    ("!=", Ordering::is_ne),
+    ("<", Ordering::is_lt),
+    ("<=", Ordering::is_le),
+    (">", Ordering::is_gt),
+    (">=", Ordering::is_ge),
+];
+
+/// The comparisons that need an order.
+const ORDERINGS: &[Comparison] = COMPARISONS.split_at(2).1;
+
+/// Functions of Rhai whose result is whole, and so has to serve as an index.
+const ROUNDINGS: [Rounding; 4] =
+    [("round", FLOAT::round), ("floor", FLOAT::floor), ("ceiling", FLOAT::ceil), ("int", FLOAT::trunc)];
+
+impl Arithmetic {
+    fn apply(self, left: &Dynamic, right: &Dynamic) -> Outcome<Dynamic> {
+        let integers = left.as_int().ok().zip(right.as_int().ok());
+        if let Some(exact) = integers.and_then(|(left, right)| (self.exact)(left, right)) {
+            return Ok(Dynamic::from_int(exact));
+        }
+        let [left, right] = [left, right].map(|operand| as_float(operand).unwrap_or(FLOAT::NAN));
+        if right == 0.0 && matches!(self.name, "/" | "%") {
+            return Err(format!("division by zero: {left} {} 0", self.name).into());
+        }
+        Ok(from_float((self.float)(left, right)))
+    }
+}
+
+/// Compares two numbers of any type; `None` if one is NaN, or no number.
+pub(crate) fn compare(one: &Dynamic, other: &Dynamic) -> Option<Ordering> {
+    if let (Ok(one), Ok(other)) = (one.as_int(), other.as_int()) {
+        return Some(one.cmp(&other));
+    }
+    if one.is_float() || other.is_float() {
+        return as_float(one)?.partial_cmp(&as_float(other)?);
+    }
+    let exact = |number| Decimal::parse(&number_text(number)?);
+    Some(exact(one)?.cmp(&exact(other)?))
+}
+
+/// Compares a number with the number that the text at this index of the operands holds.
+fn compare_with_text(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic], index: usize) -> Outcome<Dynamic> {
+    let name = ctx.fn_name();
+    let number = operands[index].as_immutable_string_ref().ok().and_then(|text| Number::parse(&text));
+    let Some(number) = number else {
+        return match name {
+            // A device may send "unavailable" in place of a number, and a rule has to be able to ask for that.
+            "==" | "!=" => Ok((name == "!=").into()),
+            _ => {
+                let text = shown(operands[index]);
+                Err(format!(
+                    "{name} needs numbers, and {text} is none: to_number(value, default) gives a number in any case"
+                )
+                .into())
+            }
+        };
+    };
+    let mut copies = [operands[0].clone(), operands[1].clone()];
+    copies[index] = number;
+    ctx.call_native_fn_raw(name, false, &mut copies.each_mut())
+}
+
+/// Orders two texts by their values if both hold numbers, and otherwise by their characters.
+fn compare_texts(one: &str, other: &str) -> Ordering {
+    Decimal::parse(one).zip(Decimal::parse(other)).map_or_else(|| one.cmp(other), |(one, other)| one.cmp(&other))
+}
+
+/// Joins a text and a number, unless the text is a number too, so that a sum may be meant. `"0" + 5` pads a number, and
+/// `"1." + 5` builds a version.
+fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
+    let is_reading = |text: &str| text.ends_with(|last: char| last.is_ascii_digit()) && text.contains(|one| one != '0');
+    let mut joined = String::new();
+    for operand in operands {
+        let Ok(text) = operand.as_immutable_string_ref() else {
+            joined.extend(number_text(operand));
+            continue;
+        };
+        if is_reading(&text) && Decimal::parse(&text).is_some() {
+            let remedy = "for a sum convert it with to_number, and for a longer text write `${a}${b}`";
+            return Err(format!("+ has a number and the text \"{}\": {remedy}", *text).into());
+        }
+        joined.push_str(&text);
+    }
+    Ok(joined)
+}
+
+pub(super) fn register(engine: &mut Engine) {
+    // Otherwise Rhai's own operators come first.
+    engine.set_fast_operators(false);
+    engine.register_fn("-", |number: Number| -number.to_float());
+    for (name, round) in ROUNDINGS {
+        engine.register_fn(name, |int: INT| int);
+        engine.register_fn(name, move |float: FLOAT| from_float(round(float)));
+    }
+    for left in number_types() {
+        for right in number_types() {
+            register_arithmetic(engine, [left, right]);
+        }
+        register_comparisons(engine, left);
+        register_joining(engine, left);
+    }
+    for (name, holds) in ORDERINGS {
+        engine.register_fn(*name, |one: &str, other: &str| holds(compare_texts(one, other)));
+    }
+    for not_int in [TypeId::of::<FLOAT>(), TypeId::of::<Number>()] {
+        register_ranges(engine, not_int);
+    }
+}
+
+fn register_arithmetic(engine: &mut Engine, types: [TypeId; 2]) {
+    for operator in ARITHMETIC {
+        engine.register_raw_fn(operator.name, types, move |_, operands| operator.apply(operands[0], operands[1]));
+        engine.register_raw_fn(format!("{}=", operator.name), types, move |_, operands| {
+            *operands[0] = operator.apply(operands[0], operands[1])?;
+            Ok(())
+        });
+    }
+}
+
+/// Registers the comparisons of a type of number with a [`Number`], and with a text.
+fn register_comparisons(engine: &mut Engine, own: TypeId) {
+    let number = TypeId::of::<Number>();
+    let text = TypeId::of::<ImmutableString>();
+    for (name, holds) in COMPARISONS {
+        for types in [[own, number], [number, own]] {
+            engine.register_raw_fn(name, types, move |_, operands| {
+                Ok(compare(operands[0], operands[1]).map_or(name == "!=", holds))
+            });
+        }
+        engine.register_raw_fn(name, [text, own], |ctx, operands| compare_with_text(&ctx, operands, 0));
+        engine.register_raw_fn(name, [own, text], |ctx, operands| compare_with_text(&ctx, operands, 1));
+    }
+    // Rhai would answer false, so that a rule that forgets the name of a field never raises its alarm.
+    for other in [TypeId::of::<Array>(), TypeId::of::<Map>(), TypeId::of::<bool>()] {
+        for (name, _) in ORDERINGS {
+            for types in [[own, other], [other, own]] {
+                engine.register_raw_fn(*name, types, move |_, operands| -> Outcome<bool> {
+                    Err(format!("{name} needs numbers, and has {} and {}", shown(operands[0]), shown(operands[1]))
+                        .into())
+                });
+            }
+        }
+    }
+}
+
+fn register_joining(engine: &mut Engine, number: TypeId) {
+    let text = TypeId::of::<ImmutableString>();
+    engine.register_raw_fn("+", [text, number], |_, operands| join(operands));
+    engine.register_raw_fn("+", [number, text], |_, operands| join(operands));
+}
+
+/// Lets `21.5 in 0..100` be true.
+fn register_ranges(engine: &mut Engine, number: TypeId) {
+    let is_from = |number: &Dynamic, start: INT| compare(number, &start.into()).is_some_and(Ordering::is_ge);
+    engine.register_raw_fn("contains", [TypeId::of::<Range<INT>>(), number], move |_, operands| {
+        let range = operands[0].clone_cast::<Range<INT>>();
+        Ok(is_from(operands[1], range.start) && !is_from(operands[1], range.end))
+    });
+    engine.register_raw_fn("contains", [TypeId::of::<RangeInclusive<INT>>(), number], move |_, operands| {
+        let (start, end) = operands[0].clone_cast::<RangeInclusive<INT>>().into_inner();
+        Ok(is_from(operands[1], start) && compare(operands[1], &end.into()).is_some_and(Ordering::is_le))
+    });
+}
