@@ -133,7 +133,7 @@ fn what_has_no_counterpart_is_noted_with_its_line() {
         ("upgrade_outgoing_qos true", "m.conf:1: upgrade_outgoing_qos: messages are delivered at the lower"),
         ("log_dest file /var/log/m.log", "m.conf:1: log_dest: the log goes to stderr"),
         ("log_type warning", "m.conf:1: log_type: clients that are refused, and where"),
-        ("persistence true", "m.conf:1: persistence: what mosquitto.db has is not taken over"),
+        ("persistence true", "m.conf:1: persistence: Primer uses a directory of its own. Stop mosquitto"),
         ("listener 1883", "m.conf:1: listener: mosquitto 2 lets nobody in"),
         ("listener 1883 eth0.example", "m.conf:1: listener: `eth0.example` is no IP address; the listener is left out"),
         ("listener 1883\nmount_point a/", "m.conf:2: mount_point: topics cannot be moved"),

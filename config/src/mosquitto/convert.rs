@@ -264,8 +264,18 @@ fn storage(global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, repor
     let is_its_own = location.starts_with("/var/lib/mosquitto");
     let directory = if is_its_own { "/var/lib/primer".into() } else { location.join("primer") };
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
-    let says = "what mosquitto.db has is not taken over, and Primer uses a directory of its own; `primer import \
-                --from mqtt://HOST --data DIR` copies the retained messages while mosquitto runs";
+    if !switch.is_some_and(|switch| std::ptr::eq(switch, line)) {
+        let says = "the sessions and messages of this plugin are not taken over: run mosquitto with `persistence true`";
+        return report.different(&line.origin, line.key(), says);
+    }
+    let database = location.join(last(&["persistence_file"]).map_or("mosquitto.db", |line| line.value.as_str()));
+    let says = format!(
+        "Primer uses a directory of its own. Stop mosquitto, and take over its sessions and messages with `primer \
+         import {} --data {}`",
+        database.display(),
+        directory.display()
+    );
+    written.database = Some(database);
     report.other(&line.origin, line.key(), says);
 }
 

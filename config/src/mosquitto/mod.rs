@@ -33,6 +33,8 @@ pub struct Imported {
     pub notes: Vec<Note>,
     /// Files to copy for the service; empty unless the import is [for a service](import_for).
     pub copies: Vec<FileCopy>,
+    /// File with the sessions and messages, if mosquitto keeps one.
+    pub database: Option<std::path::PathBuf>,
 }
 
 impl Imported {
@@ -86,7 +88,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
         let _ = writeln!(toml, "# {line}");
     }
     toml.push_str(&body);
-    Ok(Imported { toml, notes, copies })
+    Ok(Imported { toml, notes, copies, database: written.database })
 }
 
 /// Returns the keys that replace an option of mosquitto, empty if no fixed key fits; `None` if there is no counterpart.

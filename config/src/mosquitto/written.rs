@@ -1,6 +1,10 @@
 //! Builds a primer.toml from keys with valid values.
 
-use std::{collections::BTreeMap, fmt::Write, path::Path};
+use std::{
+    collections::BTreeMap,
+    fmt::Write,
+    path::{Path, PathBuf},
+};
 
 use primer_bridge::BridgeDefinition;
 use toml::de::DeValue;
@@ -20,6 +24,8 @@ pub(super) struct Written {
     keys: BTreeMap<String, String>,
     listeners: Vec<WrittenListener>,
     pub(super) bridges: Vec<(String, BridgeDefinition)>,
+    /// Path of the `mosquitto.db`, if the configuration has persistence.
+    pub(super) database: Option<PathBuf>,
 }
 
 /// A listener: transport, name, and keys with their values.

@@ -6,7 +6,6 @@
 //! - `link` opens connections: TCP, Unix sockets, SOCKS5, TLS, WebSocket.
 //! - `client` moves bytes between the session and the connection, keeps the connection alive, and reconnects.
 //! - `publish`, `subscribe` and `request` are the three programs; `format` prints messages.
-//! - `retained` reads the retained messages of a broker, for `primer import --from`.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -18,7 +17,6 @@ mod options;
 mod printer;
 mod publish;
 mod request;
-mod retained;
 mod source;
 mod subscribe;
 
@@ -29,8 +27,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Command;
-
-pub use crate::retained::{Copied, RetainedError, RetainedMessage, retained};
 
 use crate::options::{Asked, Home, Options};
 

@@ -26,13 +26,3 @@ pub(crate) const INFLIGHT_DEFAULT: u16 = 20;
 
 /// Maximum size of a file of options in bytes. Such files are written by hand.
 pub(crate) const OPTIONS_FILE_BYTES_MAX: u64 = 1024 * 1024;
-
-/// Retained messages requested at a time. With its defaults mosquitto has 20 messages in flight, and drops messages
-/// beyond those and its queue.
-pub(crate) const RETAINED_AT_A_TIME: usize = 20;
-
-/// Maximum number of passes over the topics of retained messages, while each pass finds new topics.
-pub(crate) const RETAINED_PASSES_MAX: usize = 20;
-
-/// Time without a retained message after which the client checks whether the broker has sent all.
-pub(crate) const RETAINED_QUIET: Duration = Duration::from_millis(300);

@@ -16,7 +16,7 @@ use primer::{
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
-    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row},
+    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row, Session},
     keyed,
     lines::hexadecimal,
     logs,
@@ -220,9 +220,9 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Returns the number of messages written so far.
-    pub(super) fn messages(&self) -> u64 {
-        self.done.messages
+    pub(super) fn session(&mut self, session: Session<'_>) {
+        self.done.sessions += 1;
+        self.write(&Line::Session(session));
     }
 
     /// Writes all sessions. Returns the number of invalid entries.
@@ -239,8 +239,7 @@ impl<'w> Writer<'w> {
             session.served =
                 outward::replica_note(queue).filter(|_| part.is_some()).map(|note| (note.epoch, note.served_ms));
             left_out += nonsense;
-            self.done.sessions += 1;
-            self.write(&Line::Session(deadlines.session(session)));
+            self.session(deadlines.session(session));
         }
         left_out
     }

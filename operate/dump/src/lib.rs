@@ -13,13 +13,13 @@ pub mod backup;
 mod csv_export;
 mod deadlines;
 mod dump;
-mod foreign;
 mod format;
 mod inward;
 mod keyed;
 mod lines;
 mod logs;
 mod merge;
+mod mosquitto;
 mod outward;
 mod pack;
 mod peruse;
@@ -38,7 +38,7 @@ use primer::journal::{FolderError, OpenError};
 pub use self::{
     csv_export::CsvExport,
     dump::{Dumped, Redact, Secrets, dump, look_for, open},
-    foreign::RetainedDump,
+    mosquitto::{Converted, DatabaseError, convert_mosquitto},
     pack::{Packed, unpack},
     peruse::{Perused, PerusedPlace, peruse},
     restore::{Restore, Restored, Source, restore},

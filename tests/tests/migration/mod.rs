@@ -4,7 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod retained;
+mod database;
 mod service;
 
 use std::fs;

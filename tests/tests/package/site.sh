@@ -34,8 +34,8 @@ echo 'listener 1884 10.99.0.1' >conf.d/vpn.conf
 dpkg -i /packages/old.deb
 systemctl --quiet is-active primer && says "both want port 1883"
 primer import /etc/mosquitto/mosquitto.conf --install
-primer import --from mqtts://localhost --cafile certs/server.crt -u admin -P secret --data /var/lib/primer
 systemctl disable --now mosquitto
+primer import /var/lib/mosquitto/mosquitto.db --data /var/lib/primer
 systemctl enable --now primer
 
 read_it() { [ "$("$@" -C 1 -W 20)" = on ] || says "nothing came: $*"; }

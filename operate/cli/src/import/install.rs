@@ -45,7 +45,10 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     }
     println!("\nNext, as root:");
     println!("  primer config check -c {}", configuration.display());
-    println!("  primer import --from mqtt://localhost -u NAME -P PASSWORD --data {}", service.data.display());
-    println!("  systemctl disable --now mosquitto && systemctl enable --now primer");
-    Ok(super::exit_code(&imported))
+    println!("  systemctl disable --now mosquitto");
+    if let Some(database) = &imported.database {
+        println!("  primer import {} --data {}", database.display(), service.data.display());
+    }
+    println!("  systemctl enable --now primer");
+    Ok(super::exit_code(imported.differs()))
 }

@@ -1,7 +1,7 @@
-//! `primer import`: converts the configuration of mosquitto, and copies its retained messages.
+//! `primer import`: converts the configuration of mosquitto, and takes over its database.
 
+mod database;
 mod install;
-mod retained;
 
 use std::{fs::File, io::Write, path::PathBuf, process::ExitCode};
 
@@ -9,17 +9,17 @@ use anyhow::{Context, bail};
 use clap::Args;
 use primer_config::mosquitto;
 
-use self::retained::Source;
 use crate::machine::ThisMachine;
 
 /// Options of `primer import`.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// Path of a mosquitto.conf. Included files are also read. Exits with 3 if the result behaves differently.
-    #[arg(value_name = "FILE", required_unless_present = "from")]
-    file: Option<PathBuf>,
-    /// Output file for the primer.toml, or for the dump with --from; must not exist [default: standard output]. Options
-    /// that cannot be converted are listed on stderr and in the file, with their lines.
+    /// Path of a mosquitto.conf, whose included files are also read, or of a mosquitto.db. Exits with 3 if clients can
+    /// notice a difference from mosquitto.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Output file for the primer.toml; must not exist [default: standard output]. Options that cannot be converted are
+    /// listed on stderr and in the file, with their lines.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Install the result as DIR/primer.toml for the system service (primer.service), with copies of the password, ACL
@@ -28,15 +28,26 @@ pub(crate) struct Import {
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, conflicts_with = "output")]
     #[arg(default_missing_value = "/etc/primer")]
     install: Option<PathBuf>,
-    #[command(flatten)]
-    source: Source,
+    /// Data directory for the sessions and messages of a mosquitto.db. Both brokers must be stopped.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["output", "install"])]
+    data: Option<PathBuf>,
+    /// Import into a data directory that is in use. Its sessions and retained messages of the same names are replaced,
+    /// with all that waits for them.
+    #[arg(long, requires = "data")]
+    merge: bool,
 }
 
 pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
     if let Some(output) = arguments.output.as_ref().filter(|output| output.symlink_metadata().is_ok()) {
         bail!("{}: it is there already, and is not replaced: move it away, or name another", output.display());
     }
-    let Some(file) = &arguments.file else { return retained::run(&arguments.source, arguments.output.as_deref()) };
+    let file = &arguments.file;
+    if let Some(directory) = &arguments.data {
+        return database::run(file, directory, arguments.merge);
+    }
+    if file.extension().is_some_and(|extension| extension == "db") {
+        bail!("{}: a database goes into a data directory: add --data DIR", file.display());
+    }
     if file.extension().is_some_and(|extension| extension == "toml") {
         bail!("{}: is a TOML file; expected a mosquitto.conf", file.display());
     }
@@ -52,10 +63,10 @@ pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
             file.write_all(imported.toml.as_bytes()).with_context(|| format!("{}", output.display()))?;
         }
     }
-    Ok(exit_code(&imported))
+    Ok(exit_code(imported.differs()))
 }
 
 /// Returns 3 if clients can notice a difference from mosquitto, so that a script does not switch over unawares.
-fn exit_code(imported: &mosquitto::Imported) -> ExitCode {
-    if imported.differs() { ExitCode::from(3) } else { ExitCode::SUCCESS }
+fn exit_code(differs: bool) -> ExitCode {
+    if differs { ExitCode::from(3) } else { ExitCode::SUCCESS }
 }
