@@ -21,17 +21,17 @@ x-node: &node
 services:
   node1:
     <<: *node
-    command: [serve, --bind, 0.0.0.0, --node, node1, --advertise, node1]
+    command: [serve, --bind, 0.0.0.0, --node, node1, --set, cluster.advertise=node1]
     ports: ["127.0.0.1:1883:1883"]
     volumes: ["node1:/data"]
   node2:
     <<: *node
-    command: [serve, --bind, 0.0.0.0, --node, node2, --advertise, node2]
+    command: [serve, --bind, 0.0.0.0, --node, node2, --set, cluster.advertise=node2]
     ports: ["127.0.0.1:1884:1883"]
     volumes: ["node2:/data"]
   node3:
     <<: *node
-    command: [serve, --bind, 0.0.0.0, --node, node3, --advertise, node3]
+    command: [serve, --bind, 0.0.0.0, --node, node3, --set, cluster.advertise=node3]
     ports: ["127.0.0.1:1885:1883"]
     volumes: ["node3:/data"]
 

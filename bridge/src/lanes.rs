@@ -102,39 +102,39 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
     let options = broker.options();
     let has_disk = options.data.is_some() && lane != Some(LIVE);
     let room = if has_disk { u64::MAX } else { options.node.memory_bytes_max as u64 / 4 };
-    let bytes = plan.of_lane(lane).find_map(|one| one.bytes_max).or(bridge.bytes_max);
-    let messages = plan.of_lane(lane).find_map(|one| one.messages_max).or(bridge.messages_max);
+    let bytes = plan.of_lane(lane).find_map(|one| one.max_bytes).or(bridge.max_bytes);
+    let messages = plan.of_lane(lane).find_map(|one| one.max_messages).or(bridge.max_messages);
     let overflow = plan.of_lane(lane).find_map(|one| one.overflow).unwrap_or(bridge.overflow);
     let queued = Definition {
-        bytes_max: bytes.map_or(room, |bytes| bytes.0.min(room)),
-        messages_max: messages.unwrap_or(usize::MAX),
+        max_bytes: bytes.map_or(room, |bytes| bytes.0.min(room)),
+        max_messages: messages.unwrap_or(usize::MAX),
         retry_delay: Some(Duration::ZERO), // the connection has a back-off of its own
         overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
         ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),
-        deliveries_max: 0,
+        max_deliveries: 0,
         group_expiry: None,
         key: KeyOf::Topic, // also for one connection, because more can be added while messages wait
         by_key: bridge.connections > 1,
         ..Definition::default()
     };
-    let Definition { sync, copies, short, copy_sync, .. } = broker.node().backend().defined_as(name);
+    let Definition { sync, copies, under_replicated: short, copy_sync, .. } = broker.node().backend().defined_as(name);
     if lane == Some(LIVE) {
-        let bytes_max = queued.bytes_max.min(LIVE_BYTES);
-        return Definition { bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
+        let bytes_max = queued.max_bytes.min(LIVE_BYTES);
+        return Definition { max_bytes: bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
     }
     let overflow = if lane == Some(RETAINED) { Full::DropOldest } else { queued.overflow };
-    Definition { overflow, sync, copies, short, copy_sync, ..queued }
+    Definition { overflow, sync, copies, under_replicated: short, copy_sync, ..queued }
 }
 
 fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {
     // A remote that refuses everything must not cost more messages than an outage.
     let dead = format!("{DEAD}{name}");
-    let Definition { messages_max, bytes_max, .. } = &definition;
+    let Definition { max_messages: messages_max, max_bytes: bytes_max, .. } = &definition;
     if node.backend().defined_as(&dead) == Definition::dead_letters() {
         let usual = Definition::dead_letters();
-        let messages_max = usual.messages_max.max(*messages_max);
-        let bytes_max = usual.bytes_max.max(*bytes_max);
-        node.define(&dead, Definition { messages_max, bytes_max, ..usual })?;
+        let messages_max = usual.max_messages.max(*messages_max);
+        let bytes_max = usual.max_bytes.max(*bytes_max);
+        node.define(&dead, Definition { max_messages: messages_max, max_bytes: bytes_max, ..usual })?;
         node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.backend().defined_as(&dead)))?;
     }
     match node.find_queue(name) {

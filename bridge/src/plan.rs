@@ -130,8 +130,8 @@ impl Plan {
             rate_bytes: None,
             stamp: same.stamp,
             hold: same.hold,
-            bytes_max: None,
-            messages_max: None,
+            max_bytes: None,
+            max_messages: None,
             overflow: same.overflow,
             ttl: None,
             live_first: same.live_first,
@@ -193,8 +193,8 @@ impl Plan {
                 given.next().is_some_and(|first| given.any(|other| other != first))
             };
             let is_split = differ(|one| one.priority.map(u64::from))
-                || differ(|one| one.bytes_max.map(|size| size.0))
-                || differ(|one| one.messages_max.map(|count| count as u64))
+                || differ(|one| one.max_bytes.map(|size| size.0))
+                || differ(|one| one.max_messages.map(|count| count as u64))
                 || differ(|one| one.overflow.map(|policy| policy as u64));
             let why = "two mappings of one lane give it different bounds or priorities: give one of them a `lane`";
             require(!is_split, "out", why)?;
@@ -270,8 +270,8 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     for (key, value) in [
         ("rate_bytes", definition.rate_bytes.map(|size| size.0)),
         ("max_packet_size", definition.max_packet_size.map(|size| size.0)),
-        ("bytes_max", definition.bytes_max.map(|size| size.0)),
-        ("messages_max", definition.messages_max.map(|count| count as u64)),
+        ("max_bytes", definition.max_bytes.map(|size| size.0)),
+        ("max_messages", definition.max_messages.map(|count| count as u64)),
         ("ttl", definition.ttl.map(Time::ms)),
         ("lazy", definition.lazy.map(|lazy| lazy.messages as u64)),
     ] {
@@ -310,7 +310,17 @@ fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, Definit
 
 impl Route {
     fn new(mapping: &Mapping, is_out: bool) -> Result<Self, String> {
-        let Mapping { topic: whole, to, except, lane, priority, ttl, bytes_max, messages_max, .. } = mapping;
+        let Mapping {
+            topic: whole,
+            to,
+            except,
+            lane,
+            priority,
+            ttl,
+            max_bytes: bytes_max,
+            max_messages: messages_max,
+            ..
+        } = mapping;
         for filter in except.iter().chain([whole]) {
             topic::check_filter(filter).map_err(|error| format!("the filter {filter:?} {error}"))?;
         }

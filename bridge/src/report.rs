@@ -152,7 +152,7 @@ impl Report {
             priority: lane.priority,
             messages: info.messages,
             bytes: info.bytes,
-            bytes_max: info.definition.bytes_limit(),
+            max_bytes: info.definition.bytes_limit(),
             dropped: info.counts.trimmed + info.counts.evicted + info.counts.refused,
             expired: info.counts.expired,
             dead_letters: dead.map_or(0, |dead| dead.info().messages),

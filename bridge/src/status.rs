@@ -101,7 +101,7 @@ pub struct LaneStatus {
     /// Bytes of the messages.
     pub bytes: u64,
     /// High watermark in bytes; `None` if only the disk bounds the lane.
-    pub bytes_max: Option<u64>,
+    pub max_bytes: Option<u64>,
     /// Number of messages that the full lane or the full disk has dropped or refused.
     pub dropped: u64,
     /// Number of messages dropped at the end of the time to live.

@@ -8,7 +8,7 @@
 //
 // Ignored: payloads without a number there. When more wait than the rule can keep, the oldest are dropped.
 
-rule("downsample", "fast/+/current", #{ overflow: "drop_oldest", messages_max: 10000 }, |msg| {
+rule("downsample", "fast/+/current", #{ overflow: "drop_oldest", max_messages: 10000 }, |msg| {
     let length = 60_000;
 
     let key = "minute/" + msg.level(1);

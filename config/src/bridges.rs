@@ -187,6 +187,9 @@ fn check_name(key: &str, example: &impl Serialize) -> Result<(), String> {
     if known.contains(&key) {
         return Ok(());
     }
+    if let Some(new) = primer_core::renamed::setting(key).filter(|new| known.contains(new)) {
+        return Err(format!("this key is now called `{new}`"));
+    }
     // mosquitto has many of these keys with a prefix.
     let bare = key.trim_start_matches("bridge_").trim_start_matches("remote_");
     Err(match nearest(bare, known.iter().copied()) {

@@ -4,14 +4,13 @@ use primer_core::quantity::{size_text, time_text};
 use std::fmt::Write;
 
 use crate::{
-    Settings, bridges,
+    Settings, bridges, definitions,
     effective::Entry,
     mosquitto,
     nearest::nearest,
     problem::Origin,
     queues::{key_of, table_key},
     schema::{Default, LISTENER_KEYS, Takes, variable_of},
-    settings::definition_toml,
     value::Value,
 };
 
@@ -96,10 +95,10 @@ pub fn show(settings: &Settings) -> String {
         };
     }
     for (name, rule) in &settings.effective.logs {
-        let _ = writeln!(text, "\n[{}]\n{}", table_key("logs", name), rule.given.join("\n"));
+        let _ = writeln!(text, "\n[{}]\n{}", table_key("logs", name), definitions::lines(&rule.definition).join("\n"));
     }
     for rule in settings.effective.queues() {
-        let _ = writeln!(text, "\n[{}]\n{}", key_of(&rule.pattern), definition_toml(rule));
+        let _ = writeln!(text, "\n[{}]\n{}", key_of(&rule.pattern), definitions::lines(&rule.definition).join("\n"));
     }
     for (name, definition) in &settings.bridges {
         let _ = write!(text, "\n{}", bridges::to_toml(name, &definition.without_secrets()));
@@ -128,12 +127,19 @@ fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> Stri
         let value = entry.value.as_ref().map_or_else(|| "-".to_owned(), Value::to_toml);
         (name, value, entry.origin.clone())
     });
-    let logs =
-        settings.effective.logs.iter().map(|(name, rule)| {
-            (table_key("logs", name), format!("{{ {} }}", rule.given.join(", ")), rule.origin.clone())
-        });
+    let logs = settings.effective.logs.iter().map(|(name, rule)| {
+        (
+            table_key("logs", name),
+            format!("{{ {} }}", definitions::lines(&rule.definition).join(", ")),
+            rule.origin.clone(),
+        )
+    });
     let queues = settings.effective.queues().map(|rule| {
-        (key_of(&rule.pattern), format!("{{ {} }}", definition_toml(rule).replace('\n', ", ")), rule.origin.clone())
+        (
+            key_of(&rule.pattern),
+            format!("{{ {} }}", definitions::lines(&rule.definition).join(", ")),
+            rule.origin.clone(),
+        )
     });
     let mut text = String::new();
     let all = keys.chain(queues).chain(logs).chain(bridge_keys(settings));
@@ -167,7 +173,6 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
             "option",
             &match flag.takes {
                 Takes::Value(value) => format!("--{} {value}", flag.long),
-                Takes::Milliseconds => format!("--{} MS", flag.long),
                 Takes::Nothing { value, .. } => format!("--{} (for {value})", flag.long),
             },
         );

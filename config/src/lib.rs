@@ -7,6 +7,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod bridges;
+mod definitions;
 mod effective;
 pub mod explain;
 mod kind;

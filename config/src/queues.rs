@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use primer::{Definition, frontend::name};
-use serde::{Deserialize, de::IntoDeserializer};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
+    definitions::Table,
     problem::{Origin, Problems, line_of},
     value::quoted,
 };
@@ -42,23 +42,11 @@ pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, proble
             problems.fault(&origin(at), &key, format!("it is a table: [{key}]"));
             continue;
         };
-        let of_field = |field: &str| fields.keys().find(|key| **key.get_ref() == *field).map(Spanned::span);
-        match Definition::deserialize(value.clone().into_deserializer()) {
-            Err(error) => {
-                let at = error.span().map_or(at, |span| span.start);
-                let line = text.lines().nth(line_of(text, at) - 1).unwrap_or_default().trim();
-                let message = error.message().trim().replace('\n', ", ");
-                problems.fault(&origin(at), &key, format!("{message}: `{line}`"));
-            }
-            Ok(definition) => match definition.check() {
-                Err(error) => {
-                    let at = of_field(error.field).map_or(at, |span| span.start);
-                    problems.fault(&origin(at), format!("{key}.{}", error.field), error.why);
-                }
-                Ok(()) => {
-                    rules.push(QueueRule { pattern: pattern.to_owned(), definition, origin: origin(at) });
-                }
-            },
+        let table = Table { file, text, name: key, at, settings: fields };
+        let definition = table.read::<Definition>(problems);
+        match definition.check() {
+            Ok(()) => rules.push(QueueRule { pattern: pattern.to_owned(), definition, origin: origin(at) }),
+            Err(error) => table.report(error.field, error.why, problems),
         }
     }
     rules
@@ -96,7 +84,7 @@ mod tests {
         let of = |wanted: &str| queues.iter().find(|rule| rule.pattern == wanted).map(|rule| rule.definition.clone());
         assert_eq!(of("#"), Some(Definition::default()));
         assert_eq!(of("$dead/#"), Some(Definition::dead_letters()));
-        assert_eq!(of("jobs").map(|jobs| jobs.deliveries_max), Some(5));
+        assert_eq!(of("jobs").map(|jobs| jobs.max_deliveries), Some(5));
         assert_eq!(queues.len(), 5);
         let serde_json::Value::Object(fields) = serde_json::to_value(Definition::default()).unwrap() else {
             panic!("a definition is an object");
@@ -109,16 +97,20 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said_with_its_line_and_what_is_allowed() {
         for (text, words) in [
-            ("[queues.a]\nmessages_max = 7\noverflow = \"drop\"", &["q.toml:3", "drop_oldest", "overflow ="][..]),
-            ("[queues.a]\nmesages_max = 7", &["q.toml:2", "`mesages_max`", "`messages_max`"]),
-            ("[queues.a]\n\nmessages_max = \"many\"", &["q.toml:3", "many", "messages_max ="]),
-            ("[queues.a]\nttl_ms = 5\npriority = 10", &["q.toml:3: queues.a.priority: priorities are 0 to 9"]),
+            (
+                "[queues.a]\nmax_messages = 7\noverflow = \"drop\"",
+                &["q.toml:3", "drop_oldest", "queues.a.overflow"][..],
+            ),
+            ("[queues.a]\nmesages_max = 7", &["q.toml:2", "a.mesages_max", "max_messages"]),
+            ("[queues.a]\n\nmax_messages = \"many\"", &["q.toml:3", "many", "a.max_messages"]),
+            ("[queues.a]\nttl_ms = \"1h\"", &["q.toml:2", "now called `ttl`"]),
+            ("[queues.a]\nttl = 5\npriority = 10", &["q.toml:3: queues.a.priority: priorities are 0 to 9"]),
             ("[queues.a]\nbind = [\"x/#/y\"]", &["q.toml:2", "x/#/y"]),
             ("\n[queues.\"a//b\"]", &["q.toml:2: queues.\"a//b\": ", "level"]),
             ("[queue.a]", &["q.toml:1: queue: ", "`queues`"]),
-            ("[queues.a]\nmessages_max = ", &["q.toml:2"]),
+            ("[queues.a]\nmax_messages = ", &["q.toml:2"]),
             ("[queues.a]\n[queues.a]", &["q.toml:2", "duplicate"]),
-            ("[queues.a]\nmessages_max = -1", &["q.toml:2", "-1"]),
+            ("[queues.a]\nmax_messages = -1", &["q.toml:2", "-1"]),
         ] {
             let why = read(text).unwrap_err();
             assert!(words.iter().all(|word| why.contains(word)), "{text}: {why}");

@@ -40,12 +40,12 @@ const LISTENERS: &str = "
 const QUEUES: &str = "
 # Queues by the patterns of their names; config/queues.toml has every key.
 #[queues.jobs]
-#deliveries_max = 5
+#max_deliveries = 5
 
 # Logs by their names; docs/reference/logs.md has every key.
 #[logs.telemetry]
 #bind = [\"plant/+/telemetry\"]
-#age_max = \"30d\"
+#max_age = \"30d\"
 
 # Bridges to brokers, HTTP, PostgreSQL and Kafka, by their names; docs/reference/bridges.md has every key.
 #[bridges.office]

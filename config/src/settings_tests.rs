@@ -100,13 +100,14 @@ fn each_layer_wins_over_the_one_before_and_says_so() {
         .file("conf.d/notes.txt", "nonsense")
         .variable("PRIMER_MQTT__MAX_INFLIGHT", "4")
         .variable("PRIMER_MQTT__MAX_PACKET_SIZE", "18");
-    let settings = machine.load(&flags(&[("mqtt.max_packet_size", "19")])).unwrap();
+    let settings =
+        machine.load(&Flags { set: vec![("mqtt.max_packet_size".into(), "19".into())], ..flags(&[]) }).unwrap();
     let origins = explain::key(&settings, "mqtt").unwrap();
     for line in [
         "mqtt.max_qos = 0  # primer.toml:3",
         "mqtt.receive_maximum = 2  # conf.d/10.toml:2",
         "mqtt.max_inflight = 4  # PRIMER_MQTT__MAX_INFLIGHT",
-        "mqtt.max_packet_size = 19  # --max-packet-size",
+        "mqtt.max_packet_size = 19  # --set",
         "mqtt.topic_alias_maximum = 32  # default",
     ] {
         assert!(origins.contains(line), "no {line} in {origins}");
@@ -519,7 +520,7 @@ fn queues_stand_in_any_file_and_the_last_counts() {
 #[test]
 fn what_is_shown_says_the_same_when_it_is_read() {
     let text = "[mqtt]\nmax_session_expiry = '7d'\n[listeners.tcp.a]\nbind = ['localhost:1', '192.0.2.1:2']\n\
-                proxies = ['10.0.0.0/8']\n[queues.'$dead/#']\nkey = { property = 'p' }\nttl_ms = 5\nbind = ['a/+']\n";
+                proxies = ['10.0.0.0/8']\n[queues.'$dead/#']\nkey = 'property:p'\nttl = 5\nbind = ['a/+']\n";
     let settings = load_text(text);
     let again = load_text(&explain::show(&settings));
     assert_eq!(format!("{:?}", settings.broker), format!("{:?}", again.broker));
@@ -541,7 +542,6 @@ fn a_key_is_explained() {
         "  from      primer.toml:2\n",
         "  default   2\n",
         "  allowed   a whole number from 0 to 2\n",
-        "  option    --max-qos QOS\n",
         "  variable  PRIMER_MQTT__MAX_QOS\n",
         "  reload    takes a new value\n",
     ] {

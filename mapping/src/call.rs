@@ -64,7 +64,7 @@ impl Call {
         Self {
             now_unix_ms: 0,
             state: RuleState::new(0, 0),
-            stage: Stage::Group,
+            stage: Stage::Queued,
             origin: Arc::default(),
             outputs: Vec::new(),
             failed: None,

@@ -67,7 +67,7 @@ pub struct TryScript {
     pub text: String,
     /// Messages of each rule: 500 by default.
     pub last: Option<usize>,
-    /// Messages for rules that have seen none, in the format of `primer rules test --stdin`.
+    /// Messages for rules that have seen none, in the format of `primer rule test --stdin`.
     pub messages: Option<Vec<Value>>,
     /// One message in that format, to try in place of the last ones. Its calls are shown also if they do not differ.
     pub message: Option<Value>,
@@ -123,13 +123,13 @@ pub struct RuleRow {
     pub source: String,
     /// Silence for which the rule waits.
     pub silence_ms: Option<u64>,
-    /// `ingress` or `group`.
+    /// `ingress` or `queued`.
     pub stage: String,
     /// Name of the script.
     pub script: String,
     /// Line in the script.
     pub line: usize,
-    /// Queue that a rule of stage `group` consumes.
+    /// Queue that a rule of stage `queued` consumes.
     pub queue: Option<String>,
     /// Fate of a message whose call fails.
     pub on_error: String,
@@ -146,7 +146,7 @@ pub struct RuleRow {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleFigures {
-    /// Number of messages that wait for a rule of stage `group`.
+    /// Number of messages that wait for a rule of stage `queued`.
     pub waiting: Option<u64>,
     /// True if the rule rests at a node, because too many calls have reached a limit.
     pub is_resting: bool,
@@ -256,7 +256,7 @@ pub struct FailedFile {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleHistory {
-    /// Messages in the format of `primer rules test --stdin`, oldest first.
+    /// Messages in the format of `primer rule test --stdin`, oldest first.
     pub messages: Vec<Value>,
 }
 

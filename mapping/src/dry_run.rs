@@ -142,7 +142,7 @@ impl<'s> DryRun<'s> {
         for index in 0..self.runs.len() {
             let Some(RuleRun { rule, .. }) = self.runs.get(index) else { break };
             let is_of_queue = matches!(rule.source(), Source::Queue(_));
-            if rule.stage() == Stage::Group && rule.is_match(&message) && (given.to != To::Queue || is_of_queue) {
+            if rule.stage() == Stage::Queued && rule.is_match(&message) && (given.to != To::Queue || is_of_queue) {
                 self.call(index, &message, observe);
             }
         }

@@ -47,14 +47,14 @@ pub(crate) struct Catalogue {
 
 impl Engines {
     pub(crate) fn new(host: &Host) -> Self {
-        let group = built(host, Stage::Group);
+        let group = built(host, Stage::Queued);
         let ingress = built(host, Stage::Ingress);
         Self { catalogue: Catalogue::of(&group), group: Arc::new(group), ingress: Arc::new(ingress) }
     }
 
     pub(crate) fn of(&self, stage: Stage) -> &Arc<Engine> {
         match stage {
-            Stage::Group => &self.group,
+            Stage::Queued => &self.group,
             Stage::Ingress => &self.ingress,
         }
     }

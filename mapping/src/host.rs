@@ -84,11 +84,11 @@ impl Default for Host {
 }
 
 impl Host {
-    /// Creates an environment with [`Limits::GROUP`] and [`Limits::INGRESS`], without functions of the program.
+    /// Creates an environment with [`Limits::QUEUED`] and [`Limits::INGRESS`], without functions of the program.
     #[must_use]
     pub fn new() -> Self {
         Self {
-            group: Limits::GROUP,
+            group: Limits::QUEUED,
             ingress: Limits::INGRESS,
             tables: Arc::default(),
             registrations: Vec::new(),
@@ -100,7 +100,7 @@ impl Host {
     #[must_use]
     pub fn limits(mut self, stage: Stage, limits: Limits) -> Self {
         match stage {
-            Stage::Group => self.group = limits,
+            Stage::Queued => self.group = limits,
             Stage::Ingress => self.ingress = limits,
         }
         self.engines = OnceLock::new();
@@ -129,7 +129,7 @@ impl Host {
     #[must_use]
     pub fn limits_of(&self, stage: Stage) -> &Limits {
         match stage {
-            Stage::Group => &self.group,
+            Stage::Queued => &self.group,
             Stage::Ingress => &self.ingress,
         }
     }

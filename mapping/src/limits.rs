@@ -45,8 +45,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Default limits for rules of stage `group`.
-    pub const GROUP: Self = Self {
+    /// Default limits for rules of stage `queued`.
+    pub const QUEUED: Self = Self {
         timeout: Duration::from_secs(1),
         call_depth: 24,
         expression_depth: 64,
@@ -58,7 +58,7 @@ impl Limits {
     };
 
     /// Default limits for rules of stage `ingress`, which block the client's connection and others on the same thread.
-    pub const INGRESS: Self = Self { timeout: Duration::from_millis(20), ..Self::GROUP };
+    pub const INGRESS: Self = Self { timeout: Duration::from_millis(20), ..Self::QUEUED };
 
     /// Returns the maximum bytes of a text, or of all texts in an array or a map together.
     pub(crate) const fn string_bytes(&self) -> usize {

@@ -12,7 +12,7 @@ const SHOWN_BYTES_MAX: usize = 200;
 pub enum Stage {
     /// After the routing, as a consumer group.
     #[default]
-    Group,
+    Queued,
     /// Before the routing, as part of the publish.
     Ingress,
 }

@@ -48,7 +48,7 @@ impl Meter {
         next_look: OPERATIONS_A_LOOK,
         is_late: false,
         timeout: Duration::MAX,
-        memory_bytes: Limits::GROUP.memory_bytes,
+        memory_bytes: Limits::QUEUED.memory_bytes,
         begun: None,
         processor_deadline: None,
         prints: Vec::new(),

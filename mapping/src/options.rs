@@ -26,11 +26,11 @@ pub enum Delivery {
 /// Policy for messages whose call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnError {
-    /// Moves the message to the dead letters (`group`).
+    /// Moves the message to the dead letters (`queued`).
     DeadLetter,
-    /// Delivers the message again up to `retries` times, then moves it to the dead letters (`group`).
+    /// Delivers the message again up to `retries` times, then moves it to the dead letters (`queued`).
     Retry,
-    /// Acknowledges the message (`group`), or passes it on unchanged (`ingress`).
+    /// Acknowledges the message (`queued`), or passes it on unchanged (`ingress`).
     Pass,
     /// Refuses the publish (`ingress`).
     Refuse,
@@ -78,9 +78,9 @@ pub struct RuleOptions {
     /// Key by which messages are kept in order.
     pub key: KeyBy,
     /// Maximum number of messages in the rule's own queue; the node's default if `None`.
-    pub messages_max: Option<u64>,
+    pub max_messages: Option<u64>,
     /// Maximum number of bytes in the rule's own queue; the node's default if `None`.
-    pub bytes_max: Option<u64>,
+    pub max_bytes: Option<u64>,
     /// Policy for messages that arrive when the rule's own queue is full.
     pub overflow: Option<Overflow>,
     /// Start position, for a rule on a queue.
@@ -97,7 +97,7 @@ pub struct RuleOptions {
 pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     (
         "stage",
-        "`\"group\"`, `\"ingress\"`",
+        "`\"queued\"`, `\"ingress\"`",
         "Behind the routing, with a durable place in its queue; or within the publish, before the routing, where the \
          message can be changed or refused.",
     ),
@@ -118,8 +118,8 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
         "`\"topic\"`, `\"publisher\"`, `\"none\"`, or a header's name",
         "What the messages of a rule on a topic are kept in order by.",
     ),
-    ("messages_max", "a number", "The most messages that wait for a rule on a topic."),
-    ("bytes_max", "a number", "The most bytes that wait for a rule on a topic."),
+    ("max_messages", "a number", "The most messages that wait for a rule on a topic."),
+    ("max_bytes", "a number", "The most bytes that wait for a rule on a topic."),
     ("overflow", "`\"drop_oldest\"`, `\"dead_letter\"`, `\"reject\"`", "What happens beyond either."),
     ("from", "`\"oldest\"`, `\"now\"`", "Where a rule on a queue begins."),
     ("may_loop", "`true`, `false`", "Whether the rule may stand in a circle of rules."),
@@ -131,7 +131,7 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     ),
 ];
 
-/// Options allowed for a rule of stage `group` on a topic.
+/// Options allowed for a rule of stage `queued` on a topic.
 const GROUP_TOPIC: &[&str] = &[
     "stage",
     "mode",
@@ -139,14 +139,14 @@ const GROUP_TOPIC: &[&str] = &[
     "retries",
     "retry_delay",
     "key",
-    "messages_max",
-    "bytes_max",
+    "max_messages",
+    "max_bytes",
     "overflow",
     "may_loop",
     "timeout",
     "every",
 ];
-/// Options allowed for a rule of stage `group` on a queue.
+/// Options allowed for a rule of stage `queued` on a queue.
 const GROUP_QUEUE: &[&str] =
     &["stage", "mode", "on_error", "retries", "retry_delay", "from", "may_loop", "timeout", "every"];
 /// Options allowed for a rule of stage `ingress`.
@@ -159,12 +159,12 @@ impl RuleOptions {
         Self {
             stage,
             mode: Delivery::default(),
-            on_error: if stage == Stage::Group { OnError::DeadLetter } else { OnError::Pass },
+            on_error: if stage == Stage::Queued { OnError::DeadLetter } else { OnError::Pass },
             retries: 3,
             retry_delay: Duration::from_secs(1),
             key: KeyBy::default(),
-            messages_max: None,
-            bytes_max: None,
+            max_messages: None,
+            max_bytes: None,
             overflow: None,
             from: Begin::default(),
             may_loop: false,
@@ -179,16 +179,16 @@ impl RuleOptions {
     /// An option is unknown or invalid. The message contains the option and the allowed values.
     pub(crate) fn read(map: &Map, source: &Source, timeout_of: impl Fn(Stage) -> Duration) -> Result<Self, String> {
         let stage = match map.get("stage") {
-            None => Stage::Group,
-            Some(value) => one_of("stage", value, &[("group", Stage::Group), ("ingress", Stage::Ingress)])?,
+            None => Stage::Queued,
+            Some(value) => one_of("stage", value, &[("queued", Stage::Queued), ("ingress", Stage::Ingress)])?,
         };
         let allowed = match (stage, source) {
             (Stage::Ingress, Source::Topics(_)) => INGRESS,
             (Stage::Ingress, Source::Queue(_)) => {
                 return Err("a rule of stage \"ingress\" has a topic filter as its source, and no queue".into());
             }
-            (Stage::Group, Source::Topics(_)) => GROUP_TOPIC,
-            (Stage::Group, Source::Queue(_)) => GROUP_QUEUE,
+            (Stage::Queued, Source::Topics(_)) => GROUP_TOPIC,
+            (Stage::Queued, Source::Queue(_)) => GROUP_QUEUE,
         };
         let mut options = Self::of_stage(stage);
         for (name, value) in map {
@@ -215,8 +215,8 @@ impl RuleOptions {
             "retries" => self.retries = number(name, value, 0, 1_000)? as u32,
             "retry_delay" => self.retry_delay = duration::of(value).map_err(|error| format!("{name}: {error}"))?,
             "key" => self.key = key(value)?,
-            "messages_max" => self.messages_max = Some(number(name, value, 1, i64::MAX)?),
-            "bytes_max" => self.bytes_max = Some(number(name, value, 1, i64::MAX)?),
+            "max_messages" => self.max_messages = Some(number(name, value, 1, i64::MAX)?),
+            "max_bytes" => self.max_bytes = Some(number(name, value, 1, i64::MAX)?),
             "overflow" => {
                 let all = [
                     ("dead_letter", Overflow::DeadLetter),
@@ -245,15 +245,15 @@ impl RuleOptions {
 fn unknown(name: &str, stage: Stage, source: &Source, allowed: &[&str]) -> String {
     let rule = match (stage, source) {
         (Stage::Ingress, _) => "a rule of stage \"ingress\"",
-        (Stage::Group, Source::Topics(_)) => "a rule on a topic",
-        (Stage::Group, Source::Queue(_)) => "a rule on a queue",
+        (Stage::Queued, Source::Topics(_)) => "a rule on a topic",
+        (Stage::Queued, Source::Queue(_)) => "a rule on a queue",
     };
     format!("{rule} has no option {name:?}; allowed are {}", allowed.join(", "))
 }
 
 fn on_error(stage: Stage, value: &Dynamic) -> Result<OnError, String> {
     match stage {
-        Stage::Group => one_of(
+        Stage::Queued => one_of(
             "on_error",
             value,
             &[("dead_letter", OnError::DeadLetter), ("retry", OnError::Retry), ("pass", OnError::Pass)],

@@ -27,13 +27,13 @@ pub struct Output {
 /// Decision of a rule about its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Passes the message on with all changes (`ingress`), or acknowledges it (`group`).
+    /// Passes the message on with all changes (`ingress`), or acknowledges it (`queued`).
     Ok,
     /// Acknowledges the message and ends its processing.
     Drop,
-    /// Delivers the message again after this delay (`group`).
+    /// Delivers the message again after this delay (`queued`).
     Retry(Duration),
-    /// Moves the message to the dead letters, with this reason in the header `primer-reason` (`group`).
+    /// Moves the message to the dead letters, with this reason in the header `primer-reason` (`queued`).
     DeadLetter(String),
     /// Refuses the publish with this MQTT 5.0 reason code (`ingress`). The text goes to the log.
     Refuse(u8, String),

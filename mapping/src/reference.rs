@@ -113,9 +113,9 @@ fn put_limits(page: &mut String, host: &Host) {
         "\n## Limits\n\nA call that exceeds a limit fails for that message only. Its outputs and state changes \
          are discarded, and `on_error` decides what happens to the message. An ingress rule that is at a limit, or \
          whose state is full, refuses what it would otherwise pass unchecked.\n\n\
-         | Limit | Reason | `group` | `ingress` |\n|---|---|---|---|\n",
+         | Limit | Reason | `queued` | `ingress` |\n|---|---|---|---|\n",
     );
-    let group = host.limits_of(Stage::Group);
+    let group = host.limits_of(Stage::Queued);
     let ingress = host.limits_of(Stage::Ingress);
     let mut row = |name: &str, reason: &str, of: &dyn Fn(&Limits) -> String| {
         put(page, format_args!("| {name} | `{reason}` | {} | {} |\n", of(group), of(ingress)));

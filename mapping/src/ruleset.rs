@@ -140,7 +140,7 @@ fn duplicates(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
 fn loops(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
     let is_in = |index: usize| {
         let options = compiled[index].1.rule.options();
-        options.stage == Stage::Group && !options.may_loop
+        options.stage == Stage::Queued && !options.may_loop
     };
     let next: Vec<Vec<usize>> = (0..compiled.len())
         .map(|from| {

@@ -79,7 +79,7 @@ fn evaluate(engine: &Engine, ast: &AST) -> Result<Evaluated, (Position, String)>
     global.source = ast.source().map(Into::into);
     global.tag = Dynamic::from(collector.clone());
     let mut scope = Scope::new();
-    let guard = meter::enter(LOAD_TIMEOUT, Limits::GROUP.memory_bytes, Instant::now());
+    let guard = meter::enter(LOAD_TIMEOUT, Limits::QUEUED.memory_bytes, Instant::now());
     let ended = catch_unwind(AssertUnwindSafe(|| {
         engine.eval_statements_raw(&mut global, &mut Caches::new(), &mut scope, ast.statements())
     }));
@@ -128,7 +128,7 @@ fn rule(
 ) -> Result<(Rule, String), String> {
     let Declared { id, source, options, silence, function, at } = declared;
     let options = match options {
-        None => Ok(RuleOptions::of_stage(Stage::Group)),
+        None => Ok(RuleOptions::of_stage(Stage::Queued)),
         Some(map) => RuleOptions::read(&map, &source, |stage| host.limits_of(stage).timeout),
     };
     let options = options.map_err(|error| format!("rule {id:?}: {error}"))?;

@@ -39,7 +39,7 @@ impl Bench {
         engine.register_global_module(lookup::module(&lookups).into());
         values::overloads::register(&mut engine);
         let mut call = Call::idle();
-        call.begin(1_000_000, Stage::Group, &Arc::default(), &Limits::GROUP);
+        call.begin(1_000_000, Stage::Queued, &Arc::default(), &Limits::QUEUED);
         call.state = state;
         let call = Arc::new(Mutex::new(call));
         engine.set_default_tag(Dynamic::from(CallHandle(Arc::clone(&call))));

@@ -170,7 +170,7 @@ def measure(cleanup, program, event):
     for line in ["link add lan up address 02:00:00:00:00:01 type bridge", "address add 10.0.0.1/24 dev lan", "link set lo up"]:
         run("ip", *line.split())
     first = Box(cleanup, work, program, 5)
-    first.primer("user", "add", "plant", "--rights", "device", input=PASSWORD)
+    first.primer("user", "create", "plant", "--rights", "device", input=PASSWORD)
     second = Box(cleanup, work, program, 6, "--join", json.loads(first.primer("cluster", "invite", "--json"))["join"])
     # All devices begin at the first box.
     second.primer("cluster", "drain")

@@ -42,7 +42,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has messages older than an hour in {{ $labels.queue }}"
-          description: "`primer queue groups NAME` shows the slow group."
+          description: "`primer queue group ls NAME` shows the slow group."
       - alert: PrimerBridgeDown
         expr: >
           max without (instance)
@@ -69,7 +69,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.brokers }} fills the outbox of the bridge {{ $labels.bridge }} within six hours"
-          description: "Bring the connection back, raise bytes_max, or send less."
+          description: "Bring the connection back, raise max_bytes, or send less."
       - alert: PrimerBridgeLosesMessages
         expr: increase(primer_bridge_dropped_total{reason!="expired"}[5m]) > 0
         for: 0m

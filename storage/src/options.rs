@@ -10,11 +10,11 @@ use crate::limits::{
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sync {
     /// Immediately. The draft is written with the next commit, and synced within [`Options::sync_interval`].
-    Never,
+    Background,
     /// After the group commit with the draft is on disk.
     #[default]
-    Group,
-    /// Like [`Sync::Group`], but with one commit per message. A draft with changes stays in one commit.
+    Batch,
+    /// Like [`Sync::Batch`], but with one commit per message. A draft with changes stays in one commit.
     Each,
 }
 
@@ -46,7 +46,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            sync: Sync::Group,
+            sync: Sync::Batch,
             budget_bytes: 4 << 30,
             rotation_bytes: segment_bytes(DOUBLINGS_USUAL),
             sync_interval: Duration::from_secs(5),

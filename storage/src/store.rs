@@ -410,7 +410,7 @@ impl Store {
     }
 
     /// Submits a draft and returns the commit. Once the commit has ended, the draft and all earlier drafts are durable.
-    /// With [`Sync::Never`], the returned commit counts as durable immediately.
+    /// With [`Sync::Background`], the returned commit counts as durable immediately.
     pub fn submit(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.flush() } else { self.hand_over(draft, Urgency::Everything) }
     }
@@ -440,7 +440,7 @@ impl Store {
             return CommitId(pending.last);
         }
         drop(pending);
-        self.hand_over(Draft { sync: Some(Sync::Group), ..Draft::default() }, Urgency::Everything)
+        self.hand_over(Draft { sync: Some(Sync::Batch), ..Draft::default() }, Urgency::Everything)
     }
 
     /// Returns true if a commit that has not failed is durable.
@@ -462,7 +462,7 @@ impl Store {
         }
         let sync = self.shared.sync_of(&draft);
         draft.sync = Some(sync); // the option may change before the writer takes the draft
-        let urgency = if sync == Sync::Never { urgency.min(Urgency::Written) } else { urgency };
+        let urgency = if sync == Sync::Background { urgency.min(Urgency::Written) } else { urgency };
         // Commits of other drafts must not decide whether the moves of this draft are made.
         let is_alone = sync == Sync::Each && !draft.moves.is_empty();
         let waker = pending.add(draft, urgency, is_alone);
@@ -470,7 +470,7 @@ impl Store {
         self.shared.pending_bytes.store(pending.bytes as u64, Ordering::Relaxed);
         drop(pending);
         waker.into_iter().for_each(Waker::wake);
-        if sync == Sync::Never { CommitId::NOW } else { CommitId(number) }
+        if sync == Sync::Background { CommitId::NOW } else { CommitId(number) }
     }
 
     /// Returns the longest wait of so many messages for more. Meant for an owner with a single commit under way: such

@@ -12,7 +12,7 @@ const change = (keys) => tab.request('PUT', 'bridges/office', keys);
 play({
   async 'a bridge is created and tested'() {
     broker = await new Broker('--data data').start();
-    office = await new Broker('-c primer.toml --max-packet-size 4K', { 'primer.toml': USERS }).start();
+    office = await new Broker('-c primer.toml --set mqtt.max_packet_size=4K', { 'primer.toml': USERS }).start();
     tab = await Tab.open(broker.link, PHONE);
     await tab.shows(/All is well/);
     await tab.page.keyboard.type('gb');
@@ -48,7 +48,7 @@ play({
     await change({ out: [{ topic: 'meter/#' }] });
   },
   async 'an outage shows its cause, and the time until the outbox is full'() {
-    await change({ bytes_max: '40M', client_id: 'gate-1' });
+    await change({ max_bytes: '40M', client_id: 'gate-1' });
     await office.kill();
     stop = await broker.publisher('meter-1', 'meter/1/power', 200, String, { qos: 1 });
     await tab.go('activity');

@@ -62,7 +62,7 @@ play({
     await tab.shows(/cam\//, 'main');
   },
   async 'Prometheus can tell that the nodes are one cluster'() {
-    const { secret } = JSON.parse(await office.run('key add prometheus --json'));
+    const { secret } = JSON.parse(await office.run('key create prometheus --json'));
     const headers = { authorization: `Basic ${btoa(`prometheus:${secret}`)}` };
     const label = async ({ address }) => {
       const metrics = await fetch(`http://${address}/metrics`, { headers });
@@ -96,13 +96,13 @@ play({
     await portray('cluster', 800);
     await second.kill();
     await tab.shows(/No answer from gate-2.*1 node does not answer/);
-    await tab.go('alarms');
+    await tab.go('overview');
     await tab.shows(/gate-2 does not answer at gate-1, office/, '.findings');
     await tab.go('clients?node=gate-2');
     await tab.shows(/No answer from gate-2. Show all nodes/);
   },
   async 'a lost node is forgotten'() {
-    await tab.go('alarms');
+    await tab.go('overview');
     await tab.shows(/^(?!.*(Forget|Purge|Ban)).*gate-2 does not answer/, '.findings');
     await tab.page.locator('.findings li', { hasText: 'gate-2 does not answer' }).getByText('More…').click();
     await tab.press('Forget the node');

@@ -48,7 +48,7 @@ play({
     await tab.shows(/^plant\/all.* of 64 MiB.* of 90 min/, 'main');
     assert.deepEqual((await tab.request('GET', 'logs/plant%2Fall')).definition.bind, ['plant/#', 'hall/#']);
     await broker.says('log append plant/all first second', /1/);
-    await broker.says('log reset plant/all export --to latest', /export/);
+    await broker.says('log group reset plant/all export --to latest', /export/);
     await tab.go('logs?name=plant/all');
     await tab.shows(/export.*second.*first/);
     await tab.submit({ From: '1h' });
@@ -127,7 +127,7 @@ play({
     await tab.go('overview');
     await tab.press('Send back');
     await tab.shows(/^(?!.*dead letters)/, '.findings');
-    await tab.request('PUT', 'queues/jobs%2Fa', { messages_max: 1, groups: { billing: { prefetch: 3 } } });
+    await tab.request('PUT', 'queues/jobs%2Fa', { max_messages: 1, groups: { billing: { prefetch: 3 } } });
     await tab.request('POST', 'queues/jobs%2Fa/pause');
     await tab.press('Resume deliveries');
     await tab.shows(/is full: it has no consumer/);
@@ -137,7 +137,7 @@ play({
     assert.deepEqual((await tab.request('GET', 'queues/jobs%2Fa')).definition.groups, { billing: { prefetch: 3 } });
     await tab.press('Purge');
     assert.equal(tab.question, 'Purge 1 message of jobs/a?');
-    await tab.go('alarms');
+    await tab.go('overview');
     await tab.shows(/POST \/queues\/jobs\/a\/purge.* changed by alice/);
   },
   async 'a new rule is tried on the messages that the page has seen'() {

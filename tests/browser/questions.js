@@ -105,7 +105,7 @@ play({
     await office.says('sub -v --retained-only -t lamp/# -C 1', /lamp\/state/);
   },
   async 'What does this rule do to real messages?'() {
-    await office.says('rules test lower.rhai --last 500', /\d{3} seen/);
+    await office.says('rule test lower.rhai --last 500', /\d{3} seen/);
     await tab.go('rules');
     await tab.press('overheat', 'link');
     await tab.page.getByLabel('Script', { exact: true }).fill(troubles.heat(''));
@@ -116,7 +116,7 @@ play({
     await tab.shows(/version 1 is active.* (\d+) of the last \d{3} messages.* \1 more go to \$queue\/alarms/);
     await tab.picture('dry-run', 664);
     await tab.audit('dry run');
-    await office.says('rules test lower.rhai --last 500', /\d{3} seen[^]* to \$queue\/alarms/);
+    await office.says('rule test lower.rhai --last 500', /\d{3} seen[^]* to \$queue\/alarms/);
     await tab.page.getByLabel('Topic', { exact: true }).fill('plant/9/temp');
     await tab.page.getByLabel('Payload', { exact: true }).fill('{"celsius": "76.5"}');
     await tab.press('Try this message');
@@ -136,14 +136,14 @@ play({
     await tab.shows(/Outlook falling behind.*falls behind/);
   },
   async 'a device that reconnects every 4 seconds is an alarm, with a button that bans it'() {
-    await tab.go('alarms');
+    await tab.go('overview');
     await remedy('pump has disconnected', 'More…');
     await remedy('pump has disconnected', 'Ban for an hour');
     await tab.shows(/Banned/);
     await office.says('why pump', /banned/i);
   },
   async 'one bridge that is down is one alarm'() {
-    const definition = { address: 'mqtt://127.0.0.1:1', bytes_max: '1M', out: [{ topic: 'meter/#' }], node: 'gate-1' };
+    const definition = { address: 'mqtt://127.0.0.1:1', max_bytes: '1M', out: [{ topic: 'meter/#' }], node: 'gate-1' };
     await tab.request('POST', 'bridges', { name: 'office', definition });
     await tab.shows(/the bridge office has had no connection.*\(full in/, '.findings');
     assert.equal(await alarm('bridge office').count(), 1);

@@ -7,7 +7,7 @@ const PAGES = [
   'overview', 'activity', 'clients', 'clients?name=nvr&topic=cam/1/frame', 'queues', 'queues?name=alarms',
   'logs', 'logs?name=history', 'bridges', 'bridges?name=cloud', 'devices', 'devices?name=lamp',
   'topics?view=retained&prefix=lamp/',
-  'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'alarms', 'access', 'settings', 'test',
+  'rules', 'rules?name=heat.rhai', 'store', 'cluster', 'access', 'settings', 'test',
 ].filter((place) => place.match(process.env.PAGES ?? '')); // `PAGES=bridges` is quicker
 
 let broker, tab, devices, other, cloud;

@@ -90,7 +90,7 @@ async function office(broker) {
   const probe = net.createServer().listen(0, '127.0.0.1');
   await once(probe, 'listening');
   const address = `127.0.0.2:${probe.address().port}`; // the probe keeps the port
-  const cluster = `--node office --zone town --cluster-bind ${address} --advertise ${address} --join ${join}`;
+  const cluster = `--node office --set cluster.zone=town --cluster-bind ${address} --set cluster.advertise=${address} --join ${join}`;
   const files = { ...FILES, 'primer.toml': ACCESS + BUDGET };
   const node = await new Broker(`--data data --rules ${broker.dir}/../rules ${cluster}`, files).start();
   await broker.says('cluster ready --json', /"is_ready":true/);

@@ -195,7 +195,7 @@ class SessionPair(Session):
 
 class DeadLetters(Queue):
     def create(self):
-        self.ask(f"queue create q --bind {TOPIC.decode()} --max-messages 1 --overflow dead-letter")
+        self.ask(f"queue create q --bind {TOPIC.decode()} --max-messages 1 --overflow dead_letter")
         self.ask("queue create q --dead --max-messages 100000000 --max-bytes 100G")
 
     def drain(self, count):

@@ -117,7 +117,7 @@ def main(folder):
         storm("no registry", broker, [(name, None) for name in names])
     with Broker(f"{folder}/on") as broker:
         empty, begun = broker.megabytes(), time.monotonic()
-        added = primer("device", "add", "--group", "sensors", "--file", "-", given="\n".join(names))
+        added = primer("device", "create", "--group", "sensors", "--file", "-", given="\n".join(names))
         devices = [line.split("\t") for line in added.splitlines()]
         print(f"add {len(devices)}: {time.monotonic() - begun:.1f} s")
         # A device that is online at the stop and back within the grace would have one event less in the next storm.
@@ -129,7 +129,7 @@ def main(folder):
         for words in (["show", names[-1]], ["ls"], ["ls", "--online"], ["ls", "--group", "none"], ["ls", "--all"]):
             print(f"device {' '.join(words)}: {median_ms('device', *words)}")
         primer("queue", "create", "presence")
-        has_all = lambda: json.loads(primer("queue", "info", "presence", "--json"))["messages"] == 2 * COUNT
+        has_all = lambda: json.loads(primer("queue", "show", "presence", "--json"))["messages"] == 2 * COUNT
         storm("secrets, all events in the queue", broker, devices, has_all)
 
 

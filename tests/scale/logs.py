@@ -51,7 +51,7 @@ class Primer:
         return [PRIMER, *f"serve --no-http -p {PORT + at} --node {at} --data {folder} {cluster * (nodes > 1)}".split()]
 
     def create(nodes, syncs):
-        words = f"log create l -p {PORT} --json --copies {nodes} --sync {'group' if syncs else 'never'}".split()
+        words = f"log create l -p {PORT} --json --copies {nodes} --sync {'batch' if syncs else 'background'}".split()
         chain = json.loads(subprocess.check_output([PRIMER, *words], stderr=subprocess.DEVNULL))["replicas"]
         return {nodes: int(chain[0]["node"]) if nodes > 1 else 0}[len(chain)]
 

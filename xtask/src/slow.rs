@@ -10,7 +10,7 @@ use crate::{build, workspace::Workspace};
 pub(crate) const PROFILE: &str = "slow";
 
 /// Each build in that profile has to ask for the same features, or cargo builds most crates again.
-pub(crate) const FEATURES: &str = "--features=primer-admin/openapi,primer-tests/rumqttd";
+pub(crate) const FEATURES: &str = "--features=primer-tests/rumqttd";
 
 /// Exit code of nextest if no test has matched.
 const NO_TESTS: i32 = 4;

@@ -105,9 +105,9 @@ pub struct BridgeDefinition {
     /// Time for which a QoS 1 publisher waits for the remote's PUBACK in place of a commit. Default: none.
     pub hold: Time,
     /// Size of each lane. Default: no limit but the disk's. Without a disk, a quarter of the memory limit at most.
-    pub bytes_max: Option<Size>,
+    pub max_bytes: Option<Size>,
     /// Number of messages of each lane.
-    pub messages_max: Option<usize>,
+    pub max_messages: Option<usize>,
     /// Policy of a full lane.
     pub overflow: Overflow,
     /// Time to live in the outbox, for messages without a message expiry.
@@ -157,9 +157,9 @@ pub struct Mapping {
     /// Time to live, in place of that of the bridge.
     pub ttl: Option<Time>,
     /// Size of the lane, in place of that of the bridge.
-    pub bytes_max: Option<Size>,
+    pub max_bytes: Option<Size>,
     /// Number of messages of the lane, in place of that of the bridge.
-    pub messages_max: Option<usize>,
+    pub max_messages: Option<usize>,
     /// Policy of the full lane, in place of that of the bridge.
     pub overflow: Option<Overflow>,
     /// Order after an outage, in place of that of the bridge.
@@ -286,8 +286,8 @@ impl Default for BridgeDefinition {
             retain: true,
             stamp: false,
             hold: Time::seconds(0),
-            bytes_max: None,
-            messages_max: None,
+            max_bytes: None,
+            max_messages: None,
             overflow: Overflow::default(),
             ttl: None,
             live_first: false,

@@ -81,7 +81,7 @@ fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
 fn a_full_lane_drops_its_oldest_or_tells_the_publisher() {
     simulate(1, async |network| {
         let out = json!([{"topic": "a/#"}, {"topic": "order", "lane": "orders", "overflow": "reject"}]);
-        let edge = edge(network, &json!({"out": out, "messages_max": 10}));
+        let edge = edge(network, &json!({"out": out, "max_messages": 10}));
         edge.publish("a/1", 0..100, 1).await;
         edge.publish("order", 0..10, 1).await;
         assert_eq!(edge.device(&[]).await.publish("order", "10", 1, false).await, 0x97);

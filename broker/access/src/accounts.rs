@@ -191,7 +191,7 @@ impl AclRule {
     }
 }
 
-/// Writes the rule as the arguments of `primer acl add`.
+/// Writes the rule as the arguments of `primer acl create`.
 impl fmt::Display for AclRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--{}", self.who.name())?;

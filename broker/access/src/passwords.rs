@@ -48,10 +48,10 @@ pub enum LineError {
     #[error("it is not UTF-8: user names are, and hashes are ASCII")]
     NotUtf8,
     /// The line has no colon.
-    #[error("it has no colon: write USER:HASH, or run `primer passwd FILE USER`")]
+    #[error("it has no colon: write USER:HASH, or run `primer user create USER --file FILE`")]
     NoColon,
     /// The user name is not allowed.
-    #[error("the user name `{0}` is empty, or has a control character: run `primer passwd FILE USER`")]
+    #[error("the user name `{0}` is empty, or has a control character: run `primer user create USER --file FILE`")]
     Name(String),
     /// An earlier line has the same user.
     #[error("the user `{name}` stands in line {before} already: remove one of the two")]
@@ -62,10 +62,10 @@ pub enum LineError {
         before: usize,
     },
     /// The line has a plain-text password, or nothing, instead of a hash.
-    #[error("the password of `{0}` is not hashed: run `primer passwd -U FILE`, which hashes it")]
+    #[error("the password of `{0}` is not hashed: run `primer user hash --file FILE`, which hashes it")]
     Plain(String),
     /// The hash is invalid.
-    #[error("the user `{name}`: {why}; set the password anew with `primer passwd FILE {name}`")]
+    #[error("the user `{name}`: {why}; set the password anew with `primer user passwd {name} --file FILE`")]
     Hash {
         /// Name of the user.
         name: String,
@@ -244,11 +244,11 @@ mod tests {
     fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_to_do() {
         for (line, words) in [
             (&b"bob"[..], &["line 2", "no colon", "USER:HASH"][..]),
-            (b"bob:secret", &["line 2", "`bob` is not hashed", "primer passwd -U FILE"]),
+            (b"bob:secret", &["line 2", "`bob` is not hashed", "primer user hash --file FILE"]),
             (b"bob:", &["line 2", "`bob` is not hashed"]),
             (b":$6$", &["line 2", "user name ``"]),
             (b"a\x07b:$6$", &["line 2", "a\\u{7}b"]),
-            (b"bob:$5$abc$def", &["line 2", "`bob`", "unknown kind", "primer passwd FILE bob"]),
+            (b"bob:$5$abc$def", &["line 2", "`bob`", "unknown kind", "primer user passwd bob --file FILE"]),
             (b"bob:$7$10000001$abcd$AAAA", &["line 2", "`bob`", "10000001 iterations", "10000000"]),
             (b"b\xffb:$6$", &["line 2", "not UTF-8"]),
         ] {

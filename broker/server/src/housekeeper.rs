@@ -202,7 +202,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.
                     let _ = end::end_session(hub, &session);
-                    hub.counters.sessions_expired.add(1);
+                    hub.counters.totals.sessions_expired.add(1);
                 }
             }
         }

@@ -66,5 +66,8 @@ pub use self::{
     },
     options::{DataOptions, Options},
     reload::LimitsError,
-    sys::{counters::Histogram, snapshot::Snapshot},
+    sys::{
+        counters::{Count, Histogram, Totals},
+        snapshot::Snapshot,
+    },
 };

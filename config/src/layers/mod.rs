@@ -39,6 +39,8 @@ pub struct Flags {
     pub queues: Option<PathBuf>,
     /// Options from the table of keys: the full name of the key, and the value of each occurrence of the option.
     pub keys: Vec<(String, Vec<String>)>,
+    /// `--set`: the full name of any key, and its value.
+    pub set: Vec<(String, String)>,
 }
 
 /// Value that one layer sets for a key.
@@ -176,12 +178,15 @@ fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
         let text = match flag.takes {
             Takes::Nothing { value, .. } => value.to_owned(),
             Takes::Value(_) => texts.join("\n"),
-            Takes::Milliseconds => {
-                let text = texts.concat();
-                if text.ends_with(|last: char| last.is_ascii_digit()) { format!("{text}ms") } else { text }
-            }
         };
         settings.extend(setting(name, key, Given::Word(&text), Path::new(""), origin, problems));
+    }
+    for (name, text) in &flags.set {
+        let origin = Origin::Flag("--set".to_owned());
+        match crate::schema::find(name) {
+            Some(key) => settings.extend(setting(name, key, Given::Word(text), Path::new(""), origin, problems)),
+            None => problems.fault(&origin, name, unknown::full_name(name)),
+        }
     }
     settings
 }

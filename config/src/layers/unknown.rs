@@ -1,5 +1,7 @@
 //! Messages for unknown names, with suggestions.
 
+use primer_core::renamed;
+
 use crate::{
     mosquitto,
     nearest::nearest,
@@ -27,6 +29,9 @@ pub(super) fn table(name: &str) -> String {
 
 /// Returns the message for an unknown key of a table.
 pub(super) fn key(table: &str, name: &str) -> String {
+    if let Some(new) = renamed::setting(name) {
+        return format!("this key is now called `{new}`");
+    }
     let own = section(table).map_or(&[][..], |section| section.keys);
     if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
         return format!("there is no such key; did you mean `{table}.{meant}`?");
@@ -40,6 +45,20 @@ pub(super) fn key(table: &str, name: &str) -> String {
             let names: Vec<&str> = own.iter().map(|key| key.name).collect();
             format!("there is no such key; [{table}] has {}", names.join(", "))
         }
+    }
+}
+
+/// Returns the message for an unknown key that is given with its tables.
+pub(super) fn full_name(name: &str) -> String {
+    match name.split('.').collect::<Vec<_>>()[..] {
+        ["listeners", kind, listener, last] => {
+            Transport::named(kind).map_or_else(|| transport(kind), |known| listener_key(known, listener, last))
+        }
+        ["queues" | "logs" | "bridges", ..] => {
+            "queues, logs and bridges are defined in a file, or by their commands".into()
+        }
+        [first, last] if section(first).is_some() => key(first, last),
+        _ => table(name.split('.').next().unwrap_or_default()),
     }
 }
 

@@ -317,7 +317,7 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
 /// Notes the rights that operators need for commands. An ACL file of mosquitto lacks these rights.
 pub(super) fn note_commands(lines: &[Line], report: &mut Report) {
     if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
-        let says = "`primer queue` and `primer rules` need a right as well: add `user NAME` and `topic write \
+        let says = "`primer queue` and `primer rule` need a right as well: add `user NAME` and `topic write \
                     $CONTROL/#` to the file, or a [listeners.unix.NAME] with `operators = true` here";
         line.note(Other, report, says);
     }

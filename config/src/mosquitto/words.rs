@@ -63,7 +63,7 @@ const WORDS: &[(&str, Reason)] = &[
     ("log_timestamp_format", LOG),
     ("connection_messages", LOG),
     ("global_max_clients", (Other, "node.memory_limit limits the sessions")),
-    ("enable_control_api", (Other, "`primer queue` and `primer rules` control a running broker")),
+    ("enable_control_api", (Other, "`primer queue` and `primer rule` control a running broker")),
     ("global_plugin", PLUGIN),
     ("plugin", PLUGIN),
     ("plugin_load", PLUGIN),

@@ -51,7 +51,7 @@ pub(super) const KEYS: &[Key] = &[
     Key::new(
         "keys_file",
         Path(Wanted::File),
-        Nothing { means: "only keys of `primer key add`", example: "\"api-keys\"" },
+        Nothing { means: "only keys of `primer key create`", example: "\"api-keys\"" },
         "File with lines of KEY:SECRET[:ROLE], like the bootstrap file of EMQX.",
     ),
     Key::new(

@@ -54,14 +54,12 @@ pub struct Flag {
 pub enum Takes {
     /// A value; the help shows this name for the value.
     Value(&'static str),
-    /// A number of milliseconds, or a time with its unit.
-    Milliseconds,
     /// No argument: the option sets a fixed value.
     Nothing {
         /// The value, in the form used in a variable.
         value: &'static str,
-        /// Description of the option, if the description of the key does not fit.
-        doc: Option<&'static str>,
+        /// Description of the option.
+        doc: &'static str,
     },
 }
 
@@ -87,12 +85,6 @@ impl Key {
         self
     }
 
-    /// Adds an option without argument that sets the key to `true`.
-    pub(super) const fn switch(mut self, long: &'static str) -> Self {
-        self.flag = Some(Flag { long, short: None, takes: Takes::Nothing { value: "true", doc: None } });
-        self
-    }
-
     /// Adds an option without argument that sets the key to `value`.
     pub(super) const fn switch_to(
         mut self,
@@ -101,12 +93,7 @@ impl Key {
         short: Option<char>,
         doc: &'static str,
     ) -> Self {
-        self.flag = Some(Flag { long, short, takes: Takes::Nothing { value, doc: Some(doc) } });
-        self
-    }
-
-    pub(super) const fn milliseconds(mut self, long: &'static str) -> Self {
-        self.flag = Some(Flag { long, short: None, takes: Takes::Milliseconds });
+        self.flag = Some(Flag { long, short, takes: Takes::Nothing { value, doc } });
         self
     }
 

@@ -65,8 +65,7 @@ const NODE: &[Key] = &[
         "Maximum memory for queues, buffers and stores; above it, new messages and sessions are refused.",
     )
     .flag("memory-limit", "BYTES"),
-    Key::new("drain_timeout", Time(0, DAY, 1), Value("5s"), "Maximum duration of a graceful stop.")
-        .flag("drain-timeout", "SECONDS"),
+    Key::new("drain_timeout", Time(0, DAY, 1), Value("5s"), "Maximum duration of a graceful stop."),
 ];
 
 const LOG: &[Key] = &[
@@ -149,104 +148,84 @@ const ACCESS: &[Key] = &[
 ];
 
 const MQTT: &[Key] = &[
-    Key::new("max_packet_size", Size(16, 268_435_460), Value("16M"), "Maximum size of a packet from a client.")
-        .flag("max-packet-size", "BYTES"),
+    Key::new("max_packet_size", Size(16, 268_435_460), Value("16M"), "Maximum size of a packet from a client."),
     Key::new(
         "receive_maximum",
         Integer(1, 65_535),
         Value("65535"),
         "Maximum number of unacknowledged QoS 1 and 2 publishes from one client (Receive Maximum).",
-    )
-    .flag("receive-maximum", "N"),
+    ),
     Key::new(
         "max_inflight",
         Integer(1, 65_535),
         Value("512"),
         "Maximum number of unacknowledged QoS 1 and 2 publishes to one client.",
-    )
-    .flag("max-inflight", "N"),
+    ),
     Key::new(
         "topic_alias_maximum",
         Integer(0, 65_535),
         Value("32"),
         "Maximum number of topic aliases per client (Topic Alias Maximum).",
-    )
-    .flag("topic-alias-maximum", "N"),
+    ),
     Key::new(
         "max_keep_alive",
         Time(0, 65_535 * SECOND, SECOND),
         Nothing { means: "the keep alive of each client applies", example: "\"5m\"" },
         "Maximum keep alive, sent to MQTT 5.0 clients (Server Keep Alive); clients that ignore it are disconnected. 0 \
          for no maximum. Clients with keep alive 0 are not affected.",
-    )
-    .flag("max-keep-alive", "SECONDS"),
+    ),
     Key::new(
         "max_session_expiry",
         Time(0, (u32::MAX as u64 - 1) * SECOND, SECOND),
         Nothing { means: "no maximum", example: "\"7d\"" },
         "Maximum session expiry interval.",
-    )
-    .flag("max-session-expiry", "SECONDS"),
-    Key::new("max_qos", Integer(0, 2), Value("2"), "The highest QoS that clients may publish with.")
-        .flag("max-qos", "QOS"),
-    Key::new("retain_available", Boolean, Value("true"), "Support retained messages (Retain Available).").switch_to(
-        "false",
-        "no-retain",
-        None,
-        "Disable retained messages.",
     ),
+    Key::new("max_qos", Integer(0, 2), Value("2"), "The highest QoS that clients may publish with."),
+    Key::new("retain_available", Boolean, Value("true"), "Support retained messages (Retain Available)."),
     Key::new(
         "response_information",
         Text,
         Nothing { means: "none", example: "\"answers/\"" },
         "Response Information for MQTT 5.0 clients that request it.",
-    )
-    .flag("response-information", "TEXT"),
+    ),
     Key::new(
         "connect_timeout",
         Time(SECOND, DAY, 1),
         Value("10s"),
         "Timeout for the CONNECT packet of a new connection.",
-    )
-    .flag("connect-timeout", "SECONDS"),
+    ),
     Key::new(
         "copy_each_overlap",
         Boolean,
         Value("false"),
         "Deliver one copy per matching subscription instead of one copy per client.",
-    )
-    .switch("copy-each-overlap"),
+    ),
     Key::new(
         "emqx_queues",
         Boolean,
         Value("false"),
         "As in EMQX, queues and logs deliver under the original topics, and $queue/FILTER is a shared subscription.",
     )
-    .switch("emqx-queues")
     .fixed(),
-    Key::new("max_connections", Integer(1, u64::MAX), Value("1000000"), "Maximum number of simultaneous connections.")
-        .flag("max-connections", "N"),
+    Key::new("max_connections", Integer(1, u64::MAX), Value("1000000"), "Maximum number of simultaneous connections."),
     Key::new(
         "max_connection_rate",
         Integer(0, u32::MAX as u64),
         Value("0"),
         "Maximum number of new connections per second; 0 for no limit.",
-    )
-    .flag("max-connection-rate", "N"),
+    ),
     Key::new(
         "max_publish_rate",
         Integer(0, u32::MAX as u64),
         Value("0"),
         "Maximum number of publishes per second and connection; above it, reading is throttled. 0 for no limit.",
-    )
-    .flag("max-publish-rate", "N"),
+    ),
     Key::new(
         "max_byte_rate",
         Size(0, u32::MAX as u64),
         Value("0"),
         "Maximum number of bytes per second and connection; above it, reading is throttled. 0 for no limit.",
-    )
-    .flag("max-byte-rate", "BYTES"),
+    ),
 ];
 
 const SESSIONS: &[Key] = &[
@@ -255,47 +234,40 @@ const SESSIONS: &[Key] = &[
         Integer(1, u64::MAX),
         Value("1000000"),
         "Maximum number of queued messages per session.",
-    )
-    .flag("max-queued-messages", "N"),
+    ),
     Key::new(
         "max_queued_bytes",
         Size(ROOM_BYTES_MIN, u64::MAX),
         Value("256M"),
         "Maximum size of the queue of a session. On a 32-bit processor, it is capped at 2G.",
-    )
-    .flag("max-queued-bytes", "BYTES"),
+    ),
     Key::new(
         "overflow",
         Choice(&["drop_oldest", "dead_letter", "reject"]),
         Value("drop_oldest"),
         "Policy for full session queues: drop the oldest message, move new messages to the queue `$dead/sessions`, or \
          reject them (0x97 for MQTT 5.0 publishers; older publishers are disconnected).",
-    )
-    .flag("overflow", "OVERFLOW"),
-    Key::new("queue_qos0", Boolean, Value("false"), "Queue QoS 0 messages for disconnected sessions.")
-        .switch("queue-qos0"),
+    ),
+    Key::new("queue_qos0", Boolean, Value("false"), "Queue QoS 0 messages for disconnected sessions."),
     Key::new(
         "max_outbox",
         Size(ROOM_BYTES_MIN, u64::MAX),
         Value("16M"),
         "Maximum size of the output buffer of a connection.",
-    )
-    .flag("max-outbox", "BYTES"),
+    ),
     Key::new(
         "disconnect_slow_consumers",
         Boolean,
         Value("false"),
         "Disconnect slow consumers instead of dropping their QoS 0 messages.",
-    )
-    .switch("disconnect-slow-consumers"),
+    ),
     Key::new(
         "share",
         Choice(&["round_robin", "sticky"]),
         Value("round_robin"),
         "Distribution of messages in shared subscriptions: in turn, members with free credit first; or all messages \
          of a publisher to the same member.",
-    )
-    .flag("share", "SHARE"),
+    ),
 ];
 
 const STORAGE: &[Key] = &[
@@ -311,12 +283,11 @@ const STORAGE: &[Key] = &[
     .fixed(),
     Key::new(
         "sync",
-        Choice(&["never", "group", "each"]),
-        Value("group"),
-        "Acknowledgement of publishes that are stored: before the write to disk (never), after a sync shared with \
-         other messages (group), or after a separate sync for each message (each).",
+        Choice(&["background", "batch", "each"]),
+        Value("batch"),
+        "Acknowledgement of publishes that are stored: before the write to disk (background), after a sync shared with \
+         other messages (batch), or after a separate sync for each message (each).",
     )
-    .flag("sync", "SYNC")
     .variable("PRIMER_SYNC"),
     Key::new(
         "disk_limit",
@@ -333,41 +304,37 @@ const STORAGE: &[Key] = &[
         Value("5s"),
         "Longest time until data that nobody waits for is synced, and so the most that a power cut loses of it: \
          messages at QoS 0 and the acknowledgements of consumers.",
-    )
-    .flag("sync-interval", "TIME"),
+    ),
     Key::new(
         "delivery_wait",
         Time(0, 10_000, 1),
         Value("20ms"),
         "Longest wait for subscribers that have been answering within this time. Their acknowledgements then replace \
          the write. A longer time spares the card if subscribers are far away, and delays PUBACKs by as much.",
-    )
-    .flag("delivery-wait", "TIME"),
+    ),
     Key::new(
         "gather",
         Time(0, 10_000, 1),
         Value("0s"),
         "Delay of a sync with fewer than ten messages; spares a flash card, but delays the acknowledgements of \
          publishers that do not wait for them.",
-    )
-    .milliseconds("gather"),
+    ),
     Key::new(
         "daily_write_budget",
         Size(0, u64::MAX),
         Value("3G"),
         "Bytes that the store should write per day. From three quarters of that pace on, the store gathers the \
          messages of sensors for 150 ms, and raises an alarm if that is not enough; 0 for no budget.",
-    )
-    .flag("daily-write-budget", "BYTES"),
+    ),
     Key::new(
-        "topics_never",
+        "topics_background",
         Filters,
         Value(""),
         "Topics whose publishes are acknowledged before the write to disk; overrides `sync`. If several lists match, \
          the strictest applies. Queues have their own `sync`.",
     ),
     Key::new(
-        "topics_group",
+        "topics_batch",
         Filters,
         Value(""),
         "Topics whose publishes are acknowledged after a sync shared with other messages; overrides `sync`.",
@@ -443,7 +410,6 @@ const CLUSTER: &[Key] = &[
         },
         "Addresses at which other nodes reach this one, one for each network, in the order in which they are tried.",
     )
-    .flag("advertise", "HOST")
     .fixed(),
     Key::new(
         "zone",
@@ -451,7 +417,6 @@ const CLUSTER: &[Key] = &[
         Nothing { means: "none", example: "\"hall-2\"" },
         "Site of the node. Copies go to another site if there is one.",
     )
-    .flag("zone", "ZONE")
     .fixed(),
     Key::new(
         "copies",
@@ -459,23 +424,20 @@ const CLUSTER: &[Key] = &[
         Value("2"),
         "Number of nodes that hold a session or a queue, and have a message before its acknowledgement.",
     )
-    .flag("copies", "N")
     .fixed(),
     Key::new(
-        "short",
+        "under_replicated",
         Choice(&["accept", "wait", "reject"]),
         Value("accept"),
         "Policy while too few nodes answer: acknowledge now and copy later, wait for the copies, or reject messages.",
     )
-    .flag("short", "POLICY")
     .fixed(),
     Key::new(
         "copy_sync",
-        Choice(&["never", "group"]),
-        Value("never"),
-        "Point at which the copy at a follower counts: in its memory, or after its next group commit.",
+        Choice(&["memory", "batch"]),
+        Value("memory"),
+        "Point at which the copy at a follower counts: in its memory, or on its disk (batch).",
     )
-    .flag("copy-sync", "WHEN")
     .fixed(),
     Key::new(
         "network",
@@ -484,7 +446,6 @@ const CLUSTER: &[Key] = &[
         "Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan. \
          A wan also sends far fewer heartbeats between zones.",
     )
-    .flag("cluster-network", "KIND")
     .fixed(),
     Key::new(
         "take_over_after",
@@ -492,7 +453,6 @@ const CLUSTER: &[Key] = &[
         Nothing { means: "3s in a lan, 30s in a wan", example: "\"10s\"" },
         "Silence of a node after which another one publishes the wills of its clients.",
     )
-    .flag("take-over-after", "TIME")
     .fixed(),
     Key::new(
         "voters",
@@ -501,32 +461,30 @@ const CLUSTER: &[Key] = &[
         "Number of nodes that vote about logs: 3 or 5, the same at all nodes.",
     )
     .fixed(),
-    Key::new("witness", Boolean, Value("false"), "Only vote about logs, and take no messages.")
-        .switch("witness")
-        .fixed(),
+    Key::new("witness", Boolean, Value("false"), "Only vote about logs, and take no messages.").fixed(),
     Key::new(
         "topics_accept",
         Filters,
         Value(""),
-        "Topics whose messages for sessions have `short = accept`; overrides `short`.",
+        "Topics whose messages for sessions have `under_replicated = accept`; overrides `under_replicated`.",
     ),
     Key::new(
         "topics_wait",
         Filters,
         Value(""),
-        "Topics whose messages for sessions have `short = wait`; overrides `short`.",
+        "Topics whose messages for sessions have `under_replicated = wait`; overrides `under_replicated`.",
     ),
     Key::new(
         "topics_reject",
         Filters,
         Value(""),
-        "Topics whose messages for sessions have `short = reject`; overrides `short`.",
+        "Topics whose messages for sessions have `under_replicated = reject`; overrides `under_replicated`.",
     ),
     Key::new(
         "topics_copy_sync",
         Filters,
         Value(""),
-        "Topics whose messages for sessions have `copy_sync = group`; overrides `copy_sync`.",
+        "Topics whose messages for sessions have `copy_sync = batch`; overrides `copy_sync`.",
     ),
 ];
 
@@ -535,5 +493,4 @@ const SYS: &[Key] = &[Key::new(
     Time(0, DAY, SECOND),
     Value("10s"),
     "Interval between publications of `$SYS` topics; 0 disables them.",
-)
-.flag("sys-interval", "SECONDS")];
+)];

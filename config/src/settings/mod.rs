@@ -31,7 +31,7 @@ use crate::{
     layers::{self, Flags},
     problem::{Faults, Origin, Problem, Problems},
     schema::Transport,
-    value::{Value, quoted},
+    value::Value,
 };
 
 /// Default limit of the disk in bytes, unless half of the free space is less.
@@ -85,7 +85,7 @@ pub struct Log {
 /// Limits for each call of a rule.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleLimits {
-    /// Processor time at stage `group`.
+    /// Processor time at stage `queued`.
     pub timeout: Duration,
     /// Processor time at stage `ingress`.
     pub ingress_timeout: Duration,
@@ -293,15 +293,15 @@ fn access(effective: &Effective) -> Access {
 /// Returns the durability of publishes by topic filter.
 fn durability(effective: &Effective) -> Vec<(String, Sync)> {
     let lists = [
-        ("storage.topics_never", Sync::Never),
-        ("storage.topics_group", Sync::Group),
+        ("storage.topics_background", Sync::Background),
+        ("storage.topics_batch", Sync::Batch),
         ("storage.topics_each", Sync::Each),
     ];
     lists.into_iter().flat_map(|(key, sync)| filters(effective, key).map(move |filter| (filter, sync))).collect()
 }
 
-/// Values of `cluster.short`.
-const SHORT: [(&str, UnderReplicated); 3] =
+/// Values of `cluster.under_replicated`.
+const UNDER_REPLICATED: [(&str, UnderReplicated); 3] =
     [("accept", UnderReplicated::Accept), ("wait", UnderReplicated::Wait), ("reject", UnderReplicated::Reject)];
 
 fn filters(effective: &Effective, key: &str) -> std::vec::IntoIter<String> {
@@ -396,15 +396,15 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         is_first: false, // the broker knows
         redundancy: Redundancy {
             copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
-            short: SHORT
+            under_replicated: UNDER_REPLICATED
                 .into_iter()
-                .find(|(name, _)| effective.text("cluster.short") == Some(name))
+                .find(|(name, _)| effective.text("cluster.under_replicated") == Some(name))
                 .unwrap_or_default()
                 .1,
-            copy_sync: if effective.text("cluster.copy_sync") == Some("group") {
-                CopySync::Group
+            copy_sync: if effective.text("cluster.copy_sync") == Some("batch") {
+                CopySync::Batch
             } else {
-                CopySync::Never
+                CopySync::Memory
             },
         },
     };
@@ -417,7 +417,7 @@ fn cluster(effective: &Effective) -> ClusterOptions {
         is_remembered,
         bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),
         node,
-        short_by_topic: SHORT.into_iter().flat_map(by_topic).collect(),
+        short_by_topic: UNDER_REPLICATED.into_iter().flat_map(by_topic).collect(),
         synced_topics: filters(effective, "cluster.topics_copy_sync").collect(),
     }
 }
@@ -426,9 +426,9 @@ fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<Da
     let directory = effective.path("storage.directory")?;
     let store = journal::Options {
         sync: match effective.text("storage.sync") {
-            Some("never") => Sync::Never,
+            Some("background") => Sync::Background,
             Some("each") => Sync::Each,
-            _ => Sync::Group,
+            _ => Sync::Batch,
         },
         budget_bytes: effective.number("storage.disk_limit").unwrap_or_else(|| disk_bytes(machine, &directory)),
         sync_interval: effective.time("storage.sync_interval").unwrap_or_default(),
@@ -453,18 +453,6 @@ pub fn disk_bytes(machine: &dyn Machine, folder: &Path) -> u64 {
     let for_logs = used.div_ceil(7).min(machine.log_bytes(folder));
     let kept = used.saturating_add((used / 2).min(free / 4 * 3).max(for_logs));
     half.clamp(journal::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
-}
-
-/// Formats the definition of a queue as TOML.
-pub(crate) fn definition_toml(rule: &crate::queues::QueueRule) -> String {
-    let fields = toml::Value::try_from(&rule.definition).ok();
-    let fields = fields.as_ref().and_then(toml::Value::as_table).into_iter().flatten();
-    let lines: Vec<String> = fields.map(|(name, value)| format!("{} = {value}", bare(name))).collect();
-    lines.join("\n")
-}
-
-fn bare(name: &str) -> String {
-    if name.chars().all(|c| c.is_ascii_lowercase() || c == '_') { name.to_owned() } else { quoted(name) }
 }
 
 // The table of keys bounds the numbers. If a type of this machine is smaller, its maximum means no bound.

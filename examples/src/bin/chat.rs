@@ -14,7 +14,7 @@ use tokio::{
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let port = std::env::args().nth(1).map_or(Ok(7000), |port| port.parse())?;
-    let history = Definition { messages_max: 10, overflow: Full::DropOldest, ..Definition::default() };
+    let history = Definition { max_messages: 10, overflow: Full::DropOldest, ..Definition::default() };
     let node = Node::builder().queue("history/+", history).start().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     println!("chat on {}", listener.local_addr()?);

@@ -7,7 +7,7 @@ use primer::{Browse, Definition, Message, Node, Queue};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let node = Node::builder().queue("jobs", Definition { deliveries_max: 3, ..Definition::default() }).start().await?;
+    let node = Node::builder().queue("jobs", Definition { max_deliveries: 3, ..Definition::default() }).start().await?;
     let jobs = node.queue("jobs")?;
     let workers: Vec<_> = (1..=3).map(|number| tokio::spawn(work(number, jobs.clone()))).collect();
 

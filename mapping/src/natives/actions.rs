@@ -112,8 +112,8 @@ fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Falli
         return Ok(Outcome(outcome));
     }
     let (is, other) = match stage {
-        Stage::Group => ("group", "ingress"),
-        Stage::Ingress => ("ingress", "group"),
+        Stage::Queued => ("queued", "ingress"),
+        Stage::Ingress => ("ingress", "queued"),
     };
     Err(format!("{} is for rules of stage \"{is}\", and this rule is of stage \"{other}\"", ctx.fn_name()).into())
 }
@@ -220,23 +220,23 @@ pub(crate) mod output_functions {
 pub(crate) mod verdict_functions {
     use super::*;
 
-    /// Delivers the message again after one second. Only for stage `group`.
+    /// Delivers the message again after one second. Only for stage `queued`.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_soon(ctx: NativeCallContext) -> Fallible<Outcome> {
-        only_at(&ctx, Stage::Group, Verdict::Retry(RETRY_DEFAULT))
+        only_at(&ctx, Stage::Queued, Verdict::Retry(RETRY_DEFAULT))
     }
 
-    /// Delivers the message again after a delay. Only for stage `group`.
+    /// Delivers the message again after a delay. Only for stage `queued`.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> Fallible<Outcome> {
-        only_at(&ctx, Stage::Group, Verdict::Retry(duration::of(&delay)?))
+        only_at(&ctx, Stage::Queued, Verdict::Retry(duration::of(&delay)?))
     }
 
     /// Moves the message to the dead letters of its queue, with the reason in the header `primer-reason`. Only for
-    /// stage `group`.
+    /// stage `queued`.
     #[rhai_fn(return_raw)]
     pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<Outcome> {
-        only_at(&ctx, Stage::Group, Verdict::DeadLetter(short(&reason)))
+        only_at(&ctx, Stage::Queued, Verdict::DeadLetter(short(&reason)))
     }
 
     /// Refuses the message with reason code 0x83. Only for stage `ingress`. MQTT 3.1.1 has no such response, so clients

@@ -71,7 +71,7 @@ pub(crate) struct Active {
     known: BTreeMap<String, Weak<Member>>,
 }
 
-/// Running rule of stage `group`.
+/// Running rule of stage `queued`.
 #[derive(Debug)]
 struct Runner {
     place: RuleQueue,
@@ -296,7 +296,7 @@ impl Active {
         }
     }
 
-    /// Signals all rules of stage `group` to stop, and returns their tasks.
+    /// Signals all rules of stage `queued` to stop, and returns their tasks.
     pub(crate) fn stop(&mut self) -> Vec<JoinHandle<()>> {
         let runners = std::mem::take(&mut self.runners);
         let stopped = runners.into_values().map(|runner| {
@@ -362,12 +362,12 @@ fn told(errors: &LoadErrors, name: &str) -> String {
     LoadErrors(of_it).to_string()
 }
 
-/// Compiles the scripts, and checks that each rule of stage `group` can use its queue.
+/// Compiles the scripts, and checks that each rule of stage `queued` can use its queue.
 fn load(shared: &Shared, texts: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
     let files: Vec<(&String, &String)> = texts.iter().collect();
     let ruleset = Ruleset::load(&shared.host, &files)?;
     let mut errors = Vec::new();
-    for rule in ruleset.rules().iter().filter(|rule| rule.stage() == Stage::Group) {
+    for rule in ruleset.rules().iter().filter(|rule| rule.stage() == Stage::Queued) {
         if let Some(Err(why)) = RuleQueue::of(rule).map(|place| place.check(&shared.node)) {
             let text = texts.get(rule.file()).map_or("", String::as_str);
             let message = format!("rule {:?}: {why}", rule.id());

@@ -19,7 +19,7 @@ const STRIKES_MAX: u32 = 5;
 /// Duration of a suspension at stage `ingress`, in milliseconds.
 const REST_MS: u64 = 10_000;
 
-/// Pause at stage `group`, as a multiple of the time worked in vain. The rule keeps a fifth of a thread.
+/// Pause at stage `queued`, as a multiple of the time worked in vain. The rule keeps a fifth of a thread.
 const GROUP_REST: u32 = 4;
 
 /// Time after which the strikes of a client may be forgotten, in milliseconds.
@@ -90,7 +90,7 @@ impl CircuitBreaker {
         self.by_client.lock().values().any(|strikes| strikes.is_suspended(now_ms))
     }
 
-    /// Returns the pause before the next batch of a rule of stage `group`, if the rule has too many strikes.
+    /// Returns the pause before the next batch of a rule of stage `queued`, if the rule has too many strikes.
     pub(crate) fn after(&self, worked: Duration) -> Option<Duration> {
         (self.in_a_row.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * GROUP_REST)
     }

@@ -93,7 +93,7 @@ fn applied(name: &str, version: Option<u32>, ruleset: &crate::Ruleset) -> Applie
 }
 
 fn unknown(name: &str) -> CommandError {
-    CommandError::not_found(format!("there is no script {name:?}: `primer rules ls` shows those that there are"))
+    CommandError::not_found(format!("there is no script {name:?}: `primer rule ls` shows those that there are"))
 }
 
 async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptText, CommandError> {

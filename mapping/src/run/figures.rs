@@ -85,7 +85,7 @@ fn row(shared: &Shared, member: &Member) -> RuleRow {
         id: rule.id().to_owned(),
         source: rule.source().to_string(),
         silence_ms: rule.silence().map(|silence| millis(silence.after)),
-        stage: if rule.stage() == Stage::Ingress { "ingress" } else { "group" }.to_owned(),
+        stage: if rule.stage() == Stage::Ingress { "ingress" } else { "queued" }.to_owned(),
         script: rule.file().to_owned(),
         line: rule.line(),
         queue: queue_of(&rule),

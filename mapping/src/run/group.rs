@@ -1,4 +1,4 @@
-//! Execution of rules of stage `group`. A rule takes messages from its queue and calls the script on a separate thread.
+//! Execution of rules of stage `queued`. A rule takes messages from its queue and calls the script on a separate thread.
 //! Outputs, state changes and acknowledgements are one transaction.
 //!
 //! Each rule has one batch at a time. If the disk does not take a batch, the batch has no effects and its messages

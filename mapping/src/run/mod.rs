@@ -182,7 +182,7 @@ impl Mapping {
         reloaded
     }
 
-    /// Stops the rules of stage `group` once their current batches are committed. Rules of stage `ingress` stay active
+    /// Stops the rules of stage `queued` once their current batches are committed. Rules of stage `ingress` stay active
     /// until this value is dropped.
     pub async fn stop(&self) {
         self.watch.abort();

@@ -1,4 +1,4 @@
-//! Queues and consumer groups for rules of stage `group`.
+//! Queues and consumer groups for rules of stage `queued`.
 
 use std::time::Duration;
 
@@ -143,16 +143,16 @@ impl RuleQueue {
 fn definition(rule: &Rule) -> Definition {
     let options = rule.options();
     let default = Definition::default();
-    let messages_max = options.messages_max.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
+    let messages_max = options.max_messages.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
     Definition {
-        messages_max: messages_max.unwrap_or(default.messages_max),
-        bytes_max: options.bytes_max.unwrap_or(default.bytes_max),
+        max_messages: messages_max.unwrap_or(default.max_messages),
+        max_bytes: options.max_bytes.unwrap_or(default.max_bytes),
         overflow: match options.overflow {
             Some(Overflow::DeadLetter) => Full::DeadLetter,
             None | Some(Overflow::DropOldest) => Full::DropOldest,
             Some(Overflow::Reject) => Full::Reject,
         },
-        deliveries_max: 0, // the rule's `on_error` handles messages that fail
+        max_deliveries: 0, // the rule's `on_error` handles messages that fail
         retry_delay: Some(Duration::ZERO),
         at_most_once: options.mode == Delivery::AtMostOnce,
         by_key: true,

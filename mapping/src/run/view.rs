@@ -1,4 +1,4 @@
-//! Calls and messages, for commands and for `primer rules`.
+//! Calls and messages, for commands and for `primer rule`.
 
 use std::time::Duration;
 
@@ -118,12 +118,12 @@ pub fn call(
     }
 }
 
-/// Returns the queue consumed by a rule of stage `group`.
+/// Returns the queue consumed by a rule of stage `queued`.
 pub(crate) fn queue_of(rule: &Rule) -> Option<String> {
     match (rule.stage(), rule.source()) {
         (Stage::Ingress, _) => None,
-        (Stage::Group, Source::Queue(queue)) if rule.source().log().is_none() => Some(queue.clone()),
-        (Stage::Group, _) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
+        (Stage::Queued, Source::Queue(queue)) if rule.source().log().is_none() => Some(queue.clone()),
+        (Stage::Queued, _) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
     }
 }
 

@@ -9,7 +9,7 @@ use super::{call, failure, load, message, run};
 use crate::{Content, Failure, FailureReason, Host, Limits, Msg, Ruleset, Stage, Verdict};
 
 /// Limits under which memory runs out before time does, although tests run unoptimised on busy machines.
-const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::GROUP };
+const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::QUEUED };
 
 /// Returns the failure of a script under [`PATIENT`].
 fn slow_failure(body: &str) -> Failure {
@@ -21,7 +21,7 @@ fn slow_failure_of(script: &str) -> Failure {
 }
 
 fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
-    let host = Host::new().limits(Stage::Group, PATIENT);
+    let host = Host::new().limits(Stage::Queued, PATIENT);
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     call(&rules.rules()[0], message).result
 }
@@ -230,7 +230,7 @@ fn natives_know_what_they_are_about_to_make() {
         ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries, of which 32768 are allowed"),
     ] {
         let keys: Vec<String> = (0..8_000).map(|n| format!("\"{n}{}\":1", ".a".repeat(50))).collect();
-        let host = Host::new().limits(Stage::Group, PATIENT);
+        let host = Host::new().limits(Stage::Queued, PATIENT);
         let script = format!("rule(\"r\", \"a\", |msg| {{ {script} ok }});");
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         let failure = call(&rules.rules()[0], &message("a", &format!("{{{}}}", keys.join(",")))).result;
@@ -282,7 +282,7 @@ fn what_callers_hold_counts() {
         fn f(n) { let m = []; for i in 0..16 { m.push(blob(60000, i)); } let s = f(n + 1); m.len() + s }
         rule("r", "a", |msg| { f(0); ok });"#;
     let host = Host::new()
-        .limits(Stage::Group, Limits { timeout: Duration::from_secs(60), memory_bytes: 16 << 20, ..Limits::GROUP });
+        .limits(Stage::Queued, Limits { timeout: Duration::from_secs(60), memory_bytes: 16 << 20, ..Limits::QUEUED });
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     let failure = call(&rules.rules()[0], &message("a", "x")).result.expect_err("fails");
     assert!(matches!(failure.reason, FailureReason::Size | FailureReason::Depth), "{failure}");

@@ -76,7 +76,7 @@ fn options_are_read() {
     let rules = load(
         r#"
         rule("a", "t/#", #{ mode: "at_least_once", on_error: "retry", retries: 5, retry_delay: "2s", key: "machine",
-            messages_max: 1000, bytes_max: 1000000, overflow: "drop_oldest", may_loop: true }, |msg| ok);
+            max_messages: 1000, max_bytes: 1000000, overflow: "drop_oldest", may_loop: true }, |msg| ok);
         rule("b", "$queue/jobs", #{ from: "now", mode: "at_most_once" }, |msg| ok);
         rule("c", "queue jobs", |msg| ok);
         rule("d", "$dead/jobs", |msg| ok);

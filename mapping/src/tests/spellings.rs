@@ -27,8 +27,9 @@ const CONSTRUCTS: [&str; 14] = [
     "state.remove(\"k\"); state.changed(\"k\", A); state.changed(\"k\", B)",
 ];
 
-/// Functions that ask for the type of a value, write to the console, wait, or have no result to compare.
-const EXEMPT: [&str; 9] = ["type_of", "print", "debug", "sleep", "random", "exit", "tag", "set_tag", "range"];
+/// Functions that ask for the type of a value or write its bytes, write to the console, wait, or have no result to compare.
+const EXEMPT: [&str; 11] =
+    ["type_of", "print", "debug", "sleep", "random", "exit", "tag", "set_tag", "range", "write_be", "write_le"];
 
 /// Returns expressions for a number of tenths, as devices and authors of scripts write it.
 fn spellings(tenths: i32) -> Vec<String> {

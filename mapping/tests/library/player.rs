@@ -145,6 +145,6 @@ pub(crate) fn line(output: &Output) -> String {
 /// Returns a host with the usual limits, except for time: a busy machine must not decide what a rule answers.
 fn patient_host() -> Host {
     let timeout = std::time::Duration::from_secs(60);
-    let host = Host::new().limits(Stage::Group, Limits { timeout, ..Limits::GROUP });
+    let host = Host::new().limits(Stage::Queued, Limits { timeout, ..Limits::QUEUED });
     host.limits(Stage::Ingress, Limits { timeout, ..Limits::INGRESS })
 }

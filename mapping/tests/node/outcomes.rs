@@ -106,7 +106,7 @@ async fn a_message_that_goes_round_ends_after_its_hops() {
         publish(msg.topic + "/y", msg);
         ok
     });"#;
-    let host = Host::new().limits(Stage::Group, Limits { hops: 8, ..Limits::GROUP });
+    let host = Host::new().limits(Stage::Queued, Limits { hops: 8, ..Limits::QUEUED });
     let rules = Mapping::start(&node, host, None);
     rules.apply("storm", script).await.unwrap();
     publish(&node, "a", "x").await;
@@ -121,7 +121,7 @@ async fn a_message_that_goes_round_ends_after_its_hops() {
 #[tokio::test]
 async fn a_full_queue_behind_a_rule_holds_up_that_rule_alone() {
     let node = memory().await;
-    let one = Definition { messages_max: 1, overflow: Full::Reject, ..Definition::default() };
+    let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
     let script = r#"rule("slow", "a/+", |msg| { enqueue("small", msg); ok });
         rule("other", "a/+", |msg| { enqueue("large", msg); ok });"#;
@@ -219,7 +219,7 @@ async fn what_comes_at_most_once_waits_as_well() {
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("small", msg); ok });
         rule("again", "b/+", #{ mode: "at_most_once" }, |msg| retry());"#;
     for node in [memory().await, super::on(&super::sim::SimDisk::new()).await] {
-        let two = Definition { messages_max: 2, overflow: Full::Reject, ..Definition::default() };
+        let two = Definition { max_messages: 2, overflow: Full::Reject, ..Definition::default() };
         node.create_queue("small", two).unwrap();
         let rules = with_script(&node, script).await;
         let begun = std::time::Instant::now();
@@ -311,7 +311,7 @@ async fn a_retry_does_not_let_its_key_overtake_it() {
 async fn a_rule_that_waits_ends_with_its_node() {
     for mode in ["at_least_once", "at_most_once"] {
         let node = super::on(&super::sim::SimDisk::new()).await;
-        let one = Definition { messages_max: 1, overflow: Full::Reject, ..Definition::default() };
+        let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
         node.create_queue("small", one).unwrap();
         let script = r#"rule("slow", "a/+", #{ mode: "MODE" }, |msg| { enqueue("small", msg); ok });"#;
         let rules = with_script(&node, &script.replace("MODE", mode)).await;

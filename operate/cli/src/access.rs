@@ -1,49 +1,64 @@
 //! `primer user` and `primer acl`: the users and the ACL rules of a running broker, at all nodes of its cluster.
 
-use anyhow::{bail, ensure};
+use std::path::PathBuf;
+
+use anyhow::bail;
 use clap::{
     Args, Subcommand,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 use primer::frontend::Command;
-use primer_access::Kind;
 use primer_broker::accounts::commands::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
     GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
 };
+use serde_json::json;
 
 use crate::{
     control::{self, Target},
-    passwd,
-    table::{Align::Left, Table},
+    passwd::{self, Hashing},
+    table::{Align::Left, Table, plain},
 };
 
 /// Subcommands of `primer user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
-    /// Create a user. Asks for the password, or reads it from standard input.
+    /// List the users.
+    Ls(Users),
+    /// Show what a user may do.
     #[command(disable_help_flag = true)]
-    Add {
-        /// Set of rights for the user. Without one, the user may do only what `primer acl add` allows.
-        #[arg(long, value_name = "SET", value_parser = presets())]
-        rights: Option<Preset>,
-        #[command(flatten)]
-        login: Login,
-    },
-    /// Change the password of a user, and disconnect the user's clients.
-    #[command(disable_help_flag = true)]
-    Passwd(Login),
-    /// Delete a user with its rights, and disconnect the user's clients.
-    #[command(disable_help_flag = true)]
-    Rm {
+    Show {
         /// User name.
         name: String,
         #[command(flatten)]
         target: Target,
     },
-    /// List the users.
-    #[command(disable_help_flag = true)]
-    Ls(Target),
+    /// Create a user. Asks for the password, or reads it from standard input.
+    Create {
+        /// Set of rights for the user. Without one, the user may do only what `primer acl create` allows.
+        #[arg(long, value_name = "SET", value_parser = presets(), conflicts_with = "file")]
+        rights: Option<Preset>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Change the password of a user, and disconnect the user's clients.
+    #[command(visible_alias = "update")]
+    Passwd(Login),
+    /// Delete a user with its rights, and disconnect the user's clients.
+    Rm {
+        /// User name.
+        name: String,
+        #[command(flatten)]
+        users: Users,
+    },
+    /// Hash the passwords that a password file has in plain text.
+    Hash {
+        /// Password file.
+        #[arg(short, long)]
+        file: PathBuf,
+        #[command(flatten)]
+        hashing: Hashing,
+    },
     /// Refuse all clients without a user name and a password, or admit them again.
     #[command(disable_help_flag = true)]
     Require(Switch),
@@ -52,10 +67,10 @@ pub(crate) enum User {
 /// Subcommands of `primer acl`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Acl {
-    /// Add a rule, such as: --user alice readwrite 'home/#'
+    /// Create a rule, such as: --user alice readwrite 'home/#'
     #[command(disable_help_flag = true)]
-    Add(RuleArgs),
-    /// Remove a rule. Takes the same arguments as `add`.
+    Create(RuleArgs),
+    /// Remove a rule. Takes the same arguments as `create`.
     #[command(disable_help_flag = true)]
     Rm(RuleArgs),
     /// List the rules.
@@ -79,15 +94,28 @@ pub(crate) enum Acl {
     Require(Switch),
 }
 
+/// Place of the users: a running broker, or a file.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Users {
+    /// Work on a password file in mosquitto's format, and not on a running broker.
+    #[arg(short, long)]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct Login {
     /// User name.
     name: String,
     /// Hash from a password file, in place of a password.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "file")]
     hash: Option<String>,
     #[command(flatten)]
-    target: Target,
+    hashing: Hashing,
+    #[command(flatten)]
+    users: Users,
 }
 
 #[derive(Debug, Args)]
@@ -131,23 +159,40 @@ struct Who {
 
 pub(crate) fn user(what: &User) -> anyhow::Result<()> {
     match what {
-        User::Add { rights, login } => change(
-            &login.target,
+        User::Ls(Users { file: Some(file), target }) => {
+            let names = passwd::names(file)?;
+            control::print(target, &json!({ "users": names }), |_| {
+                names.iter().map(|name| plain(name) + "\n").collect()
+            })
+        }
+        User::Ls(Users { file: None, target }) => control::show(target, &GetAccess {}, users),
+        User::Show { name, target } => {
+            control::show(target, &GetRights { user: Some(name.clone()), topic: None }, rights)
+        }
+        User::Create { login: Login { name, hashing, users: Users { file: Some(file), .. }, .. }, .. } => {
+            passwd::create(file, name, hashing)
+        }
+        User::Create { rights, login } => change(
+            &login.users.target,
             &CreateUser { rights: *rights, ..login.request()? },
             &format!("the user {} is created", login.name),
         ),
-        User::Passwd(login) => change(&login.target, &SetPassword(login.request()?), "the password is changed"),
-        User::Rm { name, target } => {
-            change(target, &DeleteUser { name: name.clone() }, &format!("the user {name} is deleted"))
+        User::Passwd(Login { name, hashing, users: Users { file: Some(file), .. }, .. }) => {
+            passwd::change(file, name, hashing)
         }
-        User::Ls(target) => control::show(target, &GetAccess {}, users),
+        User::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "the password is changed"),
+        User::Rm { name, users: Users { file: Some(file), .. } } => passwd::remove(file, name),
+        User::Rm { name, users } => {
+            change(&users.target, &DeleteUser { name: name.clone() }, &format!("the user {name} is deleted"))
+        }
+        User::Hash { file, hashing } => passwd::hash_plain(file, hashing),
         User::Require(switch) => switch.set(Requirement::Login, "a login"),
     }
 }
 
 pub(crate) fn acl(what: &Acl) -> anyhow::Result<()> {
     match what {
-        Acl::Add(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "the rule is added"),
+        Acl::Create(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "the rule is added"),
         Acl::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "the rule is removed"),
         Acl::Ls(target) => control::show(target, &GetAccess {}, rules),
         Acl::Check { name, topic, target } => {
@@ -168,11 +213,7 @@ impl Login {
     fn request(&self) -> anyhow::Result<CreateUser> {
         let hash = match &self.hash {
             Some(hash) => hash.clone(),
-            None => {
-                let password = passwd::ask::password()?;
-                ensure!(!password.is_empty(), "the password is empty");
-                passwd::hash(Kind::DEFAULT, &password)?.to_string()
-            }
+            None => self.hashing.ask()?.to_string(),
         };
         Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash), rights: None })
     }

@@ -1,4 +1,4 @@
-//! `primer backup`: downloads a backup from a running broker.
+//! `primer backup`: downloads a backup from a running broker, or reads the data directory of a stopped one.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -7,14 +7,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
+use flate2::write::MultiGzDecoder;
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup, Started};
 use serde::Serialize;
 
 use crate::{
     control::{self, Control, Target},
-    dump::{INCOMPLETE, to_file},
+    dump::{self, INCOMPLETE, to_file},
     units,
 };
 
@@ -26,8 +27,14 @@ pub(crate) struct Backup {
     /// backup can take the place of the node.
     #[arg(long)]
     with_secrets: bool,
-    /// Output file, such as primer.jsonl.gz; `-` for standard output. It is always compressed with gzip.
-    #[arg(value_name = "FILE")]
+    /// Read this data directory of a stopped broker, in place of asking a running one.
+    #[arg(long = "data", value_name = "DIR")]
+    directory: Option<PathBuf>,
+    /// Compress with gzip; implied if the name of FILE ends in .gz.
+    #[arg(long)]
+    compress: bool,
+    /// Output file of JSON lines, such as primer.jsonl.gz; `-` for standard output.
+    #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
     target: Target,
@@ -42,12 +49,27 @@ struct Outcome {
     left_out: u64,
 }
 
-pub(crate) fn run(Backup { with_secrets, file, target }: &Backup) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(target)?;
-    let mut write = |out: &mut dyn Write| download(&mut control, *with_secrets, out);
+pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &Backup) -> anyhow::Result<ExitCode> {
+    let gzip = *compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let is_to_stdout = file == Path::new("-");
+    ensure!(!is_to_stdout || !io::stdout().is_terminal(), "name a file, such as primer.jsonl.gz");
+    if let Some(directory) = directory {
+        return dump::dump(directory, *with_secrets, gzip, file);
+    }
+    let mut control = Control::open(target)?;
+    let mut write = |out: &mut dyn Write| {
+        if gzip {
+            return download(&mut control, *with_secrets, out);
+        }
+        // The broker always compresses.
+        let mut plain = MultiGzDecoder::new(out);
+        let outcome = download(&mut control, *with_secrets, &mut plain)?;
+        plain.finish()?.flush()?;
+        Ok(outcome)
+    };
     let outcome = if is_to_stdout { write(&mut io::stdout().lock()) } else { to_file(file, write) };
-    let outcome = outcome.context("no backup was made")?;
+    let mut outcome = outcome.context("no backup was made")?;
+    outcome.bytes = file.metadata().map_or(outcome.bytes, |written| written.len());
     // The file is complete, whatever becomes of the connection.
     let _ = control.end();
     if !is_to_stdout {

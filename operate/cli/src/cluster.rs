@@ -120,12 +120,7 @@ pub(crate) struct Ready {
     target: Target,
 }
 
-/// Runs one command. A closed standard output is not an error.
 pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
-    control::unless_unread(carry_out(cluster))
-}
-
-fn carry_out(cluster: Cluster) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
         Cluster::Create(Create { offline: true, target }) => {
@@ -322,14 +317,16 @@ fn heals(Heals { heals, missing }: &Heals) -> String {
         return format!("no lost node has returned since the start of the broker\n{}", missing_nodes(missing));
     }
     let mut columns = vec![("ID", Align::Left), ("NODE", Align::Left), ("OTHER SIDE", Align::Left)];
-    columns.extend(["APART", "MERGED", "SHORT", "CONFLICTS", "WILLS", "WITHDRAWN"].map(|title| (title, Align::Right)));
+    columns.extend(
+        ["APART", "MERGED", "UNDER-REPLICATED", "CONFLICTS", "WILLS", "WITHDRAWN"].map(|title| (title, Align::Right)),
+    );
     let mut table = Table::new(&columns);
     let mut notes = String::new();
     for heal in heals {
         let id = heal.id;
         let node = plain(heal.node.as_deref().unwrap_or_default());
         let mut row = vec![id.to_string(), node, plain(&heal.other_side.join(", ")), units::span(heal.duration_ms)];
-        let counts = [heal.merged, heal.short, heal.conflicts, heal.wills_adopted, heal.wills_withdrawn];
+        let counts = [heal.merged, heal.under_replicated, heal.conflicts, heal.wills_adopted, heal.wills_withdrawn];
         row.extend(counts.map(|count| count.to_string()));
         table.row(row);
         for (queue, count) in &heal.merged_by_queue {

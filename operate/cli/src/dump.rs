@@ -1,4 +1,4 @@
-//! `primer dump` and `primer restore`: files, progress, and the final report.
+//! `primer backup --data` and `primer restore`: files, progress, and the final report.
 
 use std::{
     fs::File,
@@ -18,24 +18,6 @@ use crate::data::{budget, budget_bytes, leave_to_owner};
 
 /// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
 pub(crate) const INCOMPLETE: u8 = 2;
-
-/// Options of `primer dump`.
-#[derive(Debug, Args)]
-pub(crate) struct Dump {
-    /// Data directory.
-    #[arg(long = "data", value_name = "DIR", env = "PRIMER_DATA")]
-    directory: PathBuf,
-    /// Compress with gzip; implied if the name of FILE ends in .gz.
-    #[arg(long)]
-    compress: bool,
-    /// Include the identity of the node, the secret of its cluster, and the passwords of bridges. Whoever has such a
-    /// dump can take the place of the node.
-    #[arg(long)]
-    with_secrets: bool,
-    /// Output file; `-` for standard output.
-    #[arg(value_name = "FILE", default_value = "-")]
-    file: PathBuf,
-}
 
 /// Options of `primer restore`.
 #[derive(Debug, Args)]
@@ -63,21 +45,19 @@ pub(crate) struct Restore {
 }
 
 /// Writes a dump. A file gets its name only when it is complete.
-pub(crate) fn dump(arguments: Dump) -> anyhow::Result<ExitCode> {
-    let Dump { directory, compress, with_secrets, file } = arguments;
+pub(crate) fn dump(directory: &Path, with_secrets: bool, gzip: bool, file: &Path) -> anyhow::Result<ExitCode> {
     let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(primer_bridge::entry_without_secrets) };
-    let mut reading = primer_dump::open(&directory)?;
+    let mut reading = primer_dump::open(directory)?;
     let mut shown = Shown::new("dumped");
-    let gzip = compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let mut write = |out: &mut dyn Write| -> anyhow::Result<Dumped> {
         let mut out = Packed::new(out, gzip);
         let program = env!("CARGO_PKG_VERSION");
         let dumped =
-            primer_dump::dump(&directory, &mut reading, program, secrets, &mut out, &mut |done| shown.show(done))?;
+            primer_dump::dump(directory, &mut reading, program, secrets, &mut out, &mut |done| shown.show(done))?;
         out.finish().and_then(Write::flush).context("cannot write the dump")?;
         Ok(dumped)
     };
-    let dumped = if file == Path::new("-") { write(&mut io::stdout())? } else { to_file(&file, write)? };
+    let dumped = if file == Path::new("-") { write(&mut io::stdout())? } else { to_file(file, write)? };
     shown.end(&dumped.progress);
     Ok(judge(&dumped))
 }

@@ -40,7 +40,7 @@ pub(crate) struct Dashboard {
 pub(crate) enum Key {
     /// Create a key, and print NAME:SECRET for `curl -u`. The broker keeps only a hash of the secret.
     #[command(disable_help_flag = true)]
-    Add {
+    Create {
         /// Name of the key.
         name: String,
         /// Rights of the key.
@@ -92,7 +92,7 @@ fn open(link: &str) {
 
 pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
     match what {
-        Key::Add { name, role, target } => {
+        Key::Create { name, role, target } => {
             control::show(target, &CreateKey { name: name.clone(), role: *role }, |created| {
                 if !created.is_kept {
                     eprintln!("primer: without --data, the key ends with the broker; keys in http.keys_file last");

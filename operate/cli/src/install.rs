@@ -12,12 +12,20 @@ pub(crate) const SERVICE_MODE: u32 = 0o640;
 
 /// Writes a file, for a group if one is given. A file with other contents is kept as NAME.old.
 pub(crate) fn place(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<()> {
-    let beside = |ending: &str| {
-        let mut name = path.as_os_str().to_owned();
-        name.push(ending);
-        PathBuf::from(name)
-    };
-    let new = beside(".new");
+    let new = write_beside(path, bytes, mode, group)?;
+    if fs::read(path).is_ok_and(|there| there != bytes) {
+        fs::rename(path, with_ending(path, ".old"))?;
+    }
+    rename(&new, path)
+}
+
+/// Writes a file for its owner alone, and keeps no copy of its former secrets.
+pub(crate) fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    rename(&write_beside(path, bytes, 0o600, None)?, path)
+}
+
+fn write_beside(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<PathBuf> {
+    let new = with_ending(path, ".new");
     // An interrupted attempt may have left this file.
     let _ = fs::remove_file(&new);
     let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
@@ -28,9 +36,16 @@ pub(crate) fn place(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) ->
         chown(&new, None, Some(group))?;
     }
     file.sync_all()?;
-    if fs::read(path).is_ok_and(|there| there != bytes) {
-        fs::rename(path, beside(".old"))?;
-    }
+    Ok(new)
+}
+
+fn rename(new: &Path, path: &Path) -> io::Result<()> {
     fs::rename(new, path)?;
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+}
+
+fn with_ending(path: &Path, ending: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(ending);
+    name.into()
 }

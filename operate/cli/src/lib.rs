@@ -4,19 +4,21 @@
 
 mod access;
 mod backup;
+mod ban;
 mod bridge;
 #[cfg(feature = "tools")]
-mod clients;
+mod client;
 mod cluster;
 mod config;
 mod consent;
-mod consumers;
+mod context;
 mod control;
 mod data;
 mod device;
 mod dump;
 mod features;
 mod files_of_config;
+mod grammar;
 #[cfg(feature = "http")]
 mod http;
 #[cfg(feature = "tools")]
@@ -27,13 +29,20 @@ mod install;
 mod log;
 mod log_level;
 mod machine;
+#[cfg(feature = "tools")]
+mod mqtt;
 mod operators;
 mod passwd;
 mod queue;
+#[cfg(all(test, feature = "tools", feature = "http"))]
+mod reference;
 mod reload;
 #[cfg(feature = "rules")]
 mod rules;
 mod serve;
+mod settings;
+#[cfg(feature = "tools")]
+mod shell;
 mod store;
 mod systemd;
 mod table;
@@ -42,10 +51,11 @@ mod units;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use serde_json::json;
 
-/// Primer: a distributed message queue and an MQTT 3.1.1 and 5.0 broker for the network's edge.
+/// Primer: a distributed message queue, and an MQTT 3.1.1 and 5.0 broker for the edge of the network.
 #[derive(Debug, Parser)]
-#[command(name = "primer", version, about, max_term_width = 100)]
+#[command(name = "primer", version, max_term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -53,85 +63,108 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a small plant: two nodes, devices, a rule, a worker and a bridge. Break it, and see what is lost.
+    /// Run the broker, by default on port 1883 of this machine and without logins.
+    Serve(Box<serve::Serve>),
+    /// Set up a box for the local network, with users, rights and TLS.
+    ///
+    /// The box is the first of a site, or with --join the next. Its address and login are saved as the current context.
+    Init(init::Init),
+    /// Run a small plant, break it, and see what is lost.
+    ///
+    /// The plant has two nodes, devices, a rule, a worker and a bridge.
     #[cfg(feature = "tools")]
     Demo(primer_demo::Demo),
-    /// Run the broker. The default is port 1883 on the loopback addresses, without authentication.
-    Serve(Box<serve::Serve>),
-    /// Set up a box for the local network, with users, rules and TLS: the first of a site, or with --join the next.
-    Init(init::Init),
     /// Check a configuration, explain its keys, or show the effective values.
     #[command(subcommand)]
     Config(Box<config::Config>),
-    /// Make a running broker read its configuration again, and show what has changed.
+    /// Make a running broker read its configuration again.
     #[command(disable_help_flag = true)]
     Reload(Box<control::Target>),
-    /// Convert a mosquitto.conf, or copy the retained messages of a running broker.
+    /// Convert a mosquitto.conf, or take over the sessions of a mosquitto.db.
     #[cfg(feature = "tools")]
     Import(import::Import),
-    /// Save the data of a running broker, or of its whole cluster, in one file.
-    Backup(Box<backup::Backup>),
-    /// Export a data directory as JSON lines. The broker must be stopped.
-    Dump(dump::Dump),
-    /// Restore a data directory from a backup or a dump. The broker must be stopped.
-    Restore(dump::Restore),
-    /// Check or inspect a data directory. The broker must be stopped.
+    /// Publish messages.
+    #[cfg(feature = "tools")]
+    Pub(Box<mqtt::Client<primer_client::Publish>>),
+    /// Subscribe, and print the messages.
+    #[cfg(feature = "tools")]
+    Sub(Box<mqtt::Client<primer_client::Subscribe>>),
+    /// Publish a request, and print the response.
+    #[cfg(feature = "tools")]
+    Rr(Box<mqtt::Client<primer_client::Request>>),
+    /// Queues, in which a message waits until a worker has handled it.
     #[command(subcommand)]
-    Store(store::Store),
-    /// Show on one screen whether a running broker and its cluster are well. Exits with 3 if there is an alarm.
-    #[command(disable_help_flag = true)]
-    #[cfg(feature = "tools")]
-    Status(Box<control::Target>),
-    /// Show the clients, flows, queues and alarms of a running broker.
-    #[cfg(feature = "tools")]
-    Top(Box<inspect::top::Top>),
-    /// Explain why a client does not get a message. Exits with 0 if the message would arrive.
-    Why(Box<inspect::why::Why>),
-    /// Show who has changed what, who has signed in, and who was refused.
-    Audit(Box<inspect::audit::Audit>),
-    /// Print the packets from and to one client.
-    Trace(Box<inspect::trace::Trace>),
-    /// Manage, append to and read the logs of a running broker.
+    Queue(Box<queue::Queue>),
+    /// Logs, which keep a history of messages.
     #[command(subcommand)]
     Log(Box<log::LogCommand>),
-    /// Show how much a running broker writes to standard error, or change that for a while.
-    LogLevel(Box<log_level::Level>),
-    /// Print a link to the dashboard that works once, and open the link on a desktop.
-    #[cfg(feature = "http")]
-    Dashboard(Box<http::Dashboard>),
-    /// Manage the keys of the REST API.
+    /// Bridges to other brokers, to PostgreSQL, Kafka and HTTP.
+    #[command(subcommand)]
+    Bridge(Box<bridge::BridgeCommand>),
+    /// Scripts that route and transform messages.
+    #[command(subcommand)]
+    #[cfg(feature = "rules")]
+    Rule(Box<rules::Rules>),
+    /// MQTT clients and their sessions.
+    #[command(subcommand)]
+    #[cfg(feature = "tools")]
+    Client(Box<client::ClientCommand>),
+    /// Devices, with their presence, claims and twins.
+    #[command(subcommand)]
+    Device(Box<device::DeviceCommand>),
+    /// Nodes of the cluster.
+    #[command(subcommand)]
+    Cluster(Box<cluster::Cluster>),
+    /// Users of a running broker and its cluster, or of a password file.
+    #[command(subcommand)]
+    User(Box<access::User>),
+    /// Rights of users to topics.
+    #[command(subcommand)]
+    Acl(Box<access::Acl>),
+    /// Keys of the REST API.
     #[command(subcommand)]
     #[cfg(feature = "http")]
     Key(Box<http::Key>),
-    /// Manage the queues of a running broker, and put or get messages.
+    /// Clients, users and networks that are refused for a time.
     #[command(subcommand)]
-    Queue(Box<queue::Queue>),
-    /// Manage and test the bridges of a running broker.
+    Ban(Box<ban::BanCommand>),
+    /// Saved addresses and logins of brokers, for all other commands.
     #[command(subcommand)]
-    Bridge(Box<bridge::BridgeCommand>),
-    /// List, add and ban the devices of a running broker, and manage claims and twins.
-    #[command(subcommand)]
-    Device(Box<device::DeviceCommand>),
-    /// Create, join and look at the cluster of a running broker.
-    #[command(subcommand)]
-    Cluster(Box<cluster::Cluster>),
-    /// Check that a running broker serves devices, as `/readyz` does. Exits with 1 otherwise.
+    Context(Box<context::ContextCommand>),
+    /// Show on one screen whether a broker and its cluster are well.
+    ///
+    /// Exits with 3 if there is an alarm.
+    #[command(disable_help_flag = true)]
+    #[cfg(feature = "tools")]
+    Status(Box<control::Target>),
+    /// Show the clients, flows, queues and alarms as they change.
+    #[cfg(feature = "tools")]
+    Top(Box<inspect::top::Top>),
+    /// Print a link to the dashboard that works once, and open it on a desktop.
+    #[cfg(feature = "http")]
+    Dashboard(Box<http::Dashboard>),
+    /// Explain why a client does not get a message.
+    ///
+    /// Exits with 0 if the message would arrive.
+    Why(Box<inspect::why::Why>),
+    /// Print the packets from and to one client.
+    Trace(Box<inspect::trace::Trace>),
+    /// Show who has changed what, who has signed in, and who was refused.
+    Audit(Box<inspect::audit::Audit>),
+    /// Exit with 0 if a broker serves devices, as `/readyz` says, and otherwise with 1.
     Health(Box<cluster::Only>),
-    /// Check and test mapping rules, and manage the rules of a running broker.
+    /// Show how much a broker writes to standard error, or change that for a while.
+    LogLevel(Box<log_level::Level>),
+    /// Save the data of a running broker with its cluster, or of a stopped one, in a file.
+    Backup(Box<backup::Backup>),
+    /// Fill the data directory of a stopped broker from a backup.
+    Restore(dump::Restore),
+    /// Check or inspect the data directory of a stopped broker.
     #[command(subcommand)]
-    #[cfg(feature = "rules")]
-    Rules(Box<rules::Rules>),
-    /// Manage the users of a running broker, at all nodes of its cluster.
-    #[command(subcommand)]
-    User(Box<access::User>),
-    /// Manage the ACL rules of a running broker, at all nodes of its cluster.
-    #[command(subcommand)]
-    Acl(Box<access::Acl>),
-    /// Add, change and remove users in a password file. Takes the options of mosquitto_passwd.
-    Passwd(passwd::Passwd),
+    Store(store::Store),
     /// Print the completion script for a shell.
     #[cfg(feature = "tools")]
-    Completions(clients::Completions),
+    Completions(shell::Completions),
     /// Write a manual page for each command into a directory, for packages.
     #[command(hide = true)]
     #[cfg(feature = "tools")]
@@ -143,9 +176,7 @@ enum Command {
 
 /// Returns the description of the command line.
 fn program() -> clap::Command {
-    let program = Arguments::command();
-    #[cfg(feature = "tools")]
-    let program = clients::with_clients(program);
+    let program = grammar::complete(Arguments::command());
     match features::missing() {
         Some(remark) => program.after_help(remark),
         None => program,
@@ -154,57 +185,87 @@ fn program() -> clap::Command {
 
 /// Runs the command that the arguments of the process name.
 pub fn run() -> ExitCode {
-    #[cfg(feature = "tools")]
-    if let Some(code) = clients::run() {
-        return code;
+    let words = Vec::from_iter(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
+    // Also an error in the other words has to be JSON, so clap cannot be asked.
+    let is_json = words.iter().any(|word| word == "--json");
+    let report = |code: &str, message: &str| match is_json {
+        true => eprintln!("{}", json!({"error": message, "code": code})),
+        false => eprintln!("primer: {message}"),
+    };
+    let command = match program().try_get_matches().and_then(|matches| Arguments::from_arg_matches(&matches)) {
+        Ok(arguments) => arguments.command,
+        Err(error) => {
+            let as_text = || (is_json && error.use_stderr()).then(|| error.to_string());
+            let Some(message) = grammar::advice(&words, &error).or_else(as_text) else { error.exit() };
+            report("USAGE", message.trim_end());
+            return ExitCode::from(2);
+        }
+    };
+    match carry_out(command) {
+        Ok(code) => code,
+        // A closed standard output, as after `| head`, is no error.
+        Err(error) if error.is::<control::Unread>() => ExitCode::SUCCESS,
+        Err(error) => {
+            let refusal = error.downcast_ref::<control::Refusal>();
+            report(refusal.map_or("FAILED", |refusal| &refusal.code), &format!("{error:#}"));
+            #[cfg(feature = "tools")]
+            if let Some(failure) = error.downcast_ref::<primer_client::Failure>() {
+                return failure.exit_code().into();
+            }
+            ExitCode::FAILURE
+        }
     }
-    let arguments = Arguments::from_arg_matches(&program().get_matches()).unwrap_or_else(|error| error.exit());
-    let result = match arguments.command {
-        #[cfg(feature = "tools")]
-        Command::Demo(demo) => demo.run().map(|()| ExitCode::SUCCESS),
-        #[cfg(feature = "tools")]
-        Command::Status(target) => control::unless_unread(inspect::status::run(&target)),
+}
+
+fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
+    let success = |()| ExitCode::SUCCESS;
+    match command {
         Command::Serve(arguments) => serve::run(*arguments),
-        Command::Init(arguments) => init::run(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::Init(arguments) => init::run(&arguments).map(success),
+        #[cfg(feature = "tools")]
+        Command::Demo(demo) => demo.run().map(success),
         Command::Config(what) => config::run(*what),
-        Command::Reload(target) => control::unless_unread(reload::run(&target)),
+        Command::Reload(target) => reload::run(&target),
         #[cfg(feature = "tools")]
         Command::Import(arguments) => import::run(&arguments),
+        #[cfg(feature = "tools")]
+        Command::Pub(client) => client.run(primer_client::Tool::Publish).map(success),
+        #[cfg(feature = "tools")]
+        Command::Sub(client) => client.run(primer_client::Tool::Subscribe).map(success),
+        #[cfg(feature = "tools")]
+        Command::Rr(client) => client.run(primer_client::Tool::Request).map(success),
+        Command::Queue(what) => queue::run(*what),
+        Command::Log(what) => log::run(*what).map(success),
+        Command::Bridge(what) => bridge::run(*what),
+        #[cfg(feature = "rules")]
+        Command::Rule(what) => rules::run(*what),
+        #[cfg(feature = "tools")]
+        Command::Client(what) => client::run(*what).map(success),
+        Command::Device(what) => device::run(*what).map(success),
+        Command::Cluster(what) => cluster::run(*what),
+        Command::User(what) => access::user(&what).map(success),
+        Command::Acl(what) => access::acl(&what).map(success),
+        #[cfg(feature = "http")]
+        Command::Key(what) => http::key(&what),
+        Command::Ban(what) => ban::run(*what).map(success),
+        Command::Context(what) => context::run(*what).map(success),
+        #[cfg(feature = "tools")]
+        Command::Status(target) => inspect::status::run(&target),
+        #[cfg(feature = "tools")]
+        Command::Top(arguments) => inspect::top::run(&arguments),
+        #[cfg(feature = "http")]
+        Command::Dashboard(arguments) => http::dashboard(&arguments),
+        Command::Why(arguments) => inspect::why::run(&arguments),
+        Command::Trace(arguments) => inspect::trace::run(&arguments),
+        Command::Audit(arguments) => inspect::audit::run(&arguments),
+        Command::Health(what) => cluster::health(&what),
+        Command::LogLevel(arguments) => log_level::run(&arguments).map(success),
         Command::Backup(arguments) => backup::run(&arguments),
-        Command::Dump(arguments) => dump::dump(arguments),
         Command::Restore(arguments) => dump::restore(arguments),
         Command::Store(what) => store::run(what),
         #[cfg(feature = "tools")]
-        Command::Top(arguments) => control::unless_unread(inspect::top::run(&arguments)),
-        Command::Why(arguments) => control::unless_unread(inspect::why::run(&arguments)),
-        Command::Audit(arguments) => control::unless_unread(inspect::audit::run(&arguments)),
-        Command::Trace(arguments) => control::unless_unread(inspect::trace::run(&arguments)),
-        Command::Log(arguments) => control::unless_unread(log::run(*arguments).map(|()| ExitCode::SUCCESS)),
-        Command::LogLevel(arguments) => control::unless_unread(log_level::run(&arguments).map(|()| ExitCode::SUCCESS)),
-        #[cfg(feature = "http")]
-        Command::Dashboard(arguments) => http::dashboard(&arguments),
-        #[cfg(feature = "http")]
-        Command::Key(what) => http::key(&what),
-        Command::Queue(what) => queue::run(*what),
-        Command::Bridge(what) => control::unless_unread(bridge::run(*what)),
-        Command::Device(what) => control::unless_unread(device::run(*what).map(|()| ExitCode::SUCCESS)),
-        Command::Health(what) => control::unless_unread(cluster::health(&what)),
-        Command::Cluster(what) => cluster::run(*what),
-        #[cfg(feature = "rules")]
-        Command::Rules(what) => rules::run(*what),
-        Command::User(what) => control::unless_unread(access::user(&what).map(|()| ExitCode::SUCCESS)),
-        Command::Acl(what) => control::unless_unread(access::acl(&what).map(|()| ExitCode::SUCCESS)),
-        Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::Completions(arguments) => shell::complete(&arguments, program()),
         #[cfg(feature = "tools")]
-        Command::Completions(arguments) => clients::complete(&arguments, program()),
-        #[cfg(feature = "tools")]
-        Command::Man { directory } => clients::write_manual(&directory, program()),
-    };
-    match result {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("primer: {error:#}");
-            ExitCode::FAILURE
-        }
+        Command::Man { directory } => shell::write_manual(&directory, program()),
     }
 }

@@ -2,12 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use primer::KeyOf;
 pub(crate) use primer_core::{
     quantity::{count_text as count, time},
     readable::span,
 };
-use serde::Serialize;
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
@@ -38,30 +36,6 @@ pub(crate) fn now_unix_ms() -> u64 {
 
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Time span in milliseconds; `None` for `never` or `auto`.
-#[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct Span(Option<u64>);
-
-pub(crate) fn time_or_never(text: &str) -> Result<Span, String> {
-    if text == "never" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(millis(time)))) }
-}
-
-pub(crate) fn time_or_auto(text: &str) -> Result<Span, String> {
-    if text == "auto" { Ok(Span(None)) } else { time(text).map(|time| Span(Some(millis(time)))) }
-}
-
-pub(crate) fn key(text: &str) -> Result<KeyOf, String> {
-    match text {
-        "nothing" => Ok(KeyOf::Nothing),
-        "topic" => Ok(KeyOf::Topic),
-        "publisher" => Ok(KeyOf::Publisher),
-        _ => match text.strip_prefix("property:").filter(|name| !name.is_empty()) {
-            Some(name) => Ok(KeyOf::Property(name.to_owned())),
-            None => Err("write nothing, topic, publisher or property:NAME".to_owned()),
-        },
-    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,10 @@ use primer_dial::{Link, reason, tls};
 use primer_mqtt::{
     ReasonCode, Violation,
     client::{Event, Outgoing, PublishError, Session},
-    codec::{EncodeError, packet::QoS},
+    codec::{
+        EncodeError,
+        packet::{QoS, RetainHandling, SubscribeOptions},
+    },
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
@@ -70,7 +73,7 @@ impl<'a> Client<'a> {
     pub(crate) async fn open(options: &'a Options) -> Result<Self, Failure> {
         let tls = tls::config(&options.server)?;
         let link = primer_dial::open(&options.server, tls.as_ref()).await?;
-        let mut session = Session::new(options.session());
+        let mut session = Session::new(options.session.clone());
         session.begin()?;
         let now = Instant::now();
         Ok(Self {
@@ -93,35 +96,30 @@ impl<'a> Client<'a> {
         &mut self.session
     }
 
-    /// Publishes a message with the options of the command line. Removals of retained messages are sent at QoS 1.
+    /// Publishes a message with the QoS and the properties of the command line.
     pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>, retain: bool) -> Result<u16, PublishError> {
-        let options = self.options;
-        let is_removal = options.remove_retained && retain && payload.is_empty();
-        let qos = if is_removal { QoS::AtLeastOnce } else { options.qos };
-        let properties = options.publish_properties.clone();
-        self.session.publish(Outgoing { topic: topic.to_owned(), payload, qos, retain, properties })
+        let properties = self.options.publish_properties.clone();
+        self.session.publish(Outgoing { topic: topic.to_owned(), payload, qos: self.options.qos, retain, properties })
     }
 
     /// Subscribes to filters with the options of the command line, but at QoS 1 at least if one joins a consumer group.
     pub(crate) fn subscribe(&mut self, filters: &[impl AsRef<str>]) -> Result<(), EncodeError> {
         let properties = self.options.subscribe_properties.as_properties();
-        let mut options = self.options.subscription();
+        let mut options = SubscribeOptions::from_qos(self.options.qos);
+        if self.options.output.no_retained {
+            options.retain_handling = RetainHandling::Never;
+        }
         let mut addresses = filters.iter().filter_map(|filter| FilterAddress::of(filter.as_ref(), Dialect::Standard));
         if addresses.any(|one| matches!(one, FilterAddress::Queue { .. } | FilterAddress::Log { group: Some(_), .. })) {
             if options.qos == QoS::AtMostOnce && io::stderr().is_terminal() {
                 complain(
                     self.options,
-                    "This takes messages from their group, at QoS 1. $browse/NAME only shows a queue.",
+                    "this takes messages from their group, at QoS 1. $browse/NAME only shows a queue",
                 );
             }
             options.qos = options.qos.max(QoS::AtLeastOnce);
         }
         self.session.subscribe(filters, options, properties)
-    }
-
-    /// Unsubscribes from a filter with the options of the command line.
-    pub(crate) fn unsubscribe(&mut self, filter: &str) -> Result<(), EncodeError> {
-        self.session.unsubscribe(filter, self.options.unsubscribe_properties.as_properties())
     }
 
     /// Returns the number of bytes that are not written yet.
@@ -148,28 +146,28 @@ impl<'a> Client<'a> {
             }
             let deadline = self.deadline();
             tokio::select! {
-                            moved = self.step() => match moved {
-                                Ok(Moved::Read(len)) => {
-                                    self.heard = Instant::now();
-                                    self.is_asked = false;
-                                    self.session.received(self.buffer.get(..len).unwrap_or_default());
-                                }
-                                Ok(Moved::Wrote) => self.sent = Instant::now(),
-                                Err(error) => {
-                                    let why = self.why_lost(&error);
-                                    return Ok(self.lose(why));
-                                }
-                            },
-                            () = wait(deadline) => {
-                                if self.is_asked || !self.session.is_connected() {
-                                    return Ok(self.lose("the broker does not answer any more".to_owned()));
-                                }
-                                self.session.ping();
-                                self.is_asked = true;
-                                self.heard = Instant::now();
-            self.sent = Instant::now();
-                            }
-                        }
+                moved = self.step() => match moved {
+                    Ok(Moved::Read(len)) => {
+                        self.heard = Instant::now();
+                        self.is_asked = false;
+                        self.session.received(self.buffer.get(..len).unwrap_or_default());
+                    }
+                    Ok(Moved::Wrote) => self.sent = Instant::now(),
+                    Err(error) => {
+                        let why = self.why_lost(&error);
+                        return Ok(self.lose(why));
+                    }
+                },
+                () = until(deadline) => {
+                    if self.is_asked || !self.session.is_connected() {
+                        return Ok(self.lose("the broker does not answer any more".to_owned()));
+                    }
+                    self.session.ping();
+                    self.is_asked = true;
+                    self.heard = Instant::now();
+                    self.sent = Instant::now();
+                }
+            }
         }
     }
 
@@ -284,7 +282,7 @@ impl<'a> Client<'a> {
 
     /// Returns when the next PINGREQ is due, or when the answer to the last one is overdue.
     fn deadline(&self) -> Option<Instant> {
-        let seconds = self.options.keep_alive;
+        let seconds = self.options.session.keep_alive;
         (seconds > 0).then(|| self.heard.min(self.sent) + Duration::from_secs(seconds.into()))
     }
 
@@ -308,7 +306,8 @@ impl<'a> Client<'a> {
     }
 }
 
-async fn wait(deadline: Option<Instant>) {
+/// Waits until a time, or for ever.
+pub(crate) async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,

@@ -9,54 +9,61 @@ use crate::options::Options;
 use primer_dial::LinkError;
 use primer_mqtt::client::PublishError;
 
-/// Exit code of a run whose time (-W) is over.
-pub(crate) const TIMED_OUT: u8 = 27;
-
 /// Error that ends a run. The exit codes are those of libmosquitto's errors.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub(crate) enum Failure {
+#[expect(missing_docs, reason = "the message of each variant explains its fields")]
+pub enum Failure {
+    /// Options are missing, or do not go together.
+    #[error("{0}")]
+    Options(String),
+    /// The time of `-W` is over.
+    #[error("timed out")]
+    TimedOut,
+    /// The broker has refused messages.
+    #[error("the broker has refused {count} of the messages: {why}")]
+    NotTaken { count: usize, why: String },
     /// No connection could be opened.
-    #[error("Error: {0}")]
+    #[error("{0}")]
     Link(#[from] LinkError),
     /// The broker refused the connection in CONNACK.
-    #[error("Connection error: {says}")]
+    #[error("{says}")]
     Refused { code: u8, says: String },
     /// Standard output cannot be written.
-    #[error("Error: what came cannot be written to standard output: {0}")]
+    #[error("what came cannot be written to standard output: {0}")]
     Output(io::Error),
     /// The connection ended before the work was done.
-    #[error("Error: the connection to {place} was lost: {why}")]
+    #[error("the connection to {place} was lost: {why}")]
     Lost { place: String, why: String },
     /// The broker ended the connection, and would end the next one too.
-    #[error("Error: {place} ended the connection: {says}")]
+    #[error("{place} ended the connection: {says}")]
     Ended { place: String, says: String },
     /// The broker sent bytes that violate the protocol.
-    #[error("Error: {place} broke the protocol: {} [{}]", violation.detail, violation.clause)]
+    #[error("{place} broke the protocol: {} [{}]", violation.detail, violation.clause)]
     Protocol { place: String, violation: Violation },
     /// The broker answered CONNECT with a TLS alert.
-    #[error("Error: {place} answers in TLS: this looks like a TLS port: give --cafile, or --tls-use-os-certs")]
+    #[error("{place} answers in TLS: this looks like a TLS port: give --cafile, or --tls-use-os-certs")]
     TlsPort { place: String },
     /// The broker does not accept the message.
-    #[error("Error: {error}{}", remedy(error))]
+    #[error("{error}{}", remedy(error))]
     Publish {
         #[from]
         error: PublishError,
     },
     /// A packet cannot be encoded.
-    #[error("Error: a packet cannot be sent: {0}")]
+    #[error("a packet cannot be sent: {0}")]
     Encode(#[from] EncodeError),
     /// The file with the payload cannot be read.
-    #[error("Error: {}: {why}", path.display())]
+    #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
     /// Standard input cannot be read.
-    #[error("Error: standard input: {0}")]
+    #[error("standard input: {0}")]
     Stdin(String),
     /// The runtime cannot wait for signals.
-    #[error("Error: {0}")]
+    #[error("{0}")]
     System(#[from] io::Error),
-    /// The broker refused the subscription to the response topic.
-    #[error("Error: the broker refused the subscription to the response topic: {0}")]
+    /// The broker refused all subscriptions.
+    #[error("the broker has refused the subscription to {0}")]
     Denied(String),
 }
 
@@ -70,8 +77,11 @@ fn remedy(error: &PublishError) -> String {
 }
 
 impl Failure {
-    pub(crate) fn exit_code(&self) -> u8 {
+    /// Returns the exit code.
+    #[must_use]
+    pub const fn exit_code(&self) -> u8 {
         match self {
+            Self::TimedOut => 27,
             Self::Refused { code, .. } => *code,
             Self::Lost { .. } | Self::Ended { .. } => 7,
             Self::Protocol { .. } | Self::TlsPort { .. } => 2,
@@ -82,7 +92,7 @@ impl Failure {
 
 /// Describes why the broker refused the connection, with a remedy.
 pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure {
-    let is_v5 = options.version.is_v5();
+    let is_v5 = options.session.version.is_v5();
     let reason = ReasonCode(code);
     let name = match code {
         _ if is_v5 => reason.name(),
@@ -93,7 +103,7 @@ pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure
         5 => "not authorised",
         _ => "unknown reason",
     };
-    let who = match (&options.username, &options.password) {
+    let who = match (&options.session.username, &options.session.password) {
         (None, None) => "It wants a user name and password: -u NAME -P PASSWORD",
         _ => "Check the user name and password (-u, -P), and the client identifier (-i)",
     };

@@ -21,8 +21,5 @@ pub(crate) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Time for the broker to close the connection after DISCONNECT.
 pub(crate) const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Default of `-M`, the number of publishes in flight.
-pub(crate) const INFLIGHT_DEFAULT: u16 = 20;
-
-/// Maximum size of a file of options in bytes. Such files are written by hand.
-pub(crate) const OPTIONS_FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// Number of publishes in flight.
+pub(crate) const INFLIGHT_MAX: u16 = 20;

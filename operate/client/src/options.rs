@@ -1,259 +1,160 @@
-//! Options of the three clients, from a file of options and then from the command line.
-//!
-//! The command line is parsed as mosquitto parses it: each option is a word of its own, its value is the next word even
-//! if that begins with a dash, and the last of repeated options counts.
+//! The connection and the session that the arguments of a client describe.
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use primer_dial::Server;
+use primer_dial::{Server, url::Url};
 use primer_mqtt::{
     Version, client,
     codec::{
-        packet::{QoS, RetainHandling, SubscribeOptions},
-        properties::PropertiesBuf,
+        packet::QoS,
+        properties::{PropertiesBuf, Property},
     },
 };
 
-use crate::{Tool, format::Format, limits};
+use crate::{
+    Broker, Tool,
+    arguments::{Common, Output},
+    format::Format,
+    limits::INFLIGHT_MAX,
+    property::PacketProperties,
+};
 
-mod check;
-mod file;
-mod property;
-mod table;
-mod take;
-#[cfg(test)]
-mod tests;
-
-pub(crate) use table::command;
-use take::no_value;
-
-/// Error in the words of a command line, or in a file of options.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub(crate) enum OptionError {
-    /// The client has no such option.
-    #[error("unknown option '{word}'{hint}")]
-    Unknown { word: String, hint: String },
-    /// The command line ends before the value of an option.
-    #[error("{flag} given, but no {what} after it")]
-    NoValue { flag: String, what: String },
-    /// Invalid value.
-    #[error("{flag} {value:?}: {why}")]
-    Value { flag: String, value: OsString, why: String },
-    /// Options that exclude each other, or an option that requires another.
-    #[error("{0}")]
-    Combination(String),
-    /// An error in a file of options, with the line.
-    #[error("{}, line {line}: {source}", path.display())]
-    InFile { path: PathBuf, line: usize, source: Box<OptionError> },
-    /// The file of options cannot be read.
-    #[error("-o {}: {why}", path.display())]
-    File { path: PathBuf, why: String },
-}
-
-/// Source of the payload.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Source {
-    Bytes(Vec<u8>),
-    File(PathBuf),
-    Stdin,
-    Lines,
-}
-
-/// The client's will.
-#[derive(Debug)]
-pub(crate) struct Will {
-    pub(crate) topic: String,
-    pub(crate) payload: Vec<u8>,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-}
-
-/// All options of a client.
+/// Checked options of a client.
 #[derive(Debug)]
 pub(crate) struct Options {
-    pub(crate) tool: Tool,
     pub(crate) server: Server,
-    pub(crate) version: Version,
-    pub(crate) client_id: Option<String>,
-    id_prefix: Option<String>,
-    pub(crate) clean: bool,
-    session_expiry: Option<u32>,
-    pub(crate) keep_alive: u16,
-    pub(crate) username: Option<String>,
-    pub(crate) password: Option<Vec<u8>>,
-    pub(crate) inflight_max: u16,
-    will_topic: Option<String>,
-    will_payload: Option<Vec<u8>>,
-    will_qos: QoS,
-    will_retain: bool,
-    /// Built from the four will options above by the checks.
-    pub(crate) will: Option<Will>,
-    pub(crate) connect_properties: PropertiesBuf,
-    pub(crate) publish_properties: PropertiesBuf,
-    pub(crate) subscribe_properties: PropertiesBuf,
-    pub(crate) unsubscribe_properties: PropertiesBuf,
-    pub(crate) disconnect_properties: PropertiesBuf,
-    pub(crate) will_properties: PropertiesBuf,
+    pub(crate) session: client::Options,
     /// Topic of a publish, or the filters of the subscriptions.
     pub(crate) topics: Vec<String>,
-    pub(crate) response_topic: Option<String>,
     pub(crate) qos: QoS,
-    pub(crate) source: Option<Source>,
-    pub(crate) retain: bool,
-    pub(crate) repeat: u32,
-    pub(crate) repeat_delay: Duration,
-    pub(crate) unsubscribe: Vec<String>,
-    pub(crate) filter_out: Vec<String>,
-    pub(crate) no_retained: bool,
-    pub(crate) retained_only: bool,
-    pub(crate) remove_retained: bool,
-    pub(crate) retain_as_published: bool,
-    pub(crate) retain_handling: RetainHandling,
-    pub(crate) count: Option<u32>,
-    pub(crate) exit_after_sub: bool,
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) verbose: bool,
-    pub(crate) eol: bool,
-    pub(crate) format: Option<Format>,
-    pub(crate) pretty: bool,
-    /// Number of messages to print out of 10,000.
-    pub(crate) random_filter: u32,
-    pub(crate) message_rate: bool,
-    pub(crate) watch: bool,
-    pub(crate) debug: bool,
+    pub(crate) publish_properties: PropertiesBuf,
+    pub(crate) subscribe_properties: PropertiesBuf,
+    pub(crate) output: Output,
     pub(crate) quiet: bool,
 }
 
-/// Result of reading the command line.
-#[derive(Debug)]
-pub(crate) enum Asked {
-    Run(Box<Options>),
-    Help,
-    Version,
-}
-
-/// Reads the file of options, if there is one, and then the command line; `words` exclude the name of the program.
-///
-/// # Errors
-/// Returns the first error in the options.
-pub(crate) fn read(tool: Tool, words: &[OsString], home: &Home) -> Result<Asked, OptionError> {
-    let mut options = Options::new(tool);
-    match words.iter().position(|word| word == "-o" || word == "--options-file") {
-        Some(at) => {
-            let path = words.get(at + 1).ok_or_else(|| no_value("-o", "PATH"))?;
-            file::read(&mut options, Path::new(path))?;
+impl Options {
+    /// Returns the options, or a sentence about those that are missing or do not go together.
+    pub(crate) fn new(tool: &Tool, mut broker: Broker, is_json: bool) -> Result<Self, String> {
+        let common = tool.common();
+        let (mut topics, mut output) = topics_and_output(tool);
+        output.format = output.format.or_else(|| is_json.then(Format::json));
+        if let Some(url) = &common.url {
+            topics.extend(url.path.clone());
+            take_url(url, &mut broker)?;
         }
-        None => {
-            if let Some(path) = file::default_path(tool, home) {
-                file::read(&mut options, &path)?;
+        let only_unsubscribes = matches!(tool, Tool::Subscribe(arguments) if !arguments.unsubscribe.is_empty());
+        if topics.is_empty() && !only_unsubscribes {
+            return Err("a topic is missing: give it as the first word, or with -t".to_owned());
+        }
+
+        let mut properties = PacketProperties::read(&common.property)?;
+        let mut session = session(tool, &broker, &properties)?;
+        if let (Tool::Request(request), true) = (tool, session.version.is_v5()) {
+            properties.publish.push(&Property::ResponseTopic(&request.response_topic));
+            if properties.publish.as_properties().correlation_data().is_none() {
+                properties.publish.push(&Property::CorrelationData(random_hex()?.as_bytes()));
             }
         }
+        if session.client_id.is_none() && session.version == Version::V31 {
+            // MQTT 3.1 allows no empty identifier.
+            session.client_id = Some(format!("primer-{}", random_hex()?));
+        }
+        Ok(Self {
+            server: server(common, broker.server)?,
+            session,
+            topics,
+            qos: common.qos,
+            publish_properties: properties.publish,
+            subscribe_properties: properties.subscribe,
+            output,
+            quiet: common.quiet,
+        })
     }
-    match options.take(words)? {
-        Taken::Help => return Ok(Asked::Help),
-        Taken::Version => return Ok(Asked::Version),
-        Taken::All => {}
-    }
-    check::complete(&mut options)?;
-    Ok(Asked::Run(Box::new(options)))
 }
 
-pub(crate) use file::{Home, about as about_file};
-
-/// Result of parsing a list of words.
-enum Taken {
-    All,
-    Help,
-    Version,
+fn topics_and_output(tool: &Tool) -> (Vec<String>, Output) {
+    let (message, output) = match tool {
+        Tool::Publish(publish) => (&publish.message, Output::default()),
+        Tool::Request(request) => (&request.message, request.output.clone()),
+        Tool::Subscribe(one) => return ([&one.filters[..], &one.topic].concat(), one.output.clone()),
+    };
+    (message.topic_word.iter().chain(&message.topic).cloned().collect(), output)
 }
 
-impl Options {
-    /// Returns the options of the MQTT session.
-    pub(crate) fn session(&self) -> client::Options {
-        client::Options {
-            version: self.version,
-            client_id: self.client_id.clone(),
-            clean_start: self.clean,
-            keep_alive: self.keep_alive,
-            username: self.username.clone(),
-            password: self.password.clone(),
-            will: self.will.as_ref().map(|will| client::Will {
-                topic: will.topic.clone(),
-                payload: will.payload.clone(),
-                qos: will.qos,
-                retain: will.retain,
-                properties: self.will_properties.clone(),
-            }),
-            inflight_max: self.inflight_max,
-            connect_properties: self.connect_properties.clone(),
-            disconnect_properties: self.disconnect_properties.clone(),
-            is_traced: self.debug,
-        }
+fn take_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), String> {
+    let (is_tls, is_websocket) = match &*url.scheme {
+        "mqtt" => (false, false),
+        "mqtts" => (true, false),
+        "ws" => (false, true),
+        "wss" => (true, true),
+        other => return Err(format!("-L: {other}:// is not one of mqtt://, mqtts://, ws:// and wss://")),
+    };
+    server.host = Some(url.host.clone());
+    server.unix = None;
+    server.port = Some(url.port.unwrap_or(if is_tls { 8883 } else { 1883 }));
+    server.websocket = is_websocket;
+    server.tls.os_certs |= is_tls;
+    *username = url.username.clone().or(username.take());
+    *password = url.password.clone().or(password.take());
+    Ok(())
+}
+
+fn server(common: &Common, mut server: Server) -> Result<Server, &'static str> {
+    server.websocket |= common.ws || common.ws_path.is_some();
+    server.websocket_path.clone_from(&common.ws_path);
+    server.proxy.clone_from(&common.proxy);
+    server.tls.alpn.clone_from(&common.tls_alpn);
+    server.tls.version = common.tls_version.as_ref().map(|version| if version == "tlsv1.2" { 12 } else { 13 });
+    if server.proxy.as_ref().is_some_and(|proxy| !["http", "socks5h"].contains(&&*proxy.scheme)) {
+        return Err("--proxy begins with http:// or socks5h://");
+    }
+    if server.tls.cert.is_some() && !server.is_tls() {
+        return Err("--cert is for TLS: say whom to trust (--cafile, --capath or --tls-use-os-certs)");
+    }
+    Ok(server)
+}
+
+fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Result<client::Options, &'static str> {
+    let common = tool.common();
+    let needs_v5 = !common.property.is_empty() || common.session_expiry_interval.is_some();
+    let usual = if needs_v5 || matches!(tool, Tool::Request(_)) { Version::V5 } else { Version::V311 };
+    let version = common.protocol_version.unwrap_or(usual);
+    if needs_v5 && !version.is_v5() {
+        return Err("-D and -x need MQTT 5.0: leave out -V");
+    }
+    if broker.password.is_some() && broker.username.is_none() && !version.is_v5() {
+        return Err("a password needs a user name: -u NAME, or -V 5");
     }
 
-    /// Returns the options of each subscription.
-    pub(crate) fn subscription(&self) -> SubscribeOptions {
-        SubscribeOptions {
-            qos: self.qos,
-            no_local: false,
-            retain_as_published: self.retain_as_published,
-            retain_handling: self.retain_handling,
-        }
+    let mut connect_properties = properties.connect.clone();
+    let given_s = common.session_expiry_interval.map(|time| time.as_secs().try_into().unwrap_or(u32::MAX));
+    let expiry_s = given_s.or(common.disable_clean_session.then_some(u32::MAX));
+    if let Some(seconds) = expiry_s.filter(|_| version.is_v5()) {
+        connect_properties.push(&Property::SessionExpiry(seconds));
     }
+    let will = common.will_topic.clone().map(|topic| client::Will {
+        topic,
+        payload: common.will_payload.clone().unwrap_or_default().into_bytes(),
+        qos: common.will_qos,
+        retain: common.will_retain,
+        properties: properties.will.clone(),
+    });
+    Ok(client::Options {
+        version,
+        client_id: common.id.clone(),
+        clean_start: !common.disable_clean_session,
+        keep_alive: common.keepalive,
+        username: broker.username.clone(),
+        password: broker.password.clone().map(String::into_bytes),
+        will,
+        inflight_max: INFLIGHT_MAX,
+        connect_properties,
+        is_traced: common.debug,
+        ..client::Options::default()
+    })
+}
 
-    fn new(tool: Tool) -> Self {
-        Self {
-            tool,
-            server: Server::default(),
-            version: if tool == Tool::Request { Version::V5 } else { Version::V311 },
-            client_id: None,
-            id_prefix: None,
-            clean: true,
-            session_expiry: None,
-            keep_alive: 60,
-            username: None,
-            password: None,
-            inflight_max: limits::INFLIGHT_DEFAULT,
-            will_topic: None,
-            will_payload: None,
-            will_qos: QoS::AtMostOnce,
-            will_retain: false,
-            will: None,
-            connect_properties: PropertiesBuf::new(),
-            publish_properties: PropertiesBuf::new(),
-            subscribe_properties: PropertiesBuf::new(),
-            unsubscribe_properties: PropertiesBuf::new(),
-            disconnect_properties: PropertiesBuf::new(),
-            will_properties: PropertiesBuf::new(),
-            topics: Vec::new(),
-            response_topic: None,
-            qos: QoS::AtMostOnce,
-            source: None,
-            retain: false,
-            repeat: 1,
-            repeat_delay: Duration::ZERO,
-            unsubscribe: Vec::new(),
-            filter_out: Vec::new(),
-            no_retained: false,
-            retained_only: false,
-            remove_retained: false,
-            retain_as_published: false,
-            retain_handling: RetainHandling::Always,
-            count: None,
-            exit_after_sub: false,
-            timeout: None,
-            verbose: false,
-            eol: true,
-            format: None,
-            pretty: false,
-            random_filter: 10_000,
-            message_rate: false,
-            watch: false,
-            debug: false,
-            quiet: false,
-        }
-    }
+/// Returns 16 random hexadecimal digits.
+fn random_hex() -> Result<String, String> {
+    let number = getrandom::u64().map_err(|error| format!("the system gives no random number: {error}"))?;
+    Ok(format!("{number:016x}"))
 }

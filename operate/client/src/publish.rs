@@ -4,13 +4,11 @@ use primer_mqtt::client::Event;
 use std::future::pending;
 
 use primer_mqtt::ReasonCode;
-use tokio::{
-    sync::mpsc::Receiver,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::mpsc::Receiver, time::Instant};
 
 use crate::{
-    client::{Client, Happening},
+    arguments::Publish,
+    client::{Client, Happening, until},
     complain,
     failure::{Failure, refused},
     limits::UNSENT_BYTES_MAX,
@@ -21,20 +19,44 @@ use crate::{
 /// Lines of standard input.
 type Lines = Receiver<Result<Vec<u8>, String>>;
 
-/// Publishes, and returns the exit code.
-///
-/// # Errors
-/// Returns an error if the message was not published, or not acknowledged.
-pub(crate) async fn run(options: &Options) -> Result<u8, Failure> {
-    let Some(source) = &options.source else { return Ok(1) };
-    match source::load(source)? {
-        Some(payload) => publish_one(options, &payload).await,
-        None => publish_lines(options).await,
+/// Messages that the broker has refused.
+#[derive(Default)]
+pub(crate) struct Refusals {
+    count: usize,
+    last_reason: String,
+}
+
+impl Refusals {
+    /// Counts the answer to a publish, if it is a refusal.
+    pub(crate) fn note(&mut self, event: &Event) {
+        if let Event::Published { reason, why, .. } = event
+            && reason.is_error()
+        {
+            self.count += 1;
+            self.last_reason =
+                why.as_ref().map_or(reason.name().to_owned(), |why| format!("{} ({why})", reason.name()));
+        }
+    }
+
+    pub(crate) fn into_result(self) -> Result<(), Failure> {
+        if self.count == 0 { Ok(()) } else { Err(Failure::NotTaken { count: self.count, why: self.last_reason }) }
     }
 }
 
+/// Publishes.
+///
+/// # Errors
+/// Returns an error if a message was not published, not acknowledged, or refused.
+pub(crate) async fn run(options: &Options, arguments: &Publish) -> Result<(), Failure> {
+    if arguments.lines {
+        return publish_lines(options, arguments.retain).await;
+    }
+    publish_one(options, arguments, &source::load(&arguments.message)?).await
+}
+
 /// Publishes one message, `--repeat` times, each after the previous one is done.
-async fn publish_one(options: &Options, payload: &[u8]) -> Result<u8, Failure> {
+async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> Result<(), Failure> {
+    let mut refusals = Refusals::default();
     let topic = options.topics.first().map_or("", String::as_str);
     let mut client = Client::open(options).await?;
     let mut count = 0;
@@ -44,30 +66,31 @@ async fn publish_one(options: &Options, payload: &[u8]) -> Result<u8, Failure> {
             happening = client.next() => match happening? {
                 Happening::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
                 Happening::Event(Event::Connected) => {
-                    client.publish(topic, payload.to_vec(), options.retain)?;
+                    client.publish(topic, payload.to_vec(), arguments.retain)?;
                 }
                 Happening::Event(event @ Event::Published { .. }) => {
-                    warn(options, &event);
+                    refusals.note(&event);
                     count += 1;
-                    if count == options.repeat {
+                    if count == arguments.repeat {
                         break;
                     }
-                    next_at = Some(Instant::now() + options.repeat_delay);
+                    next_at = Some(Instant::now() + arguments.repeat_delay);
                 }
                 Happening::Event(event) => stop_for(options, event)?,
             },
             () = until(next_at) => {
                 next_at = None;
-                client.publish(topic, payload.to_vec(), options.retain)?;
+                client.publish(topic, payload.to_vec(), arguments.retain)?;
             }
         }
     }
     client.goodbye(ReasonCode::SUCCESS, None).await?;
-    Ok(0)
+    refusals.into_result()
 }
 
 /// Publishes each line as a message. After a lost connection, reconnects and resends unacknowledged messages.
-async fn publish_lines(options: &Options) -> Result<u8, Failure> {
+async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
+    let mut refusals = Refusals::default();
     let topic = options.topics.first().map_or("", String::as_str);
     let mut client = Client::open(options).await?;
     let mut lines = source::lines();
@@ -81,12 +104,12 @@ async fn publish_lines(options: &Options) -> Result<u8, Failure> {
             happening = client.next() => match happening? {
                 Happening::Lost(why) => complain_of_loss(options, &why),
                 Happening::Event(Event::Connected) => {}
-                Happening::Event(event @ Event::Published { .. }) => warn(options, &event),
+                Happening::Event(event @ Event::Published { .. }) => refusals.note(&event),
                 Happening::Event(event) => stop_for(options, event)?,
             },
             line = next_line(&mut lines, wants_line) => match line {
                 Some(Ok(line)) => {
-                    client.publish(topic, line, options.retain)?;
+                    client.publish(topic, line, retain)?;
                 }
                 Some(Err(why)) => return Err(Failure::Stdin(why)),
                 None => has_ended = true,
@@ -94,32 +117,16 @@ async fn publish_lines(options: &Options) -> Result<u8, Failure> {
         }
     }
     client.goodbye(ReasonCode::SUCCESS, None).await?;
-    Ok(0)
+    refusals.into_result()
 }
 
 async fn next_line(lines: &mut Lines, is_wanted: bool) -> Option<Result<Vec<u8>, String>> {
     if is_wanted { lines.recv().await } else { pending().await }
 }
 
-async fn until(at: Option<Instant>) {
-    match at {
-        Some(at) => sleep_until(at).await,
-        None => pending().await,
-    }
-}
-
-/// Prints a warning if the broker refused a publish. The run goes on.
-pub(crate) fn warn(options: &Options, event: &Event) {
-    let Event::Published { mid, reason, why } = event else { return };
-    if reason.is_error() {
-        let why = why.as_ref().map(|why| format!("\n{why}")).unwrap_or_default();
-        complain(options, &format!("Warning: Publish {mid} failed: {}.{why}", reason.name()));
-    }
-}
-
 /// Prints the loss of a connection before the client reconnects.
 pub(crate) fn complain_of_loss(options: &Options, why: &str) {
-    complain(options, &format!("The connection to {} was lost: {why}. Connecting again.", options.server.place()));
+    complain(options, &format!("the connection to {} was lost: {why}. Connecting again", options.server.place()));
 }
 
 /// Ends the run if the broker refuses the client; ignores all other events.

@@ -5,29 +5,27 @@ use primer_mqtt::client::{Event, Message};
 use tokio::time::Instant;
 
 use crate::{
-    client::{Client, Happening},
-    complain,
-    failure::{Failure, TIMED_OUT},
+    arguments::Request,
+    client::{Client, Happening, until},
+    failure::Failure,
     limits::FAREWELL_PATIENCE,
     options::Options,
-    printer::{Gone, Printer},
-    publish::{stop_for, warn},
+    printer,
+    publish::{Refusals, stop_for},
     source,
-    subscribe::until,
 };
 
-/// Runs the request, and returns the exit code.
+/// Runs the request.
 ///
 /// # Errors
-/// Returns an error if the request was not sent, or the connection was lost before the response.
-pub(crate) async fn run(options: &Options) -> Result<u8, Failure> {
-    let (Some(source), Some(response_topic)) = (&options.source, &options.response_topic) else { return Ok(1) };
-    let payload = source::load(source)?.unwrap_or_default();
+/// Returns an error if the request was not sent, or no response has come.
+pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Failure> {
+    let response_topic = &arguments.response_topic;
+    let payload = source::load(&arguments.message)?;
     let topic = options.topics.first().map_or("", String::as_str);
     let mut client = Client::open(options).await?;
-    let mut printer = Printer::new(options);
-    let end = options.timeout.map(|timeout| Instant::now() + timeout);
-    let (code, reason) = loop {
+    let end = options.output.timeout.map(|timeout| Instant::now() + timeout);
+    let (result, reason) = loop {
         tokio::select! {
             happening = client.next() => match happening? {
                 Happening::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
@@ -36,42 +34,43 @@ pub(crate) async fn run(options: &Options) -> Result<u8, Failure> {
                 }
                 Happening::Event(Event::Subscribed { codes, .. }) => {
                     if let Some(code) = codes.first().filter(|code| **code >= 0x80) {
-                        return Err(Failure::Denied(ReasonCode(*code).name().to_owned()));
+                        return Err(Failure::Denied(format!("{response_topic:?}: {}", ReasonCode(*code).name())));
                     }
                     client.publish(topic, payload.clone(), false)?;
                 }
                 Happening::Event(Event::Message(message)) => {
                     let is_it = is_response(options, &message);
-                    if is_it && let Err(Gone::Failed(error)) = printer.print(&message) {
-                        return Err(Failure::Output(error));
+                    if is_it {
+                        printer::print(&options.output, &message)?;
                     }
                     client.session().acknowledge(&message);
                     if is_it {
-                        break (0, ReasonCode::SUCCESS);
+                        break (Ok(()), ReasonCode::SUCCESS);
                     }
                 }
-                Happening::Event(event @ Event::Published { .. }) => warn(options, &event),
+                Happening::Event(event @ Event::Published { .. }) => {
+                    let mut refusals = Refusals::default();
+                    refusals.note(&event);
+                    refusals.into_result()?;
+                }
                 Happening::Event(event) => stop_for(options, event)?,
             },
-            () = until(end) => {
-                complain(options, "Timed out");
-                break (TIMED_OUT, ReasonCode::DISCONNECT_WITH_WILL);
-            }
+            () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
     client.goodbye(reason, Some(FAREWELL_PATIENCE)).await?;
-    Ok(code)
+    result
 }
 
 /// Returns true if a message answers this request: with equal correlation data, or none, since not all
 /// responders return it.
 fn is_response(options: &Options, message: &Message) -> bool {
-    if message.retain && options.no_retained {
+    if message.retain && options.output.no_retained {
         return false;
     }
     let ours = options.publish_properties.as_properties();
     match message.properties.as_properties().correlation_data() {
-        Some(theirs) if options.version.is_v5() => ours.correlation_data() == Some(theirs),
+        Some(theirs) if options.session.version.is_v5() => ours.correlation_data() == Some(theirs),
         _ => true,
     }
 }

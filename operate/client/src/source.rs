@@ -7,30 +7,27 @@ use std::thread;
 use tokio::sync::mpsc;
 
 use crate::{
+    arguments::Message,
     failure::Failure,
     limits::{LINES_AHEAD, PAYLOAD_BYTES_MAX},
-    options::Source,
 };
 
-/// Reads the payload; `None` for lines.
+/// Reads the payload of a single message.
 ///
 /// # Errors
 /// Returns an error if the payload cannot be read or is too long, or if standard input is empty.
-pub(crate) fn load(source: &Source) -> Result<Option<Vec<u8>>, Failure> {
-    let payload = match source {
-        Source::Bytes(bytes) => bytes.clone(),
-        Source::File(path) => {
-            let wrong = |why: String| Failure::File { path: path.clone(), why };
-            let file = fs::File::open(path).map_err(|error| wrong(error.to_string()))?;
-            read(file).map_err(wrong)?
-        }
-        Source::Stdin => match read(io::stdin().lock()).map_err(Failure::Stdin)? {
-            bytes if bytes.is_empty() => return Err(Failure::Stdin("it is empty; -n publishes no bytes".to_owned())),
-            bytes => bytes,
-        },
-        Source::Lines => return Ok(None),
-    };
-    Ok(Some(payload))
+pub(crate) fn load(message: &Message) -> Result<Vec<u8>, Failure> {
+    if let Some(path) = &message.file {
+        let wrong = |why: String| Failure::File { path: path.clone(), why };
+        let file = fs::File::open(path).map_err(|error| wrong(error.to_string()))?;
+        return read(file).map_err(wrong);
+    }
+    if message.stdin {
+        let bytes = read(io::stdin().lock()).map_err(Failure::Stdin)?;
+        let empty = || Failure::Stdin("it is empty; -n publishes no bytes".to_owned());
+        return Some(bytes).filter(|bytes| !bytes.is_empty()).ok_or_else(empty);
+    }
+    Ok(message.payload.clone().or_else(|| message.message.clone()).unwrap_or_default().into_encoded_bytes())
 }
 
 fn read(from: impl Read) -> Result<Vec<u8>, String> {

@@ -165,7 +165,7 @@ impl Show {
             return Ok(());
         }
         self.rule = rule;
-        let reloaded = self.site.run(self.site.live_node(), "rules reload").await;
+        let reloaded = self.site.run(self.site.live_node(), "rule reload").await;
         // An error that names the file is one in the script, and the nodes keep their rule.
         let is_rejected = reloaded.as_ref().is_err_and(|error| error.to_string().contains(".rhai:"));
         self.ledger.lock().has_own_rule |= !is_rejected;

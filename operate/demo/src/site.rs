@@ -74,7 +74,7 @@ impl Site {
             &format!("bridge create cloud mqtt://127.0.0.1:{cloud} retry=['1s','2s','1s'] {}", each("--out")),
         )
         .await?;
-        site.insist(SECOND, &format!("log info {LOG}")).await?;
+        site.insist(SECOND, &format!("log show {LOG}")).await?;
         site.insist(SECOND, "cluster ready").await?;
         Ok(site)
     }

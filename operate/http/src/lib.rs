@@ -29,8 +29,6 @@ use tokio::{
     time::timeout,
 };
 
-#[cfg(feature = "openapi")]
-pub use self::api::openapi::openapi_document;
 use crate::{app::App, limits::LAST_SAVE_TIME, monitor::archive::Archive};
 pub use crate::{
     auth::{

@@ -47,7 +47,7 @@ const FILES: &[(&str, &str)] = files![
     "secrets.js",
     "pages/access.js",
     "pages/activity.js",
-    "pages/alarms.js",
+    "pages/history.js",
     "pages/bridges.js",
     "pages/clients.js",
     "pages/cluster.js",

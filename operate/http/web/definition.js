@@ -21,7 +21,6 @@ import { Dialog, go, here, html, place, useWork } from './ui.js';
  */
 /** @typedef {{title: string, fields: Field[], isFolded?: boolean}} Section */
 
-const MS = { w: 6048e5, d: 864e5, h: 36e5, m: 6e4, s: 1e3, ms: 1 };
 const BYTES = { G: 2 ** 30, M: 2 ** 20, K: 2 ** 10, '': 1 };
 
 const lines = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean);
@@ -34,18 +33,6 @@ function withUnit(number, units) {
 function readNumber(text) {
   if (!/^\d+(\.\d+)?$/.test(text)) throw new Error(`\`${text}\` is no number`);
   return Number(text);
-}
-
-function readDuration(text) {
-  if (text === 'never') return null;
-  const part = /(\d+(?:\.\d+)?) *(ms|[wdhms]) */g;
-  if (text.replace(part, '')) throw new Error(`\`${text}\` is no time; examples: 30s, 1h30m, 7d, never`);
-  return Math.round([...text.matchAll(part)].reduce((ms, [, number, unit]) => ms + Number(number) * MS[unit], 0));
-}
-
-function writeDuration(ms) {
-  if (ms === null) return 'never';
-  return ms === 0 ? '0s' : withUnit(ms, MS);
 }
 
 function readSize(text) {
@@ -65,9 +52,8 @@ const KINDS = {
   text: { read: String, write: (value) => (value instanceof Object ? JSON.stringify(value) : String(value ?? '')) },
   secret: { read: String, write: String },
   number: { read: readNumber, write: (value) => String(value ?? '') },
-  copies: { read: (text) => (text === 'all' ? text : readNumber(text)), write: (value) => String(value ?? '') },
   flag: { read: (text) => text === 'true', write: String },
-  duration: { read: readDuration, write: writeDuration },
+  word: { read: (text) => (/^(true|false|\d+)$/.test(text) ? JSON.parse(text) : text), write: (one) => `${one ?? ''}` },
   size: { read: readSize, write: (bytes) => (bytes === null ? '' : withUnit(bytes, BYTES)) },
   lines: { read: lines, write: (all) => [all].flat().join('\n') },
   pairs: {
@@ -198,6 +184,17 @@ function Form({ sections, definition, save, isNew }) {
     </form>`;
 }
 
+/**
+ * Returns a section with the settings that have no place of their own, so that a new setting needs no change here.
+ * @param {Section[]} sections
+ * @returns {Section}
+ */
+function remaining(sections, definition) {
+  const placed = sections.flatMap((section) => section.fields.map((field) => field.key));
+  const keys = Object.keys(definition).filter((key) => !placed.includes(key) && !(definition[key] instanceof Object));
+  return { title: 'More', isFolded: true, fields: keys.map((key) => ({ key, label: key, kind: 'word' })) };
+}
+
 /** Shows a link that opens a form, and the form while the URL has `edit`. */
 function opener(label, title, props) {
   if (!may('administrator')) return;
@@ -230,5 +227,6 @@ export function editor(noun, sections, { name, definition }) {
     if (Object.keys(changes).length > 0) await request('put', `/${noun}s/{name}`, { name }, changes);
     go({ edit: '' });
   }
-  return opener('Edit', `Edit ${name}`, { sections, definition, save, isNew: false });
+  const all = noun === 'bridge' ? sections : [...sections, remaining(sections, definition)];
+  return opener('Edit', `Edit ${name}`, { sections: all, definition, save, isNew: false });
 }

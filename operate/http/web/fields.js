@@ -5,8 +5,8 @@
 
 /** @type {Field[]} */
 const DELIVERY = [
-  { key: 'deliveries_max', label: 'Attempts before a dead letter', kind: 'number', usual: '20' },
-  { key: 'lease_ms', label: 'Time for one attempt', kind: 'duration', usual: 'never' },
+  { key: 'max_deliveries', label: 'Attempts before a dead letter', kind: 'number', usual: '20' },
+  { key: 'lease', label: 'Time for one attempt', usual: 'auto' },
   { key: 'prefetch', label: 'Messages at each consumer', kind: 'number', hint: 'a second of its work' },
   {
     key: 'key',
@@ -19,7 +19,7 @@ const DELIVERY = [
   { key: 'explicit_ack', label: 'Consumers answer with a publish', kind: 'flag' },
 ];
 
-const SYNC = { group: 'once it is on the disk', never: 'at once, and write it later' };
+const SYNC = { batch: 'once it is on the disk', background: 'at once, and write it later' };
 
 /** @type {Section[]} */
 export const QUEUE = [
@@ -30,9 +30,9 @@ export const QUEUE = [
   {
     title: 'Limits',
     fields: [
-      { key: 'messages_max', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
-      { key: 'bytes_max', label: 'Maximum size', kind: 'size', hint: 'what the disk holds', isLimit: true },
-      { key: 'ttl_ms', label: 'Messages expire after', kind: 'duration', usual: 'never', isLimit: true },
+      { key: 'max_messages', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
+      { key: 'max_bytes', label: 'Maximum size', kind: 'size', hint: 'what the disk holds', isLimit: true },
+      { key: 'ttl', label: 'Messages expire after', usual: 'never', isLimit: true },
       {
         key: 'overflow',
         label: 'When it is full',
@@ -51,9 +51,9 @@ export const QUEUE = [
     title: 'Delivery',
     isFolded: true,
     fields: [
-      { key: 'retry_delay_ms', label: 'Pause between attempts', kind: 'duration', usual: 'growing to 10m' },
-      { key: 'dedupe_window_ms', label: 'Drop duplicates within', kind: 'duration', usual: '0s' },
-      { key: 'group_expiry_ms', label: 'Idle groups expire after', kind: 'duration', usual: '30d', isLimit: true },
+      { key: 'retry_delay', label: 'Pause between attempts', usual: 'auto' },
+      { key: 'dedupe_window', label: 'Drop duplicates within', usual: '0s' },
+      { key: 'group_expiry', label: 'Idle groups expire after', usual: '30d', isLimit: true },
       { key: 'priority', label: 'Priority, 0 to 9', kind: 'number', usual: '4' },
       ...DELIVERY,
     ],
@@ -62,8 +62,8 @@ export const QUEUE = [
     title: 'Safety',
     isFolded: true,
     fields: [
-      { key: 'sync', label: 'Accept a message', usual: 'group', options: { ...SYNC, memory: 'in memory only' } },
-      { key: 'copies', label: 'Copies, or "all"', kind: 'copies', hint: 'as the cluster says' },
+      { key: 'sync', label: 'Accept a message', usual: 'batch', options: { ...SYNC, memory: 'in memory only' } },
+      { key: 'copies', label: 'Copies, or "all"', kind: 'word', hint: 'as the cluster says' },
       { key: 'local', label: 'Each node has its own queue', kind: 'flag' },
     ],
   },
@@ -78,9 +78,9 @@ export const LOG = [
   {
     title: 'Limits',
     fields: [
-      { key: 'age_max_ms', label: 'Maximum age', kind: 'duration', usual: '7d', isLimit: true },
-      { key: 'bytes_max', label: 'Maximum size', kind: 'size', usual: '1G', isLimit: true },
-      { key: 'messages_max', label: 'Maximum records', kind: 'number', hint: 'no limit', isLimit: true },
+      { key: 'max_age', label: 'Maximum age', usual: '7d', isLimit: true },
+      { key: 'max_bytes', label: 'Maximum size', kind: 'size', usual: '1G', isLimit: true },
+      { key: 'max_messages', label: 'Maximum records', kind: 'number', hint: 'no limit', isLimit: true },
     ],
   },
   { title: 'Delivery', isFolded: true, fields: DELIVERY },
@@ -88,7 +88,7 @@ export const LOG = [
     title: 'Safety',
     isFolded: true,
     fields: [
-      { key: 'sync', label: 'Accept a record', usual: 'group', options: SYNC },
+      { key: 'sync', label: 'Accept a record', usual: 'batch', options: SYNC },
       { key: 'copies', label: 'Copies', kind: 'number', usual: '2' },
       {
         key: 'replication',
@@ -119,7 +119,7 @@ const MAPPING = [
   { key: 'qos', label: 'QoS', kind: 'number', usual: '1', options: { 0: '0', 1: '1', 2: '2' } },
 ];
 
-/** @type {Section[]} Bridges take times and sizes as texts. */
+/** @type {Section[]} */
 export const BRIDGE = [
   {
     title: 'Remote',
@@ -165,8 +165,8 @@ export const BRIDGE = [
   {
     title: 'Outbox',
     fields: [
-      { key: 'bytes_max', label: 'Maximum size of a lane', hint: 'what the disk holds', isLimit: true },
-      { key: 'messages_max', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
+      { key: 'max_bytes', label: 'Maximum size of a lane', hint: 'what the disk holds', isLimit: true },
+      { key: 'max_messages', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
       { key: 'ttl', label: 'Messages expire after', hint: 'never', isLimit: true },
       {
         key: 'overflow',

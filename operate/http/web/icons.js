@@ -5,7 +5,6 @@ import { h } from 'preact';
 const PATHS = {
   access: 'M12 3l8 3v6c0 4.5-3.2 7.8-8 9-4.8-1.2-8-4.5-8-9V6zm-3 9l2 2 4-4',
   activity: 'M2 12h5l3-8 4 16 3-8h5',
-  alarms: 'M6 16v-6a6 6 0 0 1 12 0v6l2 2H4zm4 5h4',
   bridges: 'M4 8h15m-4-4l4 4-4 4m5 4H5m4-4l-4 4 4 4',
   clients: 'M9 2v5m6-5v5M6 7h12v4a6 6 0 0 1-12 0zm6 10v5',
   cluster: 'M9 3h6v6H9zM3 15h6v6H3zm12 0h6v6h-6zm-5-6l-4 6m8-6l4 6m-9 3h6',

@@ -4,7 +4,6 @@ import { icon } from './icons.js';
 import { frame } from './live.js';
 import { Access } from './pages/access.js';
 import { Activity } from './pages/activity.js';
-import { Alarms } from './pages/alarms.js';
 import { Bridges } from './pages/bridges.js';
 import { Clients } from './pages/clients.js';
 import { Cluster } from './pages/cluster.js';
@@ -28,7 +27,6 @@ const GROUPS = [
       { path: 'activity', title: 'Activity', key: 'a', view: Activity },
       { path: 'topics', title: 'Topics', key: 't', view: Topics },
       { path: 'overview', title: 'Overview', key: 'o', view: Overview },
-      { path: 'alarms', title: 'Alarms', key: 'l', view: Alarms },
     ],
   },
   {
@@ -65,7 +63,7 @@ const GROUPS = [
 export const PAGES = GROUPS.flatMap((group) => group.pages);
 
 /** Pages whose figures differ from node to node. Queues, logs and the like belong to the whole cluster. */
-const NARROWABLE = ['activity', 'topics', 'overview', 'alarms', 'clients', 'bridges', 'rules', 'store'];
+const NARROWABLE = ['activity', 'topics', 'overview', 'clients', 'bridges', 'rules', 'store'];
 
 export const shownPage = () => PAGES.find(({ path }) => path === place().page) ?? PAGES[0];
 
@@ -76,7 +74,7 @@ export function Navigation({ shown }) {
   const alarms = frame()?.alarms.length ?? 0;
   const page = (one) => html`
     <a href=${href(one.path)} aria-current=${one === shown ? 'page' : null}>
-      ${icon(one.path)}${one.title}${one.path === 'alarms' && alarms > 0 && html` <b>${alarms}</b>`}
+      ${icon(one.path)}${one.title}${one.path === 'overview' && alarms > 0 && html` <b>${alarms}</b>`}
     </a>`;
   const group = (one, at) => html`
     <div class=${one.pages.includes(shown) ? 'open' : ''}>

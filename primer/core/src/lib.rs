@@ -22,6 +22,7 @@ pub mod queue;
 pub mod rate_limiter;
 pub mod readable;
 pub mod recent;
+pub mod renamed;
 pub mod retained_topics;
 pub mod row;
 pub mod scope;

@@ -9,7 +9,7 @@ const TIMES: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_0
 const WEEK: (&str, u64) = ("w", 604_800_000);
 
 /// Longest time accepted. `Duration` and the clock support longer times.
-const TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+pub const TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// Parses a number of bytes: `1048576`, `1024K`, `1M`, `1MB` or `1MiB`. K, M and G are powers of 1024.
 ///

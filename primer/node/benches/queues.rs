@@ -49,7 +49,7 @@ async fn node(directory: Option<&PathBuf>) -> Node {
 /// Sends `messages` through one queue. Returns the messages per second and the CPU seconds per million messages.
 async fn run(node: &Node, messages: usize, workers: usize, batch: usize) -> (f64, f64) {
     let name = format!("jobs-{workers}-{batch}");
-    let definition = Definition { messages_max: 10_000_000, bytes_max: 4 << 30, ..Definition::default() };
+    let definition = Definition { max_messages: 10_000_000, max_bytes: 4 << 30, ..Definition::default() };
     let queue = node.create_queue(&name, definition).expect("a queue");
     let begin = Instant::now();
     let cpu = cpu_s();
@@ -142,8 +142,8 @@ fn browse() {
     runtime.block_on(async {
         let node = node(None).await;
         let bounds = Definition {
-            messages_max: 2 * BACKLOG,
-            bytes_max: 4 << 30,
+            max_messages: 2 * BACKLOG,
+            max_bytes: 4 << 30,
             overflow: Full::Reject,
             ..Definition::default()
         };

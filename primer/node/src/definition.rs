@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use documented::DocumentedFields;
 use primer_core::{
     address::{DEVICE, SHADOW, SYS, is_bindable},
     limits::{GROUPS_MAX, PRIORITY_MAX},
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     clock::millis,
     cluster::{CopySync, Redundancy, UnderReplicated},
+    setting,
 };
 
 /// High watermark of the delayed messages of a cluster. Each has its due time in memory.
@@ -43,7 +45,7 @@ pub enum Copies {
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// use primer::{Definition, Full, error::{PushError, Refused}};
-/// let one = Definition { messages_max: 1, overflow: Full::Reject, ..Definition::default() };
+/// let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
 /// let queue = node.create_queue("small", one)?;
 /// queue.push("a").await?;
 /// assert!(matches!(queue.push("b").await, Err(PushError::Refused { why: Refused::QueueFull, .. })));
@@ -81,10 +83,10 @@ pub enum Keeping {
     /// At once. The message is in memory only and is lost when the process ends.
     Memory,
     /// At once. The message is written with the next commit.
-    Never,
+    Background,
     /// Once the group commit with the message is on the disk.
     #[default]
-    Group,
+    Batch,
 }
 
 /// Source of the ordering key of messages that set no key themselves.
@@ -101,7 +103,7 @@ pub enum Keeping {
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(try_from = "String", into = "String")]
 pub enum KeyOf {
     /// No key.
     #[default]
@@ -112,6 +114,31 @@ pub enum KeyOf {
     Publisher,
     /// The header (user property) with this name.
     Property(String),
+}
+
+impl TryFrom<String> for KeyOf {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match (&*text, text.strip_prefix("property:")) {
+            ("nothing", _) => Ok(Self::Nothing),
+            ("topic", _) => Ok(Self::Topic),
+            ("publisher", _) => Ok(Self::Publisher),
+            (_, Some(name)) => Ok(Self::Property(name.to_owned())),
+            _ => Err(format!("`{text}` is no key: write nothing, topic, publisher or property:NAME")),
+        }
+    }
+}
+
+impl From<KeyOf> for String {
+    fn from(key: KeyOf) -> Self {
+        match key {
+            KeyOf::Nothing => "nothing".to_owned(),
+            KeyOf::Topic => "topic".to_owned(),
+            KeyOf::Publisher => "publisher".to_owned(),
+            KeyOf::Property(name) => format!("property:{name}"),
+        }
+    }
 }
 
 /// Settings for the MQTT consumers of one group of a queue or a log. A missing field is as for the whole queue or log.
@@ -126,7 +153,7 @@ pub enum KeyOf {
 #[serde(default, deny_unknown_fields)]
 pub struct GroupDefinition {
     /// See [`Definition::prefetch`].
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "setting::count_or_auto")]
     pub prefetch: Option<u32>,
     /// See [`Definition::explicit_ack`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -145,10 +172,10 @@ impl GroupDefinition {
     }
 }
 
-/// Settings of a queue. Each field has a default.
+/// Settings of a queue. Each field has a default, and the same name in files, in JSON and on the command line.
 ///
-/// JSON and TOML use the same field names, except for durations, which are in milliseconds: `ttl_ms`, `lease_ms`,
-/// `retry_delay_ms`, `dedupe_window_ms`, `group_expiry_ms`.
+/// There, a time is written as `"90s"` or `"7d"`, and a size as `"256M"`. The words `never`, `auto` and `unlimited`
+/// stand for `None`, or for the highest number of the type.
 ///
 /// ```
 /// use std::time::Duration;
@@ -158,89 +185,84 @@ impl GroupDefinition {
 ///     key: KeyOf::Topic,
 ///     ttl: Some(Duration::from_secs(24 * 3600)),
 ///     bind: vec!["meters/+/reading".to_owned()],
-///     sync: Keeping::Group,
+///     sync: Keeping::Batch,
 ///     ..Definition::default()
 /// };
 /// assert!(by_meter.check().is_ok());
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Definition {
-    /// High watermark in messages. Default: `usize::MAX`, which is no limit, and `null` in JSON. The disk limit then
-    /// bounds the queue, or the memory limit if the queue is not on a disk.
-    #[serde(with = "watermark")]
-    pub messages_max: usize,
-    /// High watermark in bytes, including messages that are only on the disk. Default: `u64::MAX`, which is no limit.
-    #[serde(with = "watermark")]
-    pub bytes_max: u64,
-    /// Policy above either watermark. Default: [`Full::Auto`].
-    pub overflow: Full,
-    /// Longest time to live of a message; `None` for no limit. A shorter time to live of the message itself applies.
-    /// Default: no limit.
-    #[serde(rename = "ttl_ms", with = "optional_millis")]
-    pub ttl: Option<Duration>,
-    /// Time for which a consumer may work on a message before another consumer gets it. The time begins when the
-    /// consumer has settled all earlier messages. `None` for one minute or, if the consumer connects over MQTT, for as
-    /// long as the connection lasts. Default: `None`.
-    #[serde(rename = "lease_ms", with = "optional_millis")]
-    pub lease: Option<Duration>,
-    /// Number of failed deliveries to one group after which a message goes to the dead-letter queue; 0 for no limit.
-    /// Default: 20.
-    pub deliveries_max: u32,
-    /// Number of unacknowledged messages at each MQTT consumer, at least 1. `None` for a number that follows the speed
-    /// of the consumer, or 1 with explicit acknowledgements. Default: `None`.
-    pub prefetch: Option<u32>,
-    /// True if MQTT consumers acknowledge with a publish, and their PUBACK only means "received". Default: false.
-    pub explicit_ack: bool,
-    /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
-    pub groups: BTreeMap<String, GroupDefinition>,
-    /// Delay before a failed message is delivered again. `None` for a back-off: no delay at first, then one that
-    /// doubles from a second to ten minutes. Default: `None`.
-    #[serde(rename = "retry_delay_ms", with = "optional_millis")]
-    pub retry_delay: Option<Duration>,
-    /// Time for which the queue remembers message identifiers to detect duplicates; zero for no detection. Default:
-    /// zero.
-    #[serde(rename = "dedupe_window_ms", with = "whole_millis")]
-    pub dedupe_window: Duration,
-    /// Time after which a group without consumers is removed, together with the messages that only this group still
-    /// needed; `None` for never. If a queue with the maximum number of groups gets another group, an idle group that
-    /// has never acknowledged a message is removed earlier, unless this is `None`. Messages of the last group stay in
-    /// the queue for the next group. Default: 30 days.
-    #[serde(rename = "group_expiry_ms", with = "optional_millis")]
-    pub group_expiry: Option<Duration>,
-    /// Priority of messages that set none, 0 to 9. Default: 4.
-    pub priority: u8,
-    /// True if groups without options of their own deliver each message at most once, instead of at least once.
-    /// Default: false.
-    pub at_most_once: bool,
-    /// True if groups without options of their own deliver messages with the same key in order, to one consumer.
-    /// Default: false.
-    pub by_key: bool,
-    /// Source of the key of messages that set none. Default: no key.
-    pub key: KeyOf,
-    /// Moment at which the queue has accepted a message. Default: [`Keeping::Group`].
-    pub sync: Keeping,
-    /// Topic filters. A message published to a matching topic is also pushed into the queue. Default: none.
+    /// Topic filters. A message that is published to a matching topic is also pushed into the queue.
     pub bind: Vec<String>,
-    /// True if each node of a cluster has a separate queue with this name, without copies. Default: false.
+    /// High watermark in messages. By default `unlimited`: the disk limit then bounds the queue, or the memory limit if
+    /// the queue is not on a disk.
+    #[serde(serialize_with = "setting::write_count", deserialize_with = "setting::count_or_max")]
+    pub max_messages: usize,
+    /// High watermark in bytes, including messages that are only on the disk. By default `unlimited`.
+    #[serde(serialize_with = "setting::write_size", deserialize_with = "setting::size")]
+    pub max_bytes: u64,
+    /// Policy above either watermark: `reject` new messages, `drop_oldest`, or move the oldest to the dead letters with
+    /// `dead_letter`. `auto` rejects a push, and drops the oldest for a message from a binding or a rule on topics.
+    pub overflow: Full,
+    /// Time after which a message expires, or `never`. A message can set a shorter time.
+    #[serde(with = "setting::time_or_never")]
+    pub ttl: Option<Duration>,
+    /// Time for which a consumer may work on a message before another consumer gets it. It begins when the consumer has
+    /// settled all earlier messages. `auto` is as long as the connection over MQTT, and otherwise a minute.
+    #[serde(with = "setting::time_or_auto")]
+    pub lease: Option<Duration>,
+    /// Number of failed deliveries to one group after which a message goes to the dead letters; 0 for no limit.
+    pub max_deliveries: u32,
+    /// Delay before a failed message is delivered again. `auto` is none at first, and then doubles from a second to ten
+    /// minutes.
+    #[serde(with = "setting::time_or_auto")]
+    pub retry_delay: Option<Duration>,
+    /// Number of unacknowledged messages at each MQTT consumer. By default `auto`: about a second of its work, or one
+    /// message with `explicit_ack`.
+    #[serde(deserialize_with = "setting::count_or_auto")]
+    pub prefetch: Option<u32>,
+    /// MQTT consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received".
+    pub explicit_ack: bool,
+    /// Other values of `prefetch` and `explicit_ack` for some consumer groups, by name.
+    pub groups: BTreeMap<String, GroupDefinition>,
+    /// Time after which a group without consumers is removed with the messages that only it needed, or `never`. The
+    /// messages of the last group stay for the next one.
+    #[serde(with = "setting::time_or_never")]
+    pub group_expiry: Option<Duration>,
+    /// Time for which the queue remembers the identifiers of messages, to detect duplicates.
+    #[serde(with = "setting::time")]
+    pub dedupe_window: Duration,
+    /// Priority of messages that set none, 0 to 9.
+    pub priority: u8,
+    /// New groups get each message at most once, and not at least once.
+    pub at_most_once: bool,
+    /// New groups get the messages of each key in order, at one consumer.
+    pub by_key: bool,
+    /// Key of messages that set none: `nothing`, `topic`, `publisher`, or `property:NAME` for a header.
+    pub key: KeyOf,
+    /// Moment at which a message is accepted: with `batch` once it is on the disk, with `background` before that. With
+    /// `memory` it is never written.
+    pub sync: Keeping,
+    /// Each node of a cluster has a separate queue with this name, without copies.
     pub local: bool,
-    /// Nodes that hold the queue. Default: as the cluster.
+    /// Number of nodes that hold the queue, or `all`. By default as the cluster.
     pub copies: Option<Copies>,
-    /// Treatment of a message with fewer copies. Default: as the cluster.
-    pub short: Option<UnderReplicated>,
-    /// Moment at which a copy counts. Default: as the cluster.
+    /// Policy while too few nodes answer for the copies: `accept`, `wait` or `reject`. By default as the cluster.
+    pub under_replicated: Option<UnderReplicated>,
+    /// Moment at which a copy counts: in `memory`, or with `batch` on the disk. By default as the cluster.
     pub copy_sync: Option<CopySync>,
 }
 
 impl Default for Definition {
     fn default() -> Self {
         Self {
-            messages_max: usize::MAX,
-            bytes_max: u64::MAX,
+            max_messages: usize::MAX,
+            max_bytes: u64::MAX,
             overflow: Full::Auto,
             ttl: None,
             lease: None,
-            deliveries_max: 20,
+            max_deliveries: 20,
             prefetch: None,
             explicit_ack: false,
             groups: BTreeMap::new(),
@@ -251,11 +273,11 @@ impl Default for Definition {
             at_most_once: false,
             by_key: false,
             key: KeyOf::Nothing,
-            sync: Keeping::Group,
+            sync: Keeping::Batch,
             bind: Vec::new(),
             local: false,
             copies: None,
-            short: None,
+            under_replicated: None,
             copy_sync: None,
         }
     }
@@ -283,9 +305,9 @@ impl Definition {
     pub fn dead_letters() -> Self {
         Self {
             overflow: Full::DropOldest,
-            deliveries_max: 0,
-            messages_max: 100_000,
-            bytes_max: 256 << 20,
+            max_deliveries: 0,
+            max_messages: 100_000,
+            max_bytes: 256 << 20,
             ..Self::default()
         }
     }
@@ -293,13 +315,13 @@ impl Definition {
     /// Returns the high watermark in messages, if there is one.
     #[must_use]
     pub fn messages_limit(&self) -> Option<u64> {
-        (self.messages_max < usize::MAX).then_some(self.messages_max as u64)
+        (self.max_messages < usize::MAX).then_some(self.max_messages as u64)
     }
 
     /// Returns the high watermark in bytes, if there is one.
     #[must_use]
     pub fn bytes_limit(&self) -> Option<u64> {
-        (self.bytes_max < u64::MAX).then_some(self.bytes_max)
+        (self.max_bytes < u64::MAX).then_some(self.max_bytes)
     }
 
     /// Checks that all fields are valid.
@@ -308,26 +330,26 @@ impl Definition {
     /// Fails if a field is out of its range.
     pub fn check(&self) -> Result<(), DefinitionError> {
         let wrong = |field, why: &str| Err(DefinitionError { field, why: why.to_owned() });
-        if self.messages_max == 0 {
-            return wrong("messages_max", "a queue holds at least one message");
+        if self.max_messages == 0 {
+            return wrong("max_messages", "a queue holds at least one message");
         }
-        if self.bytes_max == 0 {
-            return wrong("bytes_max", "a queue holds at least one byte");
+        if self.max_bytes == 0 {
+            return wrong("max_bytes", "a queue holds at least one byte");
         }
         if self.priority > PRIORITY_MAX {
             return wrong("priority", "priorities are 0 to 9");
         }
         if self.lease.is_some_and(|lease| millis(lease) == 0) {
-            return wrong("lease_ms", "a lease has at least one millisecond");
+            return wrong("lease", "a lease has at least one millisecond");
         }
         if self.ttl.is_some_and(|ttl| millis(ttl) == 0) {
-            return wrong("ttl_ms", "a message lives at least one millisecond");
+            return wrong("ttl", "a message lives at least one millisecond");
         }
         if self.group_expiry.is_some_and(|time| millis(time) == 0) {
-            return wrong("group_expiry_ms", "a group without a consumer stays at least one millisecond");
+            return wrong("group_expiry", "a group without a consumer stays at least one millisecond");
         }
-        if self.at_most_once && self.deliveries_max == 1 {
-            return wrong("deliveries_max", "with at_most_once nothing is delivered twice: leave it out");
+        if self.at_most_once && self.max_deliveries == 1 {
+            return wrong("max_deliveries", "with at_most_once nothing is delivered twice: leave it out");
         }
         if self.prefetch == Some(0) {
             return wrong("prefetch", "a consumer holds at least one message");
@@ -374,7 +396,7 @@ impl Definition {
     pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {
         Redundancy {
             copies: if let Some(Copies::Nodes(copies)) = self.copies { copies } else { of_cluster.copies },
-            short: self.short.unwrap_or(of_cluster.short),
+            under_replicated: self.under_replicated.unwrap_or(of_cluster.under_replicated),
             copy_sync: self.copy_sync.unwrap_or(of_cluster.copy_sync),
         }
     }
@@ -391,10 +413,10 @@ impl Definition {
 
     pub(crate) fn terms(&self, is_dead: bool) -> Terms {
         Terms {
-            messages_max: self.messages_max,
-            bytes_max: self.bytes_max,
+            messages_max: self.max_messages,
+            bytes_max: self.max_bytes,
             overflow: self.overflow_of(!self.bind.is_empty(), is_dead),
-            deliveries_max: if is_dead { 0 } else { self.deliveries_max },
+            deliveries_max: if is_dead { 0 } else { self.max_deliveries },
             retry_delay_ms: self.retry_delay.map(millis),
             dedupe_window_ms: millis(self.dedupe_window),
         }
@@ -407,64 +429,6 @@ impl Definition {
             mode: if self.at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce },
             order: if self.by_key { Order::ByKey } else { Order::Any },
         }
-    }
-}
-
-/// Watermarks as numbers. The highest value of their type is no limit, and `null`.
-mod watermark {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) trait Watermark: Serialize + TryFrom<u64> + PartialEq {
-        const NONE: Self;
-    }
-
-    impl Watermark for usize {
-        const NONE: Self = Self::MAX;
-    }
-
-    impl Watermark for u64 {
-        const NONE: Self = Self::MAX;
-    }
-
-    pub(super) fn serialize<W: Watermark, S: Serializer>(watermark: &W, to: S) -> Result<S::Ok, S::Error> {
-        Some(watermark).filter(|watermark| **watermark != W::NONE).serialize(to)
-    }
-
-    /// A number from a wider processor may be too large for this one, and then is no limit either.
-    pub(super) fn deserialize<'de, W: Watermark, D: Deserializer<'de>>(from: D) -> Result<W, D::Error> {
-        let number = Option::<u64>::deserialize(from)?;
-        Ok(number.and_then(|number| W::try_from(number).ok()).unwrap_or(W::NONE))
-    }
-}
-
-/// Durations as whole milliseconds, the format in files and stores of all versions.
-mod whole_millis {
-    use std::time::Duration;
-
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(super::millis(*time))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        u64::deserialize(from).map(Duration::from_millis)
-    }
-}
-
-/// Optional durations in the same format.
-pub(crate) mod optional_millis {
-    use std::time::Duration;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[expect(clippy::ref_option, reason = "serde calls it so")]
-    pub(crate) fn serialize<S: Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
-        time.map(super::millis).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-        Ok(Option::<u64>::deserialize(from)?.map(Duration::from_millis))
     }
 }
 
@@ -484,11 +448,11 @@ impl Patterns {
         if name::is_internal(name) {
             return (
                 Definition {
-                    deliveries_max: 0,
+                    max_deliveries: 0,
                     retry_delay: Some(Duration::ZERO),
                     group_expiry: None,
                     local: name != name::DELAYED,
-                    messages_max: if name == name::DELAYED { DELAYED_MAX } else { usize::MAX },
+                    max_messages: if name == name::DELAYED { DELAYED_MAX } else { usize::MAX },
                     ..Definition::default()
                 },
                 false,
@@ -515,7 +479,7 @@ mod tests {
 
     #[test]
     fn what_is_not_said_has_its_default_and_what_is_unknown_is_named() {
-        let read: Definition = serde_json::from_str(r#"{"overflow":"dead_letter","key":{"property":"unit"}}"#).unwrap();
+        let read: Definition = serde_json::from_str(r#"{"overflow":"dead_letter","key":"property:unit"}"#).unwrap();
         let wanted =
             Definition { overflow: Full::DeadLetter, key: KeyOf::Property("unit".to_owned()), ..Definition::default() };
         assert_eq!(read, wanted);
@@ -525,36 +489,34 @@ mod tests {
 
     #[test]
     fn watermarks_of_a_wider_processor_are_read() {
-        let text = format!(r#"{{"messages_max":{0},"bytes_max":{0}}}"#, u64::MAX);
+        let text = format!(r#"{{"max_messages":{0},"max_bytes":{0}}}"#, u64::MAX);
         let read: Definition = serde_json::from_str(&text).unwrap();
-        assert_eq!((read.messages_max, read.bytes_max), (usize::MAX, u64::MAX));
+        assert_eq!((read.max_messages, read.max_bytes), (usize::MAX, u64::MAX));
     }
 
-    /// Stores and files have used these keys since the first version.
     #[test]
-    fn times_are_milliseconds_in_json_under_the_names_that_they_always_had() {
-        let text = r#"{"ttl_ms":86400000,"lease_ms":null,"retry_delay_ms":1500,"dedupe_window_ms":60000}"#;
+    fn times_and_sizes_have_units_and_come_back() {
+        let text = r#"{"ttl":"1d","lease":90,"retry_delay":"1.5s","group_expiry":"never","max_bytes":"2K"}"#;
         let read: Definition = serde_json::from_str(text).unwrap();
         let wanted = Definition {
             ttl: Some(Duration::from_secs(86_400)),
+            lease: Some(Duration::from_secs(90)),
             retry_delay: Some(Duration::from_millis(1500)),
-            dedupe_window: Duration::from_secs(60),
+            group_expiry: None,
+            max_bytes: 2048,
             ..Definition::default()
         };
         assert_eq!(read, wanted);
-        let written = serde_json::to_value(&read).unwrap();
-        for (key, value) in serde_json::from_str::<serde_json::Map<_, _>>(text).unwrap() {
-            assert_eq!(written[&key], value, "{key}");
-        }
+        assert_eq!(serde_json::from_value::<Definition>(serde_json::json!(read)).unwrap(), wanted);
     }
 
     #[test]
     fn fields_out_of_range_are_named() {
         for (field, definition) in [
-            ("messages_max", Definition { messages_max: 0, ..Definition::default() }),
+            ("max_messages", Definition { max_messages: 0, ..Definition::default() }),
             ("priority", Definition { priority: 10, ..Definition::default() }),
-            ("lease_ms", Definition { lease: Some(Duration::from_micros(999)), ..Definition::default() }),
-            ("ttl_ms", Definition { ttl: Some(Duration::ZERO), ..Definition::default() }),
+            ("lease", Definition { lease: Some(Duration::from_micros(999)), ..Definition::default() }),
+            ("ttl", Definition { ttl: Some(Duration::ZERO), ..Definition::default() }),
             ("bind", Definition { bind: vec!["a/#/b".to_owned()], ..Definition::default() }),
             ("bind", Definition { bind: vec!["$queue/#".to_owned()], ..Definition::default() }),
         ] {

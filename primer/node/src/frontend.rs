@@ -35,6 +35,7 @@ pub use crate::{
     retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
     room::Holder,
     routes::{Routes, SubscriberKey},
+    setting::{Setting, Settings},
     transaction::Along,
 };
 use crate::{

@@ -275,7 +275,7 @@ impl Journal {
     /// Returns a commit that makes all earlier drafts durable; `None` if the node is told never to wait for a sync.
     #[must_use]
     pub fn sync_unless_never(&self) -> Option<CommitId> {
-        (self.store.options().sync != Sync::Never).then(|| self.store().flush())
+        (self.store.options().sync != Sync::Background).then(|| self.store().flush())
     }
 
     /// Returns true while the disk hangs.

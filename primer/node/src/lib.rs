@@ -37,6 +37,7 @@ pub mod queue_commands;
 mod retained_store;
 mod room;
 mod routes;
+mod setting;
 mod subscription;
 pub mod system;
 mod table;

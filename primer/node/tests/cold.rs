@@ -59,7 +59,7 @@ async fn meddle(jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     let mut pages = 0;
     while !is_over.load(Ordering::Relaxed) {
         jobs.pause();
-        jobs.redefine(Definition { messages_max: 2_000_000 + pages, ..Definition::default() }).unwrap();
+        jobs.redefine(Definition { max_messages: 2_000_000 + pages, ..Definition::default() }).unwrap();
         jobs.resume();
         let page = jobs.browse(&Browse { from: BrowseFrom::Newest, messages_max: 50, ..Browse::default() }).await;
         assert_eq!(page.unreadable, 0);

@@ -140,7 +140,7 @@ async fn record(from: u64, steps: usize) -> (Vec<Op>, Incarnation) {
 }
 
 fn consume(node: &Node) -> (Queue, Vec<(&'static str, Consumer)>) {
-    let definition = Definition { deliveries_max: 0, key: KeyOf::Nothing, ..Definition::default() };
+    let definition = Definition { max_deliveries: 0, key: KeyOf::Nothing, ..Definition::default() };
     let jobs = node.create_queue("jobs", definition).unwrap();
     let mut consumers = Vec::new();
     for (name, mode, order) in GROUPS {
@@ -246,7 +246,7 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
 #[ignore = "slow"]
 async fn what_makes_room_is_in_one_of_two_places() {
     let disk = SimDisk::new().record();
-    let definition = Definition { messages_max: 20, overflow: Full::DeadLetter, ..Definition::default() };
+    let definition = Definition { max_messages: 20, overflow: Full::DeadLetter, ..Definition::default() };
     let mut begun = Vec::new();
     let mut confirmed = Vec::new();
     for incarnation in 0..3_u64 {

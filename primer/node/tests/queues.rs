@@ -73,7 +73,7 @@ async fn groups_get_everything_and_their_consumers_share() {
 #[tokio::test]
 async fn what_fails_too_often_or_is_rejected_goes_to_the_dead_letters_and_back() {
     let node = node().await;
-    let jobs = node.create_queue("jobs", Definition { deliveries_max: 3, ..Definition::default() }).unwrap();
+    let jobs = node.create_queue("jobs", Definition { max_deliveries: 3, ..Definition::default() }).unwrap();
     push(&jobs, ["poison", "bad"]).await;
     let mut worker = jobs.consume(10).unwrap();
     for _ in 0..4 {
@@ -179,7 +179,7 @@ async fn keys_keep_their_order_at_one_consumer() {
 #[tokio::test]
 async fn a_full_queue_refuses_or_makes_room() {
     let node = node().await;
-    let small = |overflow| Definition { messages_max: 10, overflow, ..Definition::default() };
+    let small = |overflow| Definition { max_messages: 10, overflow, ..Definition::default() };
     let rejects = node.create_queue("rejects", small(Full::Reject)).unwrap();
     let drops = node.create_queue("drops", small(Full::DropOldest)).unwrap();
     let buries = node.create_queue("buries", small(Full::DeadLetter)).unwrap();
@@ -321,7 +321,7 @@ async fn topics_reach_subscribers_and_bound_queues() {
 
 #[tokio::test]
 async fn definitions_come_from_the_closest_pattern() {
-    let of = |deliveries_max| Definition { deliveries_max, ..Definition::default() };
+    let of = |deliveries_max| Definition { max_deliveries: deliveries_max, ..Definition::default() };
     let node = Node::builder()
         .queue("jobs/#", of(1))
         .queue("jobs/print", of(2))
@@ -329,7 +329,7 @@ async fn definitions_come_from_the_closest_pattern() {
         .start()
         .await
         .unwrap();
-    let of = |name: &str| node.queue(name).unwrap().definition().deliveries_max;
+    let of = |name: &str| node.queue(name).unwrap().definition().max_deliveries;
     assert_eq!((of("jobs/scan"), of("jobs/print"), of("jobs/x/urgent"), of("other")), (1, 2, 3, 20));
     let names: Vec<String> = node.queues(None, 10).iter().map(|queue| queue.name().to_owned()).collect();
     assert_eq!(names, ["jobs/print", "jobs/scan", "jobs/x/urgent"], "one that nobody has defined or used is not shown");
@@ -376,7 +376,7 @@ async fn what_a_consumer_was_given_once_and_has_not_taken_is_counted() {
 /// A dead letter carries the reason of its latest rejection, and not that of an earlier one.
 #[tokio::test]
 async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
-    let node = Node::builder().queue("jobs", Definition { deliveries_max: 1, ..Definition::default() }).start();
+    let node = Node::builder().queue("jobs", Definition { max_deliveries: 1, ..Definition::default() }).start();
     let node = node.await.unwrap();
     let jobs = node.queue("jobs").unwrap();
     let dead = node.dead_letters("jobs").unwrap();
@@ -397,7 +397,7 @@ async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
 
 #[tokio::test]
 async fn a_delivery_knows_whether_it_is_the_last_attempt() {
-    let node = Node::builder().queue("jobs", Definition { deliveries_max: 3, ..Definition::default() }).start();
+    let node = Node::builder().queue("jobs", Definition { max_deliveries: 3, ..Definition::default() }).start();
     let node = node.await.unwrap();
     let jobs = node.queue("jobs").unwrap();
     let mut worker = jobs.consume(1).unwrap();

@@ -73,7 +73,7 @@ async fn messages_groups_and_what_they_are_done_with_are_found() {
 #[tokio::test]
 async fn attempts_count_on_and_end_in_the_dead_letters_which_last() {
     let folder = ScratchDir::new("attempts");
-    let definition = Definition { deliveries_max: 4, ..Definition::default() };
+    let definition = Definition { max_deliveries: 4, ..Definition::default() };
     let node = open(&folder).await;
     let jobs = node.create_queue("jobs", definition.clone()).unwrap();
     jobs.push("poison").await.unwrap();

@@ -194,7 +194,7 @@ async fn a_disk_that_fails_takes_the_whole_transaction_back() {
 }
 
 async fn refuse_one(node: &Node) -> (Queue, Transaction) {
-    let full = node.create_queue("full", Definition { messages_max: 1, ..Definition::default() }).unwrap();
+    let full = node.create_queue("full", Definition { max_messages: 1, ..Definition::default() }).unwrap();
     full.push("x").await.unwrap();
     let mut transaction = node.transaction();
     transaction.produce(&[into("out", "before")]).unwrap();
@@ -297,7 +297,7 @@ async fn what_a_transaction_gives_up_is_a_dead_letter_with_its_reason() {
 #[tokio::test]
 async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
     let node = Node::builder().start().await.unwrap();
-    let one = Definition { messages_max: 1, overflow: primer::Full::Reject, ..Definition::default() };
+    let one = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
     assert!(small.check_room(None, [10].into_iter()).is_ok());
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();

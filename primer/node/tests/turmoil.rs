@@ -41,7 +41,7 @@ impl Seen {
 
 fn definition() -> Definition {
     Definition {
-        deliveries_max: 0,
+        max_deliveries: 0,
         key: KeyOf::Property("k".into()),
         bind: vec!["t/#".into()],
         ..Definition::default()
@@ -81,7 +81,7 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     let mut rounds = 0;
     while !is_over.load(Ordering::Relaxed) {
         jobs.pause();
-        jobs.redefine(Definition { messages_max: 100_000 + rounds, ..definition() }).unwrap();
+        jobs.redefine(Definition { max_messages: 100_000 + rounds, ..definition() }).unwrap();
         let page = jobs.browse(&Browse { messages_max: 100, ..Browse::default() }).await;
         assert!(page.messages.len() <= 100);
         jobs.resume();

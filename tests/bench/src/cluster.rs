@@ -99,7 +99,8 @@ impl Scaling {
             let mut node = Contestant::durable_primer(&self.program);
             if size > 1 {
                 let join = format!("the-secret-of-a-benchmark@{}", seeds.join(","));
-                let options = format!("--join {join} --cluster-bind {address} --node node{number} --drain-timeout 0");
+                let options =
+                    format!("--join {join} --cluster-bind {address} --node node{number} --set node.drain_timeout=0");
                 node.command = format!("{} {options}", node.command);
             }
             node.start(&self.stop)

@@ -58,7 +58,7 @@ impl Http {
     #[must_use]
     #[track_caller]
     pub fn as_role(broker: &Broker, role: &str) -> Self {
-        Self::of(broker).with_key(ran::against(broker, &format!("key add {role} --role {role}")).stdout.trim_end())
+        Self::of(broker).with_key(ran::against(broker, &format!("key create {role} --role {role}")).stdout.trim_end())
     }
 
     /// Returns a sender with the same credentials for another broker, or after a restart.

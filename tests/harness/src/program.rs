@@ -40,6 +40,8 @@ fn without_settings(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // A test neither uses nor changes the contexts of the person who runs it.
+    command.env("XDG_CONFIG_HOME", "/dev/null");
     command
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 use crate::{Broker, Client, TIMEOUT};
 
 /// Waits until the value of a `$SYS/broker/` topic satisfies the condition, and returns the value. The broker must run
-/// with `--sys-interval 1`.
+/// with `sys.interval = 1`.
 ///
 /// # Panics
 /// Panics if no value satisfies the condition within [`TIMEOUT`].

@@ -59,9 +59,9 @@ fn files(place: &Place) -> (String, String) {
     let passwords = place.path("users");
     let rules = place.path("acl");
     for user in ["alice", "bob", "writer"] {
-        let create = if user == "alice" { "-cb" } else { "-b" };
-        let arguments = ["passwd", create, "-H", "sha512-pbkdf2", "-I", "101", &passwords, user, user];
-        ran::run(&arguments, b"").text();
+        let arguments =
+            ["user", "create", user, "--file", &passwords, "--hash-function", "sha512-pbkdf2", "--iterations", "101"];
+        ran::run(&arguments, user.as_bytes()).text();
     }
     fs::write(&rules, RULES).expect("a file");
     fs::set_permissions(&place.0, PermissionsExt::from_mode(0o755)).expect("its mode");

@@ -47,7 +47,7 @@ fn site(place: &Place) -> Broker {
 }
 
 fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
-    ran::run(&[&["user", "add", "-p", &broker.port().to_string()], words].concat(), b"secret")
+    ran::run(&[&["user", "create", "-p", &broker.port().to_string()], words].concat(), b"secret")
 }
 
 /// Regression: a load balancer sent devices to such a box, which refused them all.
@@ -92,19 +92,19 @@ fn a_new_user_may_do_only_what_its_rules_allow() {
     let mut bob = Client::open(broker.addr(), &login("bob", "bob", "secret"));
     assert_eq!(bob.subscribe("#", 1), NOT_AUTHORIZED);
     created.said(0, &["may do nothing yet"]);
-    against(&broker, "acl add --user bob read plant/#").text();
+    against(&broker, "acl create --user bob read plant/#").text();
     assert_eq!(["plant/#", "$queue/jobs"].map(|filter| bob.subscribe(filter, 1)), [1, NOT_AUTHORIZED]);
     assert_eq!(may_write(&mut bob, ["door/open", "plant/1"]), [false; 2]);
     against(&broker, "acl check bob plant/1").printed(0, &["read allowed", "bob read 'plant/#'", "write denied"]);
-    against(&broker, "acl add --user bob read plant/1").said(0, &["changes nothing"]);
+    against(&broker, "acl create --user bob read plant/1").said(0, &["changes nothing"]);
     against(&broker, "acl rm --user bob read plant/1").said(0, &["changes nothing"]);
-    against(&broker, "acl add --user bbo read plant/1").said(0, &["no user or device"]);
+    against(&broker, "acl create --user bbo read plant/1").said(0, &["no user or device"]);
     against(&broker, "acl require on").said(0, &["changes nothing"]);
     against(&broker, "user rm bob").text();
     add_user(&broker, &["bob"]).said(0, &["may do nothing yet"]);
 
-    against(&broker, "device add pump --group pumps").said(0, &["may do nothing yet"]);
-    against(&broker, "acl add --group pumps write pumps/%u").text();
+    against(&broker, "device create pump --group pumps").said(0, &["may do nothing yet"]);
+    against(&broker, "acl create --group pumps write pumps/%u").text();
     against(&broker, "acl check pump pumps/pump").printed(0, &["write allowed", "--group pumps"]);
     against(&broker, "acl require off").text();
     against(&broker, "audit").printed(0, &["rule is_on=true", "rule is_on=false"]);

@@ -1,4 +1,4 @@
-//! Tests of authentication and authorisation: `primer passwd` as a process, and the broker with password and ACL files.
+//! Tests of authentication and authorisation: `primer user --file` as a process, and the broker with password and ACL files.
 //! Results are compared with mosquitto's programs.
 
 mod acl;

@@ -215,7 +215,7 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
     stop(&mut broker);
     let dump = place.path("dump");
     let restored = place.path("restored");
-    ran::run(&["dump", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
+    ran::run(&["backup", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
     ran::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
     let broker = Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &restored]).start();
     publish(&broker, "restored");

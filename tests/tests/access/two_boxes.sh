@@ -66,7 +66,7 @@ fi
 on 1 "$operator primer init $install --host $shared" >said.1
 serve 1
 on 1 "cat $files/ca.crt" >ca.crt
-on 1 "echo stolen | $operator $(printed 'user add' said.1)"
+on 1 "echo stolen | $operator $(printed 'user create' said.1)"
 on 1 "$operator $(printed 'cluster invite' said.1)" >invitation
 on 2 "$operator $(printed 'init --join' invitation) $install" >said.2
 serve 2
@@ -80,7 +80,7 @@ device=$(printed mosquitto_pub said.1 | sed 's/.* -P \([^ ]*\) .*/\1/')
 
 on 1 "$operator primer bridge create up mqtt://10.9.0.9:1883 --out 'plant/#'"
 report() { mosquitto_pub -h 10.9.0.2 -u device -P "$device" -q 1 -t plant/7 -m reading --repeat "$1"; }
-outbox_has() { says "\"messages\":$1," on 1 "$operator primer queue info bridge/up --json"; }
+outbox_has() { says "\"messages\":$1," on 1 "$operator primer queue show bridge/up --json"; }
 report 20
 
 for box in 1 2; do
@@ -93,7 +93,7 @@ for box in 1 2; do
     says '"administrator"' sign_in admin "$admin"
     says BAD_USERNAME sign_in boiler stolen
     says 'not authori' mosquitto_pub $tls -t hello -m stranger
-    says 'not authori' on $box "$as_nobody primer key add mine"
+    says 'not authori' on $box "$as_nobody primer key create mine"
     says "operators' socket" on $box "$as_nobody primer backup --with-secrets - -u boiler -P stolen"
     mosquitto_pub $sensor -r -t devices/boiler/celsius -m "8$box"
     says "8$box" mosquitto_sub $sensor -t '#' -C 1 -W 20

@@ -121,7 +121,7 @@ fn a_damaged_message_is_lost_and_foreign() {
 #[test]
 fn a_lower_qos_than_asked_for_is_an_error() {
     against(Oddity::Downgrades, "p2p -c 1 -q 1").failed(1, &["granted QoS 0 where QoS 1 was asked for"]);
-    let broker = Launch::new().args(&["--max-qos", "1"]).start();
+    let broker = Launch::new().args(&["--set", "mqtt.max_qos=1"]).start();
     let port = broker.port().to_string();
     let words = format!("pub -c 1 -q 2 -V 5 -d 0.3 {QUICK} -p {port}");
     bench(&words, &[]).failed(1, &["the broker takes QoS 1 at most, and QoS 2 was to be sent"]);
@@ -132,7 +132,8 @@ fn a_lower_qos_than_asked_for_is_an_error() {
 #[test]
 fn a_backlog_that_was_trimmed_is_lost_messages() {
     // The first messages can overtake the subscriber's DISCONNECT. Those in flight cannot be trimmed.
-    let broker = Launch::new().args(&["--max-queued-messages", "100", "--max-inflight", "10"]).start();
+    let broker =
+        Launch::new().args(&["--set", "sessions.max_queued_messages=100", "--set", "mqtt.max_inflight=10"]).start();
     let words = format!("backlog -n 1000 -c 2 -d 1 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
     let received = count(&report, "received");
@@ -140,7 +141,8 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
     assert!(received > 0 && received < 1000 && received + lost == 1000, "{report}");
     // Refused messages are not lost: the broker reports the refusal to the publisher, and the publisher continues.
     // The queue is far shorter than the window of 100, so that even the fastest subscriber causes refusals.
-    let broker = Launch::new().args(&["--max-queued-messages", "1", "--overflow", "reject"]).start();
+    let broker =
+        Launch::new().args(&["--set", "sessions.max_queued_messages=1", "--set", "sessions.overflow=reject"]).start();
     let words = format!("p2p -c 1 -V 5 -d 0.3 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
     assert!(count(&report, "refused") > 200, "more than two windows: {report}");
@@ -150,7 +152,7 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
 #[test]
 #[ignore = "slow"]
 fn a_broker_that_takes_few_at_a_time_is_kept_to() {
-    let broker = Launch::new().args(&["--receive-maximum", "3", "--max-packet-size", "1000"]).start();
+    let broker = Launch::new().args(&["--set", "mqtt.receive_maximum=3", "--set", "mqtt.max_packet_size=1000"]).start();
     let port = broker.port().to_string();
     for words in ["p2p -c 2 -q 1", "p2p -c 2 -q 2 --rate 500", "pub -c 2 -q 2"] {
         bench(&format!("{words} -V 5 -d 0.3 {QUICK}"), &["-p", &port]).clean();

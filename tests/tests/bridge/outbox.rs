@@ -74,7 +74,7 @@ fn a_small_disk_keeps_the_newest_messages_and_counts_the_others() {
 #[test]
 fn a_full_queue_here_leaves_the_messages_at_the_remote_until_there_is_room() {
     let far = Broker::start();
-    let queue = "[queues.jobs]\nmessages_max = 10\noverflow = \"reject\"";
+    let queue = "[queues.jobs]\nmax_messages = 10\noverflow = \"reject\"";
     let edge = Edge::to(far.port(), &format!("in = [{{ topic = \"jobs\", to = \"$queue/jobs\" }}]\n{queue}"));
     edge.await_status("state", "connected");
     publish_numbers(far.addr(), "jobs", 0..25, 1);

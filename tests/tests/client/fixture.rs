@@ -1,11 +1,11 @@
-//! Runs the clients of Primer and mosquitto.
+//! Runs the clients as processes.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use primer_harness::{Broker, Client, TIMEOUT, peers, program};
+use primer_harness::{Broker, Client, TIMEOUT, program};
 
 /// Exit code and output of a client. The output may be arbitrary bytes.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,22 +40,10 @@ impl Left {
     }
 }
 
-/// Returns the command for a client of Primer. The client does not read the option files of the user.
+/// Returns the command for a client.
 pub(crate) fn ours(port: u16, tool: &str, args: &[&str]) -> Command {
     let mut command = program::command();
-    command.arg(tool);
-    complete(command, port, args)
-}
-
-/// Returns the command for a client of mosquitto.
-#[track_caller]
-pub(crate) fn theirs(port: u16, tool: &str, args: &[&str]) -> Command {
-    complete(peers::command(&format!("mosquitto_{tool}")), port, args)
-}
-
-fn complete(mut command: Command, port: u16, args: &[&str]) -> Command {
-    command.args(["-h", "127.0.0.1", "-p", &port.to_string()]).args(args);
-    command.env("XDG_CONFIG_HOME", "/nonexistent").env("TZ", "UTC");
+    command.args([tool, "-h", "127.0.0.1", "-p", &port.to_string()]).args(args);
     command
 }
 
@@ -105,7 +93,7 @@ pub(crate) fn subscribe(broker: &Broker, args: &[&str]) -> Child {
 }
 
 /// Returns a topic that no other run uses.
-pub(crate) fn ready_topic() -> String {
+fn ready_topic() -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     format!("ready/{}", NUMBER.fetch_add(1, Ordering::Relaxed))
 }
@@ -119,39 +107,4 @@ pub(crate) fn await_subscription(broker: &Broker, topic: &str) {
         assert!(Instant::now() < deadline, "nobody subscribed to {topic} within {TIMEOUT:?}");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-}
-
-/// Runs the clients of Primer and mosquitto with the same arguments and checks that output and exit code are equal.
-#[track_caller]
-pub(crate) fn same(port: u16, tool: &str, args: &[&str], input: &[u8]) {
-    let mut theirs = theirs(port, tool, args);
-    let theirs = end(start(&mut theirs), input);
-    let ours = end(start(&mut ours(port, tool, args)), input);
-    assert_eq!(
-        (ours.code, masked(&ours.stdout)),
-        (theirs.code, masked(&theirs.stdout)),
-        "{args:?}\nours: {}\ntheirs: {}",
-        ours.stderr,
-        theirs.stderr
-    );
-}
-
-/// Masks the parts of the output that differ between runs: times in JSON (mosquitto 2.0.11 prints an extra Z), and
-/// client identifiers assigned by the broker.
-fn masked(bytes: &[u8]) -> String {
-    let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
-    let lines = text.split_inclusive('\n').map(|line| {
-        let line = match line.split_once("\"tst\":") {
-            Some((before, after)) => {
-                let after = after.split_once(',').map_or("", |(_, after)| after);
-                format!("{before}TST,{after}")
-            }
-            None => line.to_owned(),
-        };
-        match line.strip_prefix("Client ").and_then(|rest| rest.split_once(' ')) {
-            Some((_, does)) => format!("Client ID {does}"),
-            None => line,
-        }
-    });
-    lines.collect()
 }

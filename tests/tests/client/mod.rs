@@ -1,6 +1,6 @@
-//! Tests of `primer pub`, `sub` and `rr` as processes, including a comparison with the output of mosquitto's clients.
+//! Tests of `primer pub`, `sub` and `rr` as processes, and of what all commands share.
 
-mod equal;
+mod contexts;
 mod fake;
 mod fixture;
 mod publish;

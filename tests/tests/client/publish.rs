@@ -85,7 +85,7 @@ fn retained_messages_are_set_and_removed() {
 fn properties_arrive() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
-    let line = "-t p -m x -D publish user-property unit C -D publish content-type text -D publish topic-alias 1 \
+    let line = "-t p -m x -D publish user-property unit C -D publish content-type text \
                 -D publish message-expiry-interval 60 --repeat 2 -q 1";
     publish(&broker, &line.split_whitespace().collect::<Vec<_>>());
     for message in listener.recv_publishes(2) {

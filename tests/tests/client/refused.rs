@@ -22,7 +22,7 @@ fn a_refusal_says_who_and_why_and_what_helps() {
         args.extend(user.map(|user| ["-u", user]).into_iter().flatten());
         let left = end(start(&mut ours(port, "pub", &args)), b"");
         left.failed(code, words);
-        left.failed(code, &[&format!("Connection error: 127.0.0.1:{port} refused: ")]);
+        left.failed(code, &[&format!("primer: 127.0.0.1:{port} refused: ")]);
     }
 }
 
@@ -33,12 +33,7 @@ fn a_broker_that_is_not_there_is_named() {
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
     {
         let left = end(start(&mut ours(port, tool, args)), b"");
-        left.failed(
-            1,
-            &[&format!("Error: no broker at 127.0.0.1:{port}: connection refused. Is it running?"), "-h and -p"],
-        );
-        let left = end(start(&mut ours(port, tool, &[args, &["--quiet"]].concat())), b"");
-        assert_eq!((left.code, &*left.stderr), (Some(1), ""));
+        left.failed(1, &[&format!("no broker at 127.0.0.1:{port}: connection refused. Is it running?"), "-h and -p"]);
     }
 }
 
@@ -64,7 +59,7 @@ fn a_port_of_tls_is_told() {
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
     {
         let left = end(start(&mut ours(port, tool, args)), b"");
-        left.failed(2, &["this looks like a TLS port: give --cafile, or --tls-use-os-certs.\n"]);
+        left.failed(2, &["this looks like a TLS port: give --cafile, or --tls-use-os-certs\n"]);
     }
 }
 
@@ -78,7 +73,7 @@ fn a_port_that_closes_without_an_answer_may_be_one_of_tls() {
 #[test]
 fn wrong_words_are_said_with_the_way_to_the_help() {
     let left = end(start(&mut ours(1, "sub", &["-t", "a", "--bogus"])), b"");
-    left.failed(1, &["Error: unknown option '--bogus'.", "Use 'primer sub --help' to see usage."]);
+    left.failed(2, &["'--bogus'", "--help"]);
     let left = end(start(&mut ours(1, "pub", &["-t", "a", "-n", "--cafile", "/no/ca.pem"])), b"");
-    left.failed(1, &["Error: --cafile /no/ca.pem: "]);
+    left.failed(1, &["--cafile /no/ca.pem: "]);
 }

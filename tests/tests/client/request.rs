@@ -42,12 +42,12 @@ fn a_response_without_correlation_data_is_one_too() {
 fn no_response_is_told_by_the_code_of_a_timeout() {
     let broker = Broker::start();
     let left = end(start(&mut ours(broker.port(), "rr", &["-t", "ask", "-e", "answer", "-n", "-W", "1"])), b"");
-    left.failed(27, &["Timed out"]);
+    left.failed(27, &["timed out"]);
 }
 
 #[test]
 fn a_denied_response_topic_is_said() {
     let port = fake::broker(&[(CONNECT, b"\x20\x03\x00\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x00\x87")]);
     let left = end(start(&mut ours(port, "rr", &["-t", "ask", "-e", "answer", "-n"])), b"");
-    left.failed(1, &["the broker refused the subscription to the response topic: not authorized"]);
+    left.failed(1, &["refused the subscription to \"answer\": not authorized"]);
 }

@@ -5,15 +5,14 @@ use primer_harness::ran;
 #[test]
 fn each_client_has_a_help_with_examples() {
     for (tool, words) in [
-        ("pub", &["-t, --topic <TOPIC>", "--will-retain", "vmstat", "Exit codes"][..]),
-        ("sub", &["-F, --format <FORMAT>", "--retained-only", "strftime", "27 the time of -W is over"]),
+        ("pub", &["-t, --topic <TOPIC>", "--will-retain", "vmstat"][..]),
+        ("sub", &["-F, --format <FORMAT>", "--retained-only", "exit code 27"]),
         ("rr", &["-e, --response-topic <TOPIC>", "primer rr -t"]),
     ] {
         let help = ran::run(&[tool, "--help"], b"");
         for word in words {
             assert!(help.text().contains(word), "no {word:?}: {}", help.stdout);
         }
-        assert!(ran::run(&[tool, "--version"], b"").text().starts_with(&format!("primer {tool} version ")));
         assert_eq!(ran::run(&["help", tool], b"").text().lines().next(), help.stdout.lines().next());
         assert!(ran::run(&["--help"], b"").text().contains(&format!("  {tool} ")));
     }

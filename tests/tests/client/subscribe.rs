@@ -1,7 +1,5 @@
 //! Tests of `primer sub`: when the client exits, which messages it leaves out, and how it handles a lost broker.
 
-use std::io::{BufRead, BufReader};
-
 use primer_harness::program::{Signal, signal};
 use primer_harness::{Broker, Client};
 
@@ -113,8 +111,8 @@ fn it_subscribes_again_after_the_broker_was_away() {
     broker.restart();
     await_subscription(&broker, "again");
     let left = end(child, b"");
-    assert_eq!((left.code, left.stdout()), (Some(0), ""), "{left:?}");
-    let place = format!("The connection to 127.0.0.1:{} was lost", broker.port());
+    assert_eq!((left.code, left.stdout()), (Some(0), "\n"), "{left:?}");
+    let place = format!("the connection to 127.0.0.1:{} was lost", broker.port());
     assert!(left.stderr.contains(&place), "{left:?}");
 }
 
@@ -131,61 +129,26 @@ fn a_session_that_another_takes_over_is_left_to_it() {
 fn a_broker_that_gives_no_sign_of_life_is_left() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x03\x00\x01\x00"), (0xC0, b"")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-k", "5", "-W", "12"])), b"");
-    left.failed(27, &["was lost: the broker does not answer any more. Connecting again."]);
+    left.failed(27, &["was lost: the broker does not answer any more. Connecting again"]);
 }
 
 #[test]
 fn denied_subscriptions_end_it() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x80\x80")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-t", "b"])), b"");
-    let warning = |filter| format!("Warning: the subscription to \"{filter}\" was refused (0x80).\n");
-    let all = format!("{}{}All subscription requests were denied.\n", warning("a"), warning("b"));
-    assert_eq!((left.code, left.stderr), (Some(0), all));
+    left.failed(1, &["refused the subscription to \"a\"", "\"b\""]);
 }
 
 #[test]
 fn one_denied_subscription_of_several_is_said() {
     for (version, connack, suback, says) in [
-        ("311", &b"\x20\x02\x00\x00"[..], &b"\x90\x04\x00\x01\x00\x80"[..], "(0x80)"),
-        ("5", b"\x20\x03\x00\x00\x00", b"\x90\x05\x00\x01\x00\x00\x87", "(0x87: not authorized)"),
+        ("311", &b"\x20\x02\x00\x00"[..], &b"\x90\x04\x00\x01\x00\x80"[..], "(unspecified error)"),
+        ("5", b"\x20\x03\x00\x00\x00", b"\x90\x05\x00\x01\x00\x00\x87", "(not authorized)"),
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, connack), (SUBSCRIBE, suback)]));
         let left = end(start(&mut ours(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
-        let all = format!("Warning: the subscription to \"$SYS/#\" was refused {says}.\n");
+        let all = format!("primer: the broker has refused the subscription to \"$SYS/#\" {says}\n");
         assert_eq!((left.code, left.stdout(), &*left.stderr), (Some(0), "", &*all), "{version}");
-    }
-}
-
-#[test]
-fn the_rate_is_printed_instead_of_messages() {
-    let broker = Broker::start();
-    let mut child = subscribe(&broker, &["-t", "rate", "--message-rate"]);
-    let mut lines = BufReader::new(child.stdout.take().expect("its output")).lines();
-    let mut next = || lines.next().expect("a line").expect("text").parse::<u64>().expect("a number");
-    next();
-    for _ in 0..3 {
-        publish(&broker, &["-t", "rate", "-m", "x"]);
-    }
-    let mut sum = 0;
-    while sum < 3 {
-        sum += next();
-    }
-    assert_eq!(sum, 3);
-    signal(&child, Signal::TERM);
-    assert_eq!(child.wait().expect("its end").code(), Some(0));
-}
-
-#[test]
-fn each_topic_has_a_line_of_the_screen() {
-    let broker = Broker::start();
-    let child = subscribe(&broker, &["-t", "w/#", "-w", "-v", "-C", "3"]);
-    for (topic, text) in [("w/a", "1"), ("w/b", "2"), ("w/a", "3")] {
-        publish(&broker, &["-t", topic, "-m", text]);
-    }
-    let left = end(child, b"");
-    let screen = left.text();
-    for piece in ["\x1b[2;1H\x1b[2Kw/a 1\n", "\x1b[3;1H\x1b[2Kw/b 2\n", "\x1b[2;1H\x1b[2Kw/a 3\n"] {
-        assert!(screen.contains(piece), "no {piece:?} in {screen:?}");
     }
 }
 

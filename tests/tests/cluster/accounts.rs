@@ -18,7 +18,7 @@ const WITH_ACL_FILE: &str = "[access]\nacl_file = 'acl'\n";
 const BAD_PASSWORD: u8 = 0x86;
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// Runs `primer user add` or `primer user passwd`.
+/// Runs `primer user create` or `primer user passwd`.
 pub(super) fn with_password(node: &Broker, command: &str, name: &str, password: &str) -> Ran {
     ran::run(&["user", command, name, "-p", &node.port().to_string()], password.as_bytes())
 }
@@ -41,11 +41,11 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     let mut legacy = log_in(third, "legacy", "anything").expect("an open broker");
     against(first, "user require on").failed(1, &["nobody could log in"]);
 
-    with_password(first, "add", "ann", "secret").said(0, &["still admitted"]);
+    with_password(first, "create", "ann", "secret").said(0, &["still admitted"]);
     legacy.ping();
     assert_eq!(log_in(second, "ann", "wrong").err(), Some(Some(BAD_PASSWORD)));
     let mut ann = log_in(third, "ann", "secret").expect("the user is at all nodes when the command ends");
-    with_password(second, "add", "ann", "other").failed(1, &["exists"]);
+    with_password(second, "create", "ann", "other").failed(1, &["exists"]);
 
     against(second, "user require on").printed(0, &["a login is required"]);
     assert_eq!(legacy.expect_closed(), Some(NOT_AUTHORIZED));
@@ -53,15 +53,15 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
 
     let as_ann = |node, words: &str| against(node, &format!("{words} -u ann -P secret"));
     against(first, "acl require on").failed(1, &["first add rules"]);
-    against(first, "acl add --user ann readwrite home/#").said(0, &["no rule applies yet"]);
+    against(first, "acl create --user ann readwrite home/#").said(0, &["no rule applies yet"]);
     assert_eq!(ann.subscribe("shop/#", 1), 1);
     as_ann(first, "acl require on").failed(1, &["operators' socket"]);
-    against(first, "acl add --user ann write $CONTROL/#").said(0, &[]);
+    against(first, "acl create --user ann write $CONTROL/#").said(0, &[]);
     as_ann(first, "acl require on").printed(0, &["a rule is required"]);
     assert_eq!(ann.publish("shop/door", "open", 1), NOT_AUTHORIZED);
     assert_eq!(ann.subscribe("home/#", 1), 1);
 
-    as_ann(second, "acl add --everybody deny home/%u/safe").printed(0, &["added"]);
+    as_ann(second, "acl create --everybody deny home/%u/safe").printed(0, &["added"]);
     assert_eq!(ann.publish("home/ann/safe", "open", 1), NOT_AUTHORIZED);
     as_ann(first, "why ann home/ann/safe").printed(1, &["a rule of `primer acl`: --everybody deny 'home/%u/safe'"]);
     as_ann(third, "acl ls").printed(0, &["everybody", "user ann"]);
@@ -77,7 +77,7 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
 fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     let mut cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "bob"] {
-        with_password(&cluster.nodes[0], "add", name, "secret").said(0, &[]);
+        with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
     }
     against(&cluster.nodes[0], "user require on").said(0, &[]);
     cluster.nodes[1].kill9();
@@ -98,11 +98,11 @@ fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     let folder = ScratchDir::new("accounts");
     folder.write("acl", "user van\ntopic read orders\nuser office\ntopic write #\npattern deny %u/safe\n");
     folder.write("passwd", "van:secret\noffice:secret\n");
-    ran::run(&["passwd", "-U", &folder.arg("passwd")], b"").said(0, &[]);
+    ran::run(&["user", "hash", "--file", &folder.arg("passwd")], b"").said(0, &[]);
     folder.write("primer.toml", format!("{WITH_ACL_FILE}password_file = 'passwd'\n"));
     let mut broker = Broker::with_args(&[DATA, &["--config", &folder.arg("primer.toml")]].concat());
-    with_password(&broker, "add", "bob", "secret").failed(1, &["nothing was changed", "primer acl import"]);
-    against(&broker, "acl add --user van read news").failed(1, &["nothing was changed"]);
+    with_password(&broker, "create", "bob", "secret").failed(1, &["nothing was changed", "primer acl import"]);
+    against(&broker, "acl create --user van read news").failed(1, &["nothing was changed"]);
     against(&broker, "acl check van orders").printed(0, &["line 2: topic read orders", "write denied"]);
     let mut van = log_in(&broker, "van", "secret").expect("a user");
     assert_eq!(van.subscribe("orders", 1), 1);
@@ -130,9 +130,9 @@ fn whatever_a_password_has_opened_ends_with_it_at_all_nodes() {
     let cluster = Cluster::start_with(2, DATA);
     let [here, there] = &cluster.nodes[..] else { unreachable!() };
     let stranger = Http::of(there);
-    for (name, end) in [("removed", "user rm"), ("banned", "device ban --user"), ("changed", "user passwd")] {
-        with_password(here, "add", name, "secret").said(0, &[]);
-        against(here, &format!("acl add --user {name} write $CONTROL/#")).said(0, &[]);
+    for (name, end) in [("removed", "user rm"), ("banned", "ban create --user"), ("changed", "user passwd")] {
+        with_password(here, "create", name, "secret").said(0, &[]);
+        against(here, &format!("acl create --user {name} write $CONTROL/#")).said(0, &[]);
         let [used, unused] = [(); 2].map(|()| against(there, &format!("dashboard -u {name} -P secret")).stdout);
         let open = |link: &str| stranger.send(&format!("GET /{}", link.trim().rsplit('/').next().expect("a path")));
         let signed_in = stranger.send(&format!(r#"POST login {{"username":"{name}","password":"secret"}}"#));
@@ -200,7 +200,7 @@ fn nodes_whose_files_differ_raise_one_alarm() {
 #[test]
 fn a_broker_that_has_lost_its_store_stays_closed() {
     let mut broker = Broker::with_args(DATA);
-    with_password(&broker, "add", "ann", "secret").said(0, &[]);
+    with_password(&broker, "create", "ann", "secret").said(0, &[]);
     against(&broker, "user require on").said(0, &[]);
     against(&broker, "user require off").said(0, &[]);
     broker.restart();
@@ -222,13 +222,13 @@ fn a_sign_in_ends_with_the_password() {
     let folder = ScratchDir::new("accounts");
     folder.write("primer.toml", "[http]\noperators = ['bob']\n");
     let broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
-    with_password(&broker, "add", "bob", "old").said(0, &[]);
+    with_password(&broker, "create", "bob", "old").said(0, &[]);
     let http = Http::of(&broker);
     let signed_in = http.expect(r#"POST login {"username":"bob","password":"old"}"#, 200, &["token"]).json();
     let bob = http.with(&format!("Authorization: Bearer {}", signed_in["token"].as_str().expect("a token")));
     bob.expect("GET clients", 200, &[]);
     against(&broker, "user rm bob").said(0, &[]);
-    with_password(&broker, "add", "bob", "new").said(0, &[]);
+    with_password(&broker, "create", "bob", "new").said(0, &[]);
     bob.expect("GET clients", 401, &[]);
 }
 
@@ -238,8 +238,10 @@ fn a_sign_in_ends_with_the_password_in_the_file() {
     let folder = ScratchDir::new("accounts");
     let access = "[access]\nallow_anonymous = true\npassword_file = 'passwd'\n";
     folder.write("primer.toml", format!("{access}[http]\noperators = ['ann', 'bob']\n"));
-    folder.write("passwd", "");
-    let set = |name, password| ran::run(&["passwd", "-b", &folder.arg("passwd"), name, password], b"").said(0, &[]);
+    let file = folder.arg("passwd");
+    folder.write("passwd", "ann:x\nbob:x\n");
+    let set =
+        |name, password: &str| ran::run(&["user", "passwd", name, "--file", &file], password.as_bytes()).said(0, &[]);
     set("ann", "old");
     set("bob", "old");
     let mut broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
@@ -260,7 +262,7 @@ fn a_sign_in_ends_with_the_password_in_the_file() {
 fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
     let mut cluster = Cluster::start_with(2, DATA);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
-    with_password(first, "add", "ann", "secret").said(0, &[]);
+    with_password(first, "create", "ann", "secret").said(0, &[]);
     second.kill9();
     // The node is to learn of the change from the table alone, and not from the command.
     eventually("the node is lost", || status_of(first, 1)["state"] == "lost");
@@ -274,7 +276,7 @@ fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
         .expect("the script is writable");
     std::fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("the script is writable");
     second.set_program(Some(&script));
-    second.add_args(&["--sys-interval", "1"]);
+    second.add_args(&["--set", "sys.interval=1"]);
     second.start_again();
     eventually("the node writes the file", || marker.exists());
 
@@ -289,8 +291,8 @@ fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
 #[test]
 fn removing_a_user_gives_its_name_no_new_right() {
     let broker = Broker::with_args(DATA);
-    with_password(&broker, "add", "van", "secret").said(0, &[]);
-    against(&broker, "acl add --user van deny safe").said(0, &[]);
+    with_password(&broker, "create", "van", "secret").said(0, &[]);
+    against(&broker, "acl create --user van deny safe").said(0, &[]);
     against(&broker, "user rm van").said(0, &[]);
     against(&broker, "acl ls").printed(0, &["deny", "safe"]);
 }
@@ -301,7 +303,7 @@ fn a_broker_brings_its_users_into_a_cluster_only_on_request() {
     let cluster = Cluster::start_with(1, DATA);
     let line = json(&cluster.nodes[0], &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
     let other = Broker::with_args(&["--cluster-bind", "127.0.0.1:0"]);
-    with_password(&other, "add", "test", "test").said(0, &[]);
+    with_password(&other, "create", "test", "test").said(0, &[]);
     ran::run(&["cluster", "join", &line, "-p", &other.port().to_string()], b"").failed(1, &["--with-accounts"]);
     json(&other, &["cluster", "join", &line, "--with-accounts"]);
 }
@@ -311,7 +313,7 @@ fn a_will_ends_with_its_login() {
     let broker = Broker::start();
     let mut door = Client::v5(broker.addr(), "door");
     door.subscribe("door", 1);
-    with_password(&broker, "add", "eve", "stolen").said(0, &[]);
+    with_password(&broker, "create", "eve", "stolen").said(0, &[]);
     let connect = wire::connect(Version::V5, "eve").user("eve").password(b"stolen");
     let mut eve = Client::open(broker.addr(), &connect.will(wire::Will::new("door", b"open").qos(1)));
     with_password(&broker, "passwd", "eve", "new").said(0, &[]);
@@ -323,8 +325,8 @@ fn a_will_ends_with_its_login() {
 #[test]
 fn a_request_ends_at_the_command_that_removes_its_login() {
     let broker = Broker::start();
-    with_password(&broker, "add", "eve", "secret").said(0, &[]);
-    against(&broker, "acl add --user eve write $CONTROL/#").said(0, &[]);
+    with_password(&broker, "create", "eve", "secret").said(0, &[]);
+    against(&broker, "acl create --user eve write $CONTROL/#").said(0, &[]);
     let remove = json!({"command": "deleteUser", "name": "eve"});
     let create = json!({"command": "createUser", "name": "heir", "password": "x"});
     let request = json!({"commands": [remove, create]}).to_string();

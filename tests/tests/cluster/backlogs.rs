@@ -113,7 +113,7 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
 fn a_flood_of_dead_letters_stays_within_the_memory() {
     const FLOOD_MIB: u64 = 200;
     let node = Broker::with_args(&[DATA, &["--memory-limit", "16M"]].concat());
-    json(&node, &["queue", "create", "q", "--max-messages", "1", "--overflow", "dead-letter"]);
+    json(&node, &["queue", "create", "q", "--max-messages", "1", "--overflow", "dead_letter"]);
     let mut client = Client::v5(node.addr(), "camera");
     let before_bytes = node.resident_bytes();
     let mut peak_bytes = before_bytes;

@@ -32,7 +32,7 @@ fn the_later_client_with_an_identifier_stays() {
 /// Events and figures of each node reach subscribers at all nodes.
 #[test]
 fn every_node_shows_the_clients_of_all() {
-    let cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
+    let cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut watcher = cluster.client(0, "watcher");
     watcher.subscribe("$SYS/brokers/node1/clients/+/connected", 0);
     let _sensor = cluster.client(1, "sensor");

@@ -10,8 +10,8 @@ fn a_queue_has_one_definition_at_all_nodes() {
     let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     json(one, &["queue", "create", "jobs", "--max-deliveries", "7"]);
     json(one, &["queue", "update", "jobs", "--max-deliveries", "9"]);
-    let exists = |node| primer(node, &["queue", "info", "jobs"]).status.success();
-    let deliveries_max = |node| json(node, &["queue", "info", "jobs"])["definition"]["deliveries_max"].clone();
+    let exists = |node| primer(node, &["queue", "show", "jobs"]).status.success();
+    let deliveries_max = |node| json(node, &["queue", "show", "jobs"])["definition"]["max_deliveries"].clone();
     eventually("the other node has the queue", || exists(other) && deliveries_max(other) == 9);
     json(other, &["queue", "update", "jobs", "--max-deliveries", "3"]);
     eventually("a change comes back", || deliveries_max(one) == 3);
@@ -29,9 +29,9 @@ fn a_script_runs_at_all_nodes() {
         |name: &str| format!(r#"rule("{name}", "sensors/+", |msg| {{ publish("alarms/{name}", msg.text); ok }});"#);
     std::fs::write(&script, text("first")).expect("a file");
     let path = script.to_str().expect("a path").to_owned();
-    json(&cluster.nodes[0], &["rules", "apply", &path]);
+    json(&cluster.nodes[0], &["rule", "apply", &path]);
     let rules = |node: &Broker| {
-        let listed = json(node, &["rules", "ls"]);
+        let listed = json(node, &["rule", "ls"]);
         let names = listed["rules"].as_array().into_iter().flatten();
         names.map(|rule| rule["id"].as_str().unwrap_or_default().to_owned()).collect::<Vec<String>>()
     };
@@ -43,10 +43,10 @@ fn a_script_runs_at_all_nodes() {
     // A node that was off takes the new text over, and does not bring the old one back.
     cluster.nodes[1].kill9();
     std::fs::write(&script, text("second")).expect("a file");
-    json(&cluster.nodes[0], &["rules", "apply", &path]);
+    json(&cluster.nodes[0], &["rule", "apply", &path]);
     cluster.nodes[1].start_again();
     eventually("the node has the new rule", || rules(&cluster.nodes[1]) == ["second"]);
     assert_eq!(rules(&cluster.nodes[0]), ["second"]);
-    json(&cluster.nodes[1], &["rules", "rm", "heat"]);
+    json(&cluster.nodes[1], &["rule", "rm", "heat"]);
     eventually("the rule is gone everywhere", || rules(&cluster.nodes[0]).is_empty());
 }

@@ -64,7 +64,7 @@ fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
 #[test]
 fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
-    let added = json(&cluster.nodes[0], &["device", "add", "p1", "p2"]);
+    let added = json(&cluster.nodes[0], &["device", "create", "p1", "p2"]);
     let way = |at: usize| connect(Version::V5, "").user(added["devices"][at]["secret"].as_str().expect("a secret"));
     let mut pump = Client::open(cluster.nodes[1].addr(), &way(0).will(Will::new("ghost", b"x").retain()));
     json(&cluster.nodes[0], &["device", "rm", "p1"]);

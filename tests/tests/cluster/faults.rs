@@ -130,7 +130,7 @@ fn wills_of_a_dead_node_reach_the_others() {
 #[test]
 #[ignore = "slow"]
 fn messages_for_a_dead_node_are_counted() {
-    let mut cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
+    let mut cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut subscriber = cluster.client(1, "subscriber");
     subscriber.subscribe("a", 0);
     cluster.nodes[1].kill9();

@@ -26,7 +26,7 @@ pub(crate) const SECRET: &str = "a secret for the tests";
 /// Returns the arguments of a broker that listens for other nodes on a port.
 pub(crate) fn cluster_args(name: &str, port: u16) -> Vec<String> {
     let bind = format!("127.0.0.1:{port}");
-    ["--cluster-bind", &bind, "--node", name, "--drain-timeout", "0"].map(str::to_owned).into()
+    ["--cluster-bind", &bind, "--node", name, "--set", "node.drain_timeout=0"].map(str::to_owned).into()
 }
 
 /// Brokers of one cluster.
@@ -210,7 +210,8 @@ pub(crate) fn pair(more: &[&str]) -> Pair {
         let bind = format!("127.0.0.1:{}", ports[at]);
         let own = format!("127.0.0.1:{}", relays[at].port);
         let name = format!("node{at}");
-        let args = ["--join", &join, "--cluster-bind", &bind, "--advertise", &own, "--node", &name];
+        let args =
+            ["--join", &join, "--cluster-bind", &bind, "--set", &format!("cluster.advertise={own}"), "--node", &name];
         Broker::with_args(&[&args, more].concat())
     };
     let pair = Pair { nodes: [start(0), start(1)], relays };
@@ -275,7 +276,7 @@ pub(crate) fn worker(node: &Broker, filter: &str) -> Client {
 
 /// Returns a node's figures of a queue; null if the node does not have the queue.
 pub(crate) fn queue_info(node: &Broker, queue: &str) -> Value {
-    serde_json::from_slice(&primer(node, &["queue", "info", queue, "--json"]).stdout).unwrap_or_default()
+    serde_json::from_slice(&primer(node, &["queue", "show", queue, "--json"]).stdout).unwrap_or_default()
 }
 
 /// Waits until a queue has so many messages at a node.
@@ -329,8 +330,14 @@ impl Sites {
             let own = cluster_args(&format!("node{at}"), ports[at]);
             let join = format!("{SECRET}@{}", seeds.join(","));
             // Nobody listens at the advertised address, which leaves the seeds.
-            let args =
-                own.iter().map(String::as_str).chain(["--join", &join, "--advertise", "127.0.0.1:1", "--data", "data"]);
+            let args = own.iter().map(String::as_str).chain([
+                "--join",
+                &join,
+                "--set",
+                "cluster.advertise=127.0.0.1:1",
+                "--data",
+                "data",
+            ]);
             launches[at].clone().args(&args.collect::<Vec<_>>()).start()
         };
         let sites = Self { nodes: (0..count).map(start).collect(), relays };
@@ -373,7 +380,7 @@ impl Sites {
 pub(crate) fn apply(nodes: &[Broker], script: &str) {
     let path = nodes[0].dir().join("script.rhai");
     std::fs::write(&path, script).expect("a file");
-    json(&nodes[0], &["rules", "apply", path.to_str().expect("a path")]);
+    json(&nodes[0], &["rule", "apply", path.to_str().expect("a path")]);
     eventually("all nodes have the rule", || {
         nodes.iter().all(|node| queue_info(node, "rules/r")["consumers"] == nodes.len())
     });

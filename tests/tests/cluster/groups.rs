@@ -111,7 +111,10 @@ fn a_refusal_is_not_forgotten_at_the_next_node() {
     folder.write("acl", "topic write #\npattern read jobs/%c\n");
     folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");
     let config = folder.arg("primer.toml");
-    let cluster = Cluster::start_with(3, &["--config", &config, "--max-queued-messages", "4", "--overflow", "reject"]);
+    let cluster = Cluster::start_with(
+        3,
+        &["--config", &config, "--set", "sessions.max_queued_messages=4", "--set", "sessions.overflow=reject"],
+    );
     let [mut slow, _blind] = [(1, "slow"), (2, "blind")].map(|(node, id)| {
         let mut member =
             Client::v5_with(cluster.nodes[node].addr(), id, |connect| connect.props(&[prop::receive_maximum(1)]));

@@ -146,7 +146,7 @@ fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
         let mut client = cluster.client(node, "");
         ["stays", "goes"].iter().for_each(|fate| _ = client.publish_retained(&format!("dev/y/{fate}/{node}"), "1", 1));
     }
-    json(&cluster.nodes[0], &["device", "add", "stolen"]);
+    json(&cluster.nodes[0], &["device", "create", "stolen"]);
     await_ready(&cluster.nodes[1]);
     cluster.nodes[1].terminate();
     assert!(cluster.nodes[1].wait(TIMEOUT).is_some());
@@ -239,7 +239,7 @@ fn each_user_has_identifiers_of_its_own() {
     let cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--bind", "dev/#", "--dedupe-window", "1h"]);
     let mut worker = cluster.client(0, "worker");
-    eventually("both nodes know the queue", || primer(&cluster.nodes[1], &["queue", "info", "jobs"]).status.success());
+    eventually("both nodes know the queue", || primer(&cluster.nodes[1], &["queue", "show", "jobs"]).status.success());
     worker.subscribe("$queue/jobs", 1);
     let duplicate = 0x10;
     for (node, user, id, reason) in [(0, "x", "1", 0), (0, "y", "1", 0), (1, "y", "1", duplicate), (1, "y", "2", 0)] {
@@ -273,8 +273,14 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
 #[test]
 fn a_user_with_two_shares_leaves_room_for_the_others() {
     let site = site();
-    let node =
-        Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "16M", "--overflow", "reject"]);
+    let node = Broker::with_args(&[
+        "--config",
+        &site.arg("primer.toml"),
+        "--memory-limit",
+        "16M",
+        "--set",
+        "sessions.overflow=reject",
+    ]);
     json(&node, &["queue", "create", "jobs", "--bind", "dev/+/job", "--overflow", "reject"]);
     let [mut x, mut y] = ["x", "y"].map(|user| sign_in(&node, user));
     let large = |topic: &str| wire::publish(Version::V5, topic, &[7; 50_000]);
@@ -321,7 +327,7 @@ fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
         let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
         let create = ["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "100", "--overflow", overflow];
         json(&cluster.nodes[0], &create);
-        let is_known = || primer(&cluster.nodes[1], &["queue", "info", "jobs"]).status.success();
+        let is_known = || primer(&cluster.nodes[1], &["queue", "show", "jobs"]).status.success();
         eventually("both nodes know the queue", is_known);
         let publish = |node: &Broker, user: &str, count: usize| {
             let job = || wire::publish(Version::V5, &format!("dev/{user}/job"), user.as_bytes());
@@ -355,7 +361,7 @@ fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
         Client::open(node.addr(), &comes("x", "").will(wire::Will::new("dev/x/job", b"will").qos(1))).abort();
     }
     watcher.recv_publishes(10);
-    eventually("the queue is full", || json(&node, &["queue", "info", "jobs"])["messages"] == 10);
+    eventually("the queue is full", || json(&node, &["queue", "show", "jobs"])["messages"] == 10);
     assert_eq!(sign_in(&node, "x").publish("dev/x/job", "now", 1), QUOTA_EXCEEDED);
     assert_eq!(sign_in(&node, "y").publish("dev/y/job", "now", 1), 0);
 }
@@ -372,7 +378,7 @@ fn a_banned_user_publishes_nothing_more() {
     let mut x = Client::open(node.addr(), &comes("x", "x").will(wire::Will::new("dev/x/will", b"of x")));
     assert_eq!(x.publish("$delayed/3/dev/x/later", "of x", 1), 0);
     assert_eq!(sign_in(node, "y").publish("$delayed/4/dev/y/later", "of y", 1), 0);
-    json(node, &["device", "ban", "--user", "x"]);
+    json(node, &["ban", "create", "--user", "x"]);
     assert_eq!(x.expect_closed(), Some(0x98));
     assert_eq!(watcher.recv().text(), "of y");
 }
@@ -394,7 +400,7 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     json(first, &["cluster", "forget", "0000000000000007"]);
     json(first, &["cluster", "forget", "--undo", "0000000000000007"]);
     json(first, &["cluster", "status"]);
-    json(first, &["device", "add", "pump", "valve"]);
+    json(first, &["device", "create", "pump", "valve"]);
     let mut x = sign_in(first, "x");
     (0..3).for_each(|_| assert_eq!(x.publish("dev/y/valve", "open", 1), 0x87));
     assert!(Client::try_open(first.addr(), &comes("y", "").password(b"guess")).is_err());

@@ -147,7 +147,8 @@ fn fail_nodes(count: usize) {
 /// Runs splits, one-way cuts, slow links, failed disks and full disks in turn.
 fn fail_links_and_disks(count: usize) {
     // With `drop-oldest`, a full disk may evict acknowledged messages of sessions.
-    let mut sites = Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--overflow", "reject"]));
+    let mut sites =
+        Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--set", "sessions.overflow=reject"]));
     let harm = |run: &Run, sites: &mut Sites, at, fault| run.harm(sites, at, fault);
     run(&mut sites, |sites| &sites.nodes, (5, Extras { has_bridge: true, has_log: true }), harm);
 }

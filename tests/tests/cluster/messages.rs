@@ -67,7 +67,7 @@ fn messages_of_a_publisher_stay_in_order() {
 /// Starts node 0 in a zone of its own, and two nodes in another one.
 fn van_and_depot() -> Cluster {
     let mut cluster = Cluster::start_with(3, DATA);
-    cluster.nodes[0].add_args(&["--zone", "van"]);
+    cluster.nodes[0].add_args(&["--set", "cluster.zone=van"]);
     cluster.nodes[0].restart();
     let hears_all =
         |node| json(node, &["cluster", "status"]).to_string().matches(r#""state":"connected""#).count() == 2;

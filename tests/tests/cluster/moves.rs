@@ -133,7 +133,8 @@ fn an_unsubscribe_holds_at_a_node_that_was_off() {
 
 #[test]
 fn a_refused_message_does_not_come_from_a_follower() {
-    let cluster = Cluster::start_with(2, &["--max-queued-messages", "3", "--overflow", "reject"]);
+    let cluster =
+        Cluster::start_with(2, &["--set", "sessions.max_queued_messages=3", "--set", "sessions.overflow=reject"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[1], "orders", 0..3);
     (0..2).for_each(|at| assert_eq!(cluster.client(at, "").publish("orders", "refused", 1), 0x97));
@@ -163,7 +164,7 @@ fn messages_in_flight_outlive_a_move_and_a_restart() {
 #[test]
 #[ignore = "slow"]
 fn a_sent_message_does_not_expire_with_its_copy() {
-    let cluster = Cluster::start_with(2, &["--sys-interval", "1"]);
+    let cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut van = resume(&cluster.nodes[0], "van");
     van.manual_ack();
     van.subscribe("orders", 2);

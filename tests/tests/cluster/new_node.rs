@@ -18,7 +18,9 @@ const SERVER_UNAVAILABLE: u8 = 0x88;
 /// Prepares a node at whose advertised address nobody listens, which leaves the seeds.
 fn node(name: &str, port: u16) -> Launch {
     let own = cluster_args(name, port);
-    Launch::new().args(&own.iter().map(String::as_str).collect::<Vec<_>>()).args(&["--advertise", "127.0.0.1:1"])
+    Launch::new()
+        .args(&own.iter().map(String::as_str).collect::<Vec<_>>())
+        .args(&["--set", "cluster.advertise=127.0.0.1:1"])
 }
 
 fn joining(seed: u16) -> Launch {
@@ -36,7 +38,7 @@ fn refusal(node: &Broker) -> Option<u8> {
 fn no_stranger_gets_in_before_the_accounts_have_arrived() {
     let port = free_port();
     let first = node("first", port).args(DATA).env("PRIMER_CLUSTER__SECRET", SECRET).start();
-    with_password(&first, "add", "van", "secret").said(0, &[]);
+    with_password(&first, "create", "van", "secret").said(0, &[]);
     let mut van = log_in(&first, "van", "secret").expect("a user");
     van.subscribe("orders", 1);
     van.disconnect();

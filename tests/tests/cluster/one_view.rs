@@ -33,9 +33,9 @@ fn each_message_of_a_queue_counts_once_at_any_node() {
     let http = Http::as_role(&cluster.nodes[asked], "viewer");
     http.expect("GET queues", 200, &[r#""delivered":30"#]);
     http.expect(&format!("GET queues/jobs?node=node{asked}"), 200, &[r#""delivered":0"#]);
-    against(&cluster.nodes[asked], "queue info jobs --node node9").failed(1, &["there is no node"]);
+    against(&cluster.nodes[asked], "queue show jobs --node node9").failed(1, &["there is no node"]);
     cluster.nodes[other].kill9();
-    against(&cluster.nodes[asked], "queue info jobs").printed(0, &[&format!("no answer from node{other}")]);
+    against(&cluster.nodes[asked], "queue show jobs").printed(0, &[&format!("no answer from node{other}")]);
     assert_eq!(http.expect("GET queues", 200, &[]).header("x-missing-nodes"), format!("node{other}"));
 }
 
@@ -51,19 +51,19 @@ fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
     publish_numbers(first, "in", 0..1);
     publish_numbers(second, "in", 0..20);
     expect_numbers(&mut reader, 1..22);
-    against(first, "rules state gate").printed(0, &["node0", "node1", "20"]);
-    against(first, "rules state gate --node node1").printed(0, &["20"]);
-    against(first, "rules state gate --reset").printed(0, &["2 entries"]);
-    against(second, "rules state gate").printed(0, &["remembers nothing"]);
+    against(first, "rule state gate").printed(0, &["node0", "node1", "20"]);
+    against(first, "rule state gate --node node1").printed(0, &["20"]);
+    against(first, "rule state gate --reset").printed(0, &["2 entries"]);
+    against(second, "rule state gate").printed(0, &["remembers nothing"]);
 
     let follower = &cluster.nodes[1 - leader_of(first, "rules/r")];
     await_messages(follower, "rules/r", 0);
-    against(follower, "rules state r").printed(0, &["21"]);
-    against(follower, "rules state r --reset").printed(0, &["1 entry"]);
+    against(follower, "rule state r").printed(0, &["21"]);
+    against(follower, "rule state r --reset").printed(0, &["1 entry"]);
     publish_numbers(first, "in", 0..1);
     expect_numbers(&mut reader, 1..2);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "rules state gate").printed(0, &["no answer from node1"]);
+    against(&cluster.nodes[0], "rule state gate").printed(0, &["no answer from node1"]);
 }
 
 #[test]

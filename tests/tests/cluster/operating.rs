@@ -17,7 +17,7 @@ use crate::cluster::fixture::{
 #[test]
 #[ignore = "slow"]
 fn a_drained_node_has_nothing_that_others_lack() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     let mut connected = resume(&cluster.nodes[0], "connected");
     publish_numbers(&cluster.nodes[0], "orders", 0..2_000);
@@ -96,14 +96,14 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
 #[test]
 #[ignore = "slow"]
 fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copy_sync=batch"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..20);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..20);
     publish_numbers(&cluster.nodes[0], "$delayed/3/orders", 20..21);
     let follower = &mut cluster.nodes[1];
     follower.kill9();
-    for arguments in [&["dump", "--data", "data", "all.jsonl"][..], &["restore", "--data", "restored", "all.jsonl"]] {
+    for arguments in [&["backup", "--data", "data", "all.jsonl"][..], &["restore", "--data", "restored", "all.jsonl"]] {
         let output = program::command().args(arguments).current_dir(follower.dir()).output().expect("the program runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }

@@ -37,7 +37,7 @@ fn both_sides_go_on_and_merge_with_a_true_report() {
         report["node"] = name.as_str().into();
         assert_eq!(json(node, &["cluster", "heals", "--node", &name])["heals"][0], report);
         assert_eq!(report["other_side"][0], format!("node{}", 1 - at));
-        assert_eq!(report["short"], 2 * numbers[at].len(), "one message for each session");
+        assert_eq!(report["under_replicated"], 2 * numbers[at].len(), "one message for each session");
         assert!(report["merged"].as_u64() >= Some(numbers[1 - at].len() as u64), "{report}");
         assert!(report["wills_adopted"] == 1 && report["wills_withdrawn"] == 1, "{report}");
         devices[at].expect_no_publish(SILENCE / 4);

@@ -17,7 +17,7 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--config", config.to_str().expect("a path")]);
     subscribe_and_leave(&cluster.nodes[0], "van", "t/+");
     for short in ["accept", "wait", "reject"] {
-        json(&cluster.nodes[0], &["queue", "create", short, "--short", short]);
+        json(&cluster.nodes[0], &["queue", "create", short, "--under-replicated", short]);
     }
     cluster.nodes[1].kill9();
     let mut waiting = Vec::new();
@@ -54,7 +54,7 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
 #[ignore = "slow"]
 fn a_node_with_room_takes_the_place_of_a_full_follower() {
     let mut cluster = Cluster::start_with(3, DATA);
-    cluster.nodes[1].add_args(&["--disk-limit", "40M", "--zone", "preferred"]);
+    cluster.nodes[1].add_args(&["--disk-limit", "40M", "--set", "cluster.zone=preferred"]);
     cluster.nodes[1].restart();
     eventually("the node is back", || status_of(&cluster.nodes[0], 1)["zone"] == "preferred");
     subscribe_and_leave(&cluster.nodes[0], "van", "photos");
@@ -74,10 +74,10 @@ fn a_node_with_room_takes_the_place_of_a_full_follower() {
 /// Regression: the message was acknowledged with its copies, and was rejected when it became due.
 #[test]
 fn a_due_message_is_not_rejected_for_missing_copies() {
-    let mut cluster = Cluster::start_with(2, &["--short", "reject"]);
+    let mut cluster = Cluster::start_with(2, &["--set", "cluster.under_replicated=reject"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     for short in ["wait", "reject"] {
-        json(&cluster.nodes[0], &["queue", "create", short, "--short", short, "--bind", "orders"]);
+        json(&cluster.nodes[0], &["queue", "create", short, "--under-replicated", short, "--bind", "orders"]);
     }
     assert_eq!(cluster.client(0, "").publish("$delayed/2/orders", "x", 1), 0);
     cluster.nodes[1].kill9();
@@ -110,7 +110,7 @@ fn a_full_node_keeps_its_share_when_nodes_are_added() {
     }
     cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::start_again);
     let copies_at = |at: usize, queue: &String| {
-        let info = primer(&cluster.nodes[at], &["queue", "info", queue, "--json"]).stdout;
+        let info = primer(&cluster.nodes[at], &["queue", "show", queue, "--json"]).stdout;
         serde_json::from_slice::<serde_json::Value>(&info).ok()?["messages_here"].as_u64()
     };
     let mut moved = None;

@@ -98,7 +98,7 @@ fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
 #[test]
 fn only_the_leader_trims_and_each_dead_letter_exists_once() {
     let cluster = Cluster::start_with(2, DATA);
-    json(&cluster.nodes[0], &["queue", "create", "jobs", "--max-messages", "10", "--overflow", "dead-letter"]);
+    json(&cluster.nodes[0], &["queue", "create", "jobs", "--max-messages", "10", "--overflow", "dead_letter"]);
     cluster.nodes.iter().for_each(|node| publish_numbers(node, "$queue/jobs", 0..100));
     for node in &cluster.nodes {
         eventually("all messages are in one of the two queues", || {
@@ -130,7 +130,7 @@ fn a_local_queue_stays_while_another_node_has_messages() {
     await_messages(one, "video", 0);
     json(one, &["queue", "rm", "video"]);
     let _line = other.wait_for_line("has messages here, and stays");
-    eventually("the queue is back", || primer(one, &["queue", "info", "video"]).status.success());
+    eventually("the queue is back", || primer(one, &["queue", "show", "video"]).status.success());
     expect_numbers(&mut worker(other, "$queue/video"), 0..5);
 }
 

@@ -46,11 +46,11 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     }
     let first = &cluster.nodes[0];
     eventually("each call counts once", || {
-        let all = &json(first, &["rules", "stats"])["rules"];
+        let all = &json(first, &["rule", "stats"])["rules"];
         json!([all["gate"]["calls"], all["r"]["calls"], all["r"]["waiting"]]) == json!([321, 321, 0])
     });
-    assert_eq!(json(first, &["rules", "stats", "gate", "--node", "node1"])["rules"]["gate"]["calls"], 20);
-    against(first, "rules ls --node node9").failed(1, &["there is no node"]);
+    assert_eq!(json(first, &["rule", "stats", "gate", "--node", "node1"])["rules"]["gate"]["calls"], 20);
+    against(first, "rule ls --node node9").failed(1, &["there is no node"]);
     let http = Http::as_role(first, "viewer");
     http.expect("GET rules/gate", 200, &[r#""calls":321"#]);
     http.expect("GET rules?node=node2", 200, &[r#""calls":300"#]);
@@ -58,7 +58,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     http.await_words("/metrics", &["primer_rule_calls_total{rule=\"gate\",verdict=\"ok\"} 1\n"]);
 
     cluster.nodes[2].kill9();
-    against(&cluster.nodes[0], "rules stats gate").printed(0, &[" 21\n", "no answer from node2"]);
+    against(&cluster.nodes[0], "rule stats gate").printed(0, &[" 21\n", "no answer from node2"]);
     assert_eq!(http.expect("GET rules/gate", 200, &[r#""calls":21"#]).header("x-missing-nodes"), "node2");
     http.expect("GET rules?node=node2", 503, &["does not answer"]);
 }
@@ -136,7 +136,7 @@ fn a_trace_shows_the_calls_at_another_node() {
     let cluster =
         start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "other", |msg| { ok });"#);
     let mut publisher = cluster.client(1, "publisher");
-    let mut trace = ran::start(&["rules", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
+    let mut trace = ran::start(&["rule", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
     eventually("the trace has two calls", || {
         publisher.publish("in", "far away", 1);
         trace.try_wait().expect("a process").is_some()

@@ -45,7 +45,7 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let node = &mut cluster.nodes[0];
     stop(node);
     for (option, has_secrets) in [(&["--with-secrets"][..], true), (&[], false)] {
-        run_beside(node, &[&["dump", "--data", "data", "all.jsonl"], option].concat());
+        run_beside(node, &[&["backup", "--data", "data", "all.jsonl"], option].concat());
         let dump = std::fs::read_to_string(node.dir().join("all.jsonl")).expect("a dump");
         // In base64, a text has one of three forms.
         let has_password = ["aHVudGVy", "h1bnRlcj", "odW50ZXIy"].iter().any(|form| dump.contains(form));
@@ -110,7 +110,7 @@ fn a_restored_broker_says_what_keeps_it_from_joining() {
     let node = &mut cluster.nodes[0];
     Client::v5(node.addr(), "").publish("$queue/jobs", "once", 1);
     stop(node);
-    run_beside(node, &["dump", "--data", "data", "all.jsonl"]);
+    run_beside(node, &["backup", "--data", "data", "all.jsonl"]);
     run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
     invitation(&cluster.nodes[1], "rotate");
 

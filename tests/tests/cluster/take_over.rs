@@ -78,7 +78,7 @@ fn an_empty_disk_is_filled_without_a_command() {
 #[test]
 #[ignore = "slow"]
 fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copy-sync", "group"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copy_sync=batch"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..50);
     cluster.nodes[1].kill9();
@@ -94,7 +94,7 @@ fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later()
 
 #[test]
 fn the_publishers_node_stores_a_message_if_no_holder_answers() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     cluster.nodes[0].pause();
     publish_numbers(&cluster.nodes[1], "orders", 0..250);
@@ -106,8 +106,12 @@ fn the_publishers_node_stores_a_message_if_no_holder_answers() {
 
 #[test]
 fn too_few_copies_are_counted_or_refused() {
-    for (policy, code, counter) in [("accept", 0, "cluster/short"), ("reject", 0x97, "drops/too_few_copies")] {
-        let mut cluster = Cluster::start_with(2, &["--sys-interval", "1", "--short", policy]);
+    for (policy, code, counter) in [("accept", 0, "cluster/under_replicated"), ("reject", 0x97, "drops/too_few_copies")]
+    {
+        let mut cluster = Cluster::start_with(
+            2,
+            &["--set", "sys.interval=1", "--set", &format!("cluster.under_replicated={policy}")],
+        );
         subscribe_and_leave(&cluster.nodes[0], "van", "orders");
         cluster.nodes[1].kill9();
         (0..3).for_each(|_| assert_eq!(cluster.client(0, "").publish("orders", "x", 1), code));
@@ -199,7 +203,7 @@ fn a_restarted_leader_keeps_the_order() {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_has_stood_in_fetches_older_messages_first() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--copies", "1"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[1], "orders", 0..100);
     cluster.nodes[0].kill9();

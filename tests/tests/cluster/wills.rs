@@ -75,7 +75,7 @@ fn a_quick_restart_leaves_clients_the_time_to_return() {
 #[test]
 #[ignore = "slow"]
 fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--cluster-network", "wan"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.network=wan"]);
     let mut pump = device(&cluster.nodes[0], "pump", 3600);
     let mut watcher = cluster.client(1, "watcher");
     watcher.subscribe("state/+", 0x21); // without retained messages
@@ -89,7 +89,7 @@ fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
 /// Regression: `disconnected` came last, and observers took a connected client for gone.
 #[test]
 fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
-    let cluster = Cluster::start_with(2, &["--sys-interval", "10"]);
+    let cluster = Cluster::start_with(2, &["--set", "sys.interval=10"]);
     for expiry_s in [0, 3600] {
         let id = format!("van{expiry_s}");
         let mut watchers = [0, 1].map(|at| cluster.client(at, ""));
@@ -112,7 +112,7 @@ fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
 /// Regression: the new node could not wait for a frozen one, whose late `disconnected` was the last event.
 #[test]
 fn the_last_event_of_a_client_that_has_left_a_frozen_node_is_connected() {
-    let mut cluster = Cluster::start_with(2, &["--sys-interval", "10"]);
+    let mut cluster = Cluster::start_with(2, &["--set", "sys.interval=10"]);
     let _old = cluster.client(0, "van");
     let mut watcher = cluster.client(1, "");
     watcher.subscribe("$SYS/brokers/+/clients/van/+", 0);

@@ -55,9 +55,9 @@ fn a_value_is_explained_with_where_it_comes_from() {
     explain("-c primer.toml mqtt.max_qos", &[]).says(&["mqtt.max_qos = 1\n", "from      primer.toml:2"]);
     let environment = [("PRIMER_CONFIG", "primer.toml"), ("PRIMER_MQTT__MAX_QOS", "0")];
     explain("mqtt.max_qos", &environment).says(&["mqtt.max_qos = 0\n", "from      PRIMER_MQTT__MAX_QOS\n"]);
-    explain("mqtt.max_qos --max-qos 2", &environment).says(&["mqtt.max_qos = 2\n", "from      --max-qos\n"]);
-    let said = explain("-c primer.toml --gather 20", &[]);
-    said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.gather = \"20ms\"  # --gather\n"]);
+    explain("mqtt.max_qos --set mqtt.max_qos=2", &environment).says(&["mqtt.max_qos = 2\n", "from      --set\n"]);
+    let said = explain("-c primer.toml --set storage.gather=20ms", &[]);
+    said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.gather = \"20ms\"  # --set\n"]);
     assert!(!said.stdout.contains("default"), "{}", said.stdout);
     Folder::new(&[])
         .run("config explain --all", &[])
@@ -69,7 +69,7 @@ fn a_value_is_explained_with_where_it_comes_from() {
 #[test]
 fn what_is_shown_can_be_served_and_has_no_password() {
     let folder = Folder::new(&[("primer.toml", GOOD), ("q.toml", "[queues.'a/+']\npriority = 7\n")]);
-    let said = folder.run("config show -c primer.toml --queues q.toml --data d --max-inflight 9", &[]);
+    let said = folder.run("config show -c primer.toml --queues q.toml --data d --set mqtt.max_inflight=9", &[]);
     said.says(&[
         "max_qos = 1\n",
         "[listeners.tcp.lan]\n",
@@ -100,11 +100,13 @@ fn the_samples_are_in_order() {
 fn an_option_that_is_wrong_is_refused_by_its_name() {
     let folder = Folder::new(&[]);
     for (line, text) in [
-        ("serve --max-qos 3", "--max-qos"),
-        ("serve --max-packet-size 15", "--max-packet-size"),
-        ("serve --max-packet-size 257M", "--max-packet-size"),
+        ("serve --set mqtt.max_qos=3", "--set: mqtt.max_qos"),
+        ("serve --set mqtt.max_packet_size=15", "mqtt.max_packet_size"),
+        ("serve --set mqtt.max_packet_size=257M", "mqtt.max_packet_size"),
         ("serve --node a/b", "--node"),
-        ("serve --overflow burn", "drop-oldest"),
+        ("serve --set sessions.overflow=burn", "drop_oldest"),
+        ("serve --set mqtt.max_qoss=1", "did you mean `mqtt.max_qos`?"),
+        ("serve --max-qos 1", "--set mqtt.max_qos=VALUE"),
         ("serve --bind example.org", "--bind"),
         ("serve --port 70000", "--port"),
         ("serve --rules none", "--rules: rules.directory: none: there is no such directory"),

@@ -8,7 +8,7 @@ use crate::config::fixture::Folder;
 fn a_file_sets_what_options_and_variables_do_not() {
     let folder = Folder::new(&[("primer.toml", "[mqtt]\nreceive_maximum = 11\ntopic_alias_maximum = 3\n")]);
     let launch = Launch::new()
-        .args(&["--config", &folder.path("primer.toml"), "--max-keep-alive", "20"])
+        .args(&["--config", &folder.path("primer.toml"), "--set", "mqtt.max_keep_alive=20"])
         .env("PRIMER_MQTT__TOPIC_ALIAS_MAXIMUM", "4")
         .env("PRIMER_MQTT__MAX_KEEP_ALIVE", "30");
     let broker = launch.start();
@@ -23,7 +23,7 @@ fn a_file_sets_what_options_and_variables_do_not() {
 fn queues_of_the_file_are_there_from_the_start() {
     let folder = Folder::new(&[("primer.toml", "[queues.jobs]\npriority = 7\n")]);
     let broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
-    let info = format!("queue info jobs --json -p {}", broker.port());
+    let info = format!("queue show jobs --json -p {}", broker.port());
     folder.run(&info, &[]).says(&["\"priority\":7"]);
 }
 
@@ -56,7 +56,7 @@ fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
     assert!(broker.wait_for_line("node.name: \"primer\" becomes \"n\"").contains("it needs a restart"));
     let _ = broker.wait_for_line("queues.b: it is new");
     folder.run(&format!("queue put b -m x -p {}", broker.port()), &[]).says(&[]);
-    folder.run(&format!("queue info b --json -p {}", broker.port()), &[]).says(&["\"priority\":8"]);
+    folder.run(&format!("queue show b --json -p {}", broker.port()), &[]).says(&["\"priority\":8"]);
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn forgotten_sessions_stop_no_sensor() {
 
 #[test]
 fn a_subscriber_that_never_acknowledges_stops_no_sensor() {
-    let broker = Broker::with_args(&["--max-queued-bytes", "100K"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=100K"]);
     let mut stuck = Client::v5(broker.addr(), "stuck");
     stuck.subscribe("plant/#", 1);
     outlast(&broker, 20);
@@ -71,7 +71,7 @@ fn a_full_queue_trims_for_a_topic_and_refuses_a_push() {
     (0..30).for_each(|number| assert_eq!(device.publish("p/alarm", number.to_string(), 1), 0));
     for name in ["bound", "ruled"] {
         assert_eq!(Client::v5(broker.addr(), "").publish(&format!("$queue/{name}"), "job", 1), QUOTA_EXCEEDED);
-        assert_eq!(against(&broker, &format!("queue info {name} --json")).json()["counts"]["trimmed"], 25);
+        assert_eq!(against(&broker, &format!("queue show {name} --json")).json()["counts"]["trimmed"], 25);
         assert_eq!(against(&broker, &format!("queue get {name}")).text(), "25\n");
     }
     against(&broker, "status").printed(3, &["bound has run full", "ruled has run full", "roomy is 83 % full"]);
@@ -88,13 +88,14 @@ fn a_queue_of_jobs_that_fills_the_memory_does_not_empty_a_bound_queue() {
         assert!((0..1_000).any(|_| publish("$queue/jobs") == QUOTA_EXCEEDED));
         assert_eq!(publish("plant/1"), 0);
     }
-    assert!(against(&broker, "queue info all --json").json()["messages"].as_u64() >= Some(90));
+    assert!(against(&broker, "queue show all --json").json()["messages"].as_u64() >= Some(90));
 }
 
 #[test]
 fn a_publish_that_is_refused_for_lack_of_room_reaches_nobody() {
     for by_session in [false, true] {
-        let broker = Broker::with_args(&["--overflow", "reject", "--max-queued-messages", "3"]);
+        let broker =
+            Broker::with_args(&["--set", "sessions.overflow=reject", "--set", "sessions.max_queued_messages=3"]);
         against(&broker, "queue create roomy --bind plant/#").text();
         if by_session {
             forget_session(&broker, "laptop");
@@ -111,14 +112,14 @@ fn a_publish_that_is_refused_for_lack_of_room_reaches_nobody() {
         panel.recv_publishes(3);
         panel.subscribe("plant/+", 0);
         panel.expect_no_publish_before_ping();
-        assert_eq!(against(&broker, "queue info roomy --json").json()["messages"], 3);
+        assert_eq!(against(&broker, "queue show roomy --json").json()["messages"], 3);
     }
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_rule_goes_on_beside_its_full_queue_at_every_node() {
-    for stage in ["ingress", "group"] {
+    for stage in ["ingress", "queued"] {
         let rules = ScratchDir::new("defaults");
         let body = r#"enqueue("jobs", msg); publish("seen", msg); ok"#;
         rules.write("a.rhai", format!(r#"rule("copy", "in", #{{ stage: "{stage}" }}, |msg| {{ {body} }});"#));
@@ -129,7 +130,7 @@ fn a_rule_goes_on_beside_its_full_queue_at_every_node() {
             device.subscribe("seen", 1);
             (0..30).for_each(|_| assert_eq!(device.publish("in", "x", 1), 0));
             device.recv_publishes(30);
-            let waiting = || against(node, "queue info jobs --json").json()["messages"].as_u64();
+            let waiting = || against(node, "queue show jobs --json").json()["messages"].as_u64();
             crate::cluster::fixture::eventually("the leader trims", || matches!(waiting(), Some(1..=6)));
         }
     }

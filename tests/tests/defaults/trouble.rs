@@ -56,7 +56,7 @@ fn a_lost_node_changes_the_exit_codes_and_is_a_retained_alarm() {
 
 #[test]
 fn a_bridge_whose_messages_are_refused_fails_the_check() {
-    let far = Broker::with_args(&["--max-packet-size", "1K"]);
+    let far = Broker::with_args(&["--set", "mqtt.max_packet_size=1K"]);
     let broker = Broker::start();
     against(&broker, &format!("bridge create up mqtt://{} --out a", far.addr())).text();
     eventually("the bridge is connected", || against(&broker, "bridge ls --check").code == Some(0));

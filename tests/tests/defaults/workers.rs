@@ -15,7 +15,7 @@ fn with_jobs(count: usize) -> Broker {
 }
 
 fn waiting(broker: &Broker) -> serde_json::Value {
-    against(broker, "queue info jobs --json").json()["messages"].take()
+    against(broker, "queue show jobs --json").json()["messages"].take()
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_subscription_that_can_never_deliver_is_refused() {
     for filter in ["$queue/q/plant/#", "$queue/q/plant/7", "$dead/q/plant/#", "$browse/q/plant/#", "$delayed/5/a"] {
         assert_eq!(client.subscribe(filter, 1), 0x8F, "{filter}");
     }
-    against(&broker, "sub -V 5 -t $queue/q/plant/#").said(0, &["takes no topic filter"]);
+    against(&broker, "sub -V 5 -t $queue/q/plant/#").said(1, &["takes no topic filter"]);
     assert_eq!(client.subscribe("$queue/q/urgent", 1), 1, "a worker may start before its queue");
     against(&broker, "queue create q/plant").text();
     assert_eq!(client.subscribe("$queue/q/plant/#", 1), 1);

@@ -90,7 +90,7 @@ fn the_plant_loses_nothing_to_a_killed_node_and_a_killed_uplink() {
 fn the_ledger_notices_a_loss() {
     let mut demo = Demo::start(&["--for", "20s", "--manual"]);
     demo.command(&["queue", "pause", "alarms"]);
-    eventually("jobs wait", || demo.command(&["queue", "info", "alarms"])["messages"].as_u64() > Some(2));
+    eventually("jobs wait", || demo.command(&["queue", "show", "alarms"])["messages"].as_u64() > Some(2));
     let purged = demo.command(&["queue", "purge", "alarms"])["messages"].as_u64();
     demo.command(&["queue", "resume", "alarms"]);
     assert_eq!(demo.end(), Some(1));

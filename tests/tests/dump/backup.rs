@@ -173,7 +173,7 @@ fn a_backup_over_rest_restores_and_is_audited() {
 fn a_backup_that_is_cut_off_or_damaged_is_refused_and_changes_nothing() {
     let place = ScratchDir::new("backup");
     let data = place.arg("data");
-    let file = place.arg("backup");
+    let file = place.arg("backup.gz");
     small_store(&data, "away", 50);
     let mut broker = serve(&data);
     assert_eq!(against(&broker, &format!("backup {file}")).code, Some(0));

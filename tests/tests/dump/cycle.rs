@@ -154,18 +154,18 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     let left = fill(&broker);
     stop(broker);
     let before = files(&place.file("first"));
-    let dump = primer(&["dump", "--data", &first]).good();
+    let dump = primer(&["backup", "--data", &first]).good();
     assert!(before == files(&place.file("first")), "a dump changes nothing");
     assert_eq!(dump.stderr, "", "nobody watches, and nothing is said");
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
     // The same with compressed files.
     let packed = place.arg("dump.gz");
-    primer(&["dump", "--data", &second, &packed]).good();
+    primer(&["backup", "--data", &second, &packed]).good();
     assert!(std::fs::read(&packed).expect("the dump").starts_with(&[0x1F, 0x8B]));
     primer(&["restore", "--data", &third, &packed]).good();
     for data in [&second, &third] {
         primer(&["store", "check", "--data", data]).good();
-        let again = primer(&["dump", "--data", data]).good();
+        let again = primer(&["backup", "--data", data]).good();
         assert_eq!(content(&dump.stdout), content(&again.stdout));
     }
     let lines = lines(&dump.stdout);
@@ -188,7 +188,7 @@ fn what_comes_after_a_restore_is_kept_beside_it() {
     publisher.publish_retained("old/0", "old", 1);
     publisher.publish_retained("old/1", "old", 1);
     stop(broker);
-    let dump = primer(&["dump", "--data", &first]).good();
+    let dump = primer(&["backup", "--data", &first]).good();
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
     let broker = serve(&second);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -214,5 +214,5 @@ fn the_example_of_the_guide_is_restored() {
     let (example, _) = example.split_once("```").expect("its end");
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], example.as_bytes()).good();
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(example.as_bytes()));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(example.as_bytes()));
 }

@@ -11,7 +11,7 @@ use crate::dump::fixture::{content, files, primer, primer_with, rows, serve, sma
 fn dumped(place: &ScratchDir) -> Vec<u8> {
     let data = place.arg("data");
     small_store(&data, "s", 20);
-    primer(&["dump", "--data", &data]).good().stdout
+    primer(&["backup", "--data", &data]).good().stdout
 }
 
 /// Checks that a restore into a new directory fails, from a file and from a stream, and leaves no files.
@@ -60,7 +60,7 @@ fn a_dump_that_was_altered_is_refused() {
     refused(&place, text.replace("\"sessions\":1", "\"sessions\":2").as_bytes(), &["altered", "1 sessions", "says 2"]);
     refused(&place, &[&dump[..], &dump[..]].concat(), &["comes after the last line"]);
     let packed = place.arg("packed.gz");
-    primer(&["dump", "--data", &place.arg("data"), "--compress", &packed]).good();
+    primer(&["backup", "--data", &place.arg("data"), "--compress", &packed]).good();
     let mut packed = fs::read(packed).expect("the packed dump");
     refused(&place, &packed[..packed.len() - 9], &["cut off"]);
     let middle = packed.len() / 2;
@@ -142,7 +142,7 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     assert!(before == files(&place.file("other")), "a refused restore changes nothing");
     let broker = serve(&other);
     for args in [
-        vec!["dump", "--data", &other],
+        vec!["backup", "--data", &other],
         vec!["restore", "--data", &other, &file],
         vec!["restore", "--merge", "--data", &other, &file],
         vec!["store", "check", "--data", &other],
@@ -152,7 +152,7 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     }
     Client::v5(broker.addr(), "alive").ping();
     stop(broker);
-    for args in [vec!["dump"], vec!["store", "check"], vec!["store", "stats"]] {
+    for args in [vec!["backup"], vec!["store", "check"], vec!["store", "stats"]] {
         let nowhere = place.arg("nowhere");
         primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store in", &nowhere]);
         assert!(!place.file("nowhere").exists(), "looking made a directory");
@@ -161,7 +161,7 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     let empty = place.arg("empty");
     stop(serve(&empty));
     primer(&["restore", "--data", &empty, &file]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &empty]).good().stdout), content(&dump));
+    assert_eq!(content(&primer(&["backup", "--data", &empty]).good().stdout), content(&dump));
 }
 
 /// A dump that cannot be written leaves no file behind.
@@ -170,9 +170,9 @@ fn a_dump_that_fails_leaves_no_file() {
     let place = ScratchDir::new("dump");
     let _dump = dumped(&place);
     let file = place.arg("missing/dump");
-    primer(&["dump", "--data", &place.arg("data"), &file]).failed_with(&["cannot write", "missing/dump"]);
+    primer(&["backup", "--data", &place.arg("data"), &file]).failed_with(&["cannot write", "missing/dump"]);
     let target = place.arg("target");
-    let dump = primer(&["dump", "--data", &place.arg("data")]).good().stdout;
+    let dump = primer(&["backup", "--data", &place.arg("data")]).good().stdout;
     let too_large = String::from_utf8(dump).expect("text");
     primer_with(&["restore", "--data", &target, "--disk-limit", "1M", "-"], too_large.as_bytes())
         .failed_with(&["too little"]);

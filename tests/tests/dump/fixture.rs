@@ -70,7 +70,7 @@ pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
 
 /// Starts a broker on the data directory.
 pub(crate) fn serve(data: &str) -> Broker {
-    Launch::new().args(&["--data", data, "--drain-timeout", "0"]).start()
+    Launch::new().args(&["--data", data, "--set", "node.drain_timeout=0"]).start()
 }
 
 /// Shuts down a broker gracefully.

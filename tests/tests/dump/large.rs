@@ -112,7 +112,7 @@ fn memory_does_not_follow_the_payloads() {
     println!("{messages} messages of {payload_bytes} bytes, {file_kib} KiB as a dump");
     for (what, args) in [
         ("restore", vec!["restore", "--data", &data, "--disk-limit", "8G", &first]),
-        ("dump", vec!["dump", "--data", &data, &second]),
+        ("dump", vec!["backup", "--data", &data, &second]),
         ("check", vec!["store", "check", "--data", &data]),
         ("stats", vec!["store", "stats", "--data", &data]),
     ] {

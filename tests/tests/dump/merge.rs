@@ -11,7 +11,7 @@ fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_al
     let from = place.arg("from");
     let into = place.arg("into");
     small_store(&from, "both", 3);
-    let dump = primer(&["dump", "--data", &from]).good().stdout;
+    let dump = primer(&["backup", "--data", &from]).good().stdout;
     let broker = serve(&into);
     let mut both = durable(&broker, "both");
     both.subscribe("replaced/#", 1);
@@ -57,12 +57,12 @@ fn a_merge_keeps_the_users_and_rules_of_both() {
     for site in ["from", "into"] {
         let broker = serve(&place.arg(site));
         for name in [site, "both"] {
-            primer_with(&["user", "add", name, "-p", &broker.port().to_string()], site.as_bytes()).good();
+            primer_with(&["user", "create", name, "-p", &broker.port().to_string()], site.as_bytes()).good();
         }
-        against(&broker, &format!("acl add --user {site} read {site}/#")).said(0, &[]);
+        against(&broker, &format!("acl create --user {site} read {site}/#")).said(0, &[]);
         stop(broker);
     }
-    let dump = primer(&["dump", "--data", &place.arg("from")]).good().stdout;
+    let dump = primer(&["backup", "--data", &place.arg("from")]).good().stdout;
     primer_with(&["restore", "--merge", "--data", &place.arg("into"), "-"], &dump).good();
     let broker = serve(&place.arg("into"));
     against(&broker, "pub -t a -n -u both -P from").text();

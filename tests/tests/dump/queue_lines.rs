@@ -84,7 +84,7 @@ fn a_dump_that_another_program_has_written_is_restored() {
     let dump = made_up(&lines, r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":1"#);
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&dump));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&dump));
     let broker = serve(&data);
     assert_eq!(durable(&broker, "s").recv().text(), "old");
     stop(broker);
@@ -111,7 +111,7 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
     let data = place.arg("data");
     let other = place.arg("other");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
-    let again = primer(&["dump", "--data", &data]).good().stdout;
+    let again = primer(&["backup", "--data", &data]).good().stdout;
     assert_eq!(content(&again), content(&dump));
     // A store that contains only a queue is not empty, because a restore would lose the queue.
     let nothing = made_up(

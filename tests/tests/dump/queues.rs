@@ -57,7 +57,7 @@ fn fill(broker: &Broker) -> Instant {
     queue(broker, "create jobs --dedupe-window 1h --max-deliveries 3 --max-messages 500");
     // A group receives the messages that are in the queue when the group is created, and all later messages.
     assert_eq!((got(broker, "jobs --wait 10ms"), got(broker, "jobs --group audit --wait 10ms")), (vec![], vec![]));
-    queue(broker, "create keyed --by-key --key-of topic");
+    queue(broker, "create keyed --by-key --key topic");
     queue(broker, "create once --at-most-once");
     queue(broker, "create bound --bind plant/+");
     for (n, options) in
@@ -101,7 +101,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         list["queues"].as_array().expect("queues").iter().map(|one| one["name"].to_string()).collect();
     for name in &names {
         let name = name.trim_matches('"');
-        let info = queue(broker, &format!("info {name}"));
+        let info = queue(broker, &format!("show {name}"));
         let groups = info["groups"].as_array().expect("groups").iter().map(Value::to_string);
         let definition = &info["definition"];
         let is_paused = &info["is_paused"];
@@ -165,11 +165,11 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
     let mut broker = serve(&first);
     let delayed_since = fill(&broker);
     broker.kill9();
-    let dump = primer(&["dump", "--data", &first]).good();
+    let dump = primer(&["backup", "--data", &first]).good();
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
     primer(&["store", "check", "--data", &first]).good();
     primer(&["store", "check", "--data", &second]).good();
-    let again = primer(&["dump", "--data", &second]).good();
+    let again = primer(&["backup", "--data", &second]).good();
     for (one, other) in content(&dump.stdout).iter().zip(content(&again.stdout)) {
         assert_eq!(*one, other);
     }
@@ -245,7 +245,7 @@ fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     queue(&broker, "put quiet -m gone");
     assert_eq!(got(&broker, "quiet --group g"), ["gone"]);
     stop(broker);
-    let dump = primer(&["dump", "--data", &from]).good().stdout;
+    let dump = primer(&["backup", "--data", &from]).good().stdout;
     let broker = serve(&into);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 500");
     half_done(&broker, "there", "kept");
@@ -256,16 +256,16 @@ fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
         .failed_with(&["3 queues, 0 tables and 5 messages", "--merge"]);
     primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
     primer(&["store", "check", "--data", &into]).good();
-    let merged = primer(&["dump", "--data", &into]).good().stdout;
+    let merged = primer(&["backup", "--data", &into]).good().stdout;
     let merged = lines(&merged);
     let jobs = merged.iter().map(|line| &line["queue"]).find(|queue| queue["name"] == "jobs").expect("the queue");
     let groups: Vec<&Value> = jobs["groups"].as_array().expect("groups").iter().map(|group| &group["done"]).collect();
     assert_eq!(groups, [&json!([[0, 0], [3, 3]]), &Value::Null, &Value::Null], "{jobs}");
     assert_eq!(jobs["groups"][0]["deliveries"], json!([[1, 2], [4, 2]]));
     let broker = serve(&into);
-    assert_eq!(queue(&broker, "info jobs")["definition"]["messages_max"], 500, "what is there says what it is");
-    assert_eq!(queue(&broker, "info only-in-dump")["definition"]["messages_max"], 8);
-    assert_eq!(queue(&broker, "info only-in-dump")["is_paused"], true);
+    assert_eq!(queue(&broker, "show jobs")["definition"]["max_messages"], 500, "what is there says what it is");
+    assert_eq!(queue(&broker, "show only-in-dump")["definition"]["max_messages"], 8);
+    assert_eq!(queue(&broker, "show only-in-dump")["is_paused"], true);
     // The message identifiers of both stores are known, so the repeated messages are dropped.
     for id in ["id", "dump", "kept"] {
         ask(&broker, "put jobs -m again --id", &[id]).good();
@@ -295,11 +295,11 @@ fn a_merge_into_too_many_groups_is_refused() {
     };
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &with_groups("a")).good();
-    let before = primer(&["dump", "--data", &data]).good().stdout;
+    let before = primer(&["backup", "--data", &data]).good().stdout;
     primer_with(&["restore", "--merge", "--data", &data, "-"], &with_groups("b")).failed_with(&["line 2", "80 groups"]);
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&before));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&before));
     primer_with(&["restore", "--merge", "--data", &data, "-"], &with_groups("a")).good();
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&before));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&before));
 }
 
 #[test]

@@ -45,13 +45,13 @@ fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
     let first = place.arg("first");
     let second = place.arg("second");
     let broker = serve(&first);
-    let added = device(&broker, "add", "pump-7");
+    let added = device(&broker, "create", "pump-7");
     let secret = added["devices"][0]["secret"].as_str().expect("a secret");
-    device(&broker, "add", "removed");
+    device(&broker, "create", "removed");
     device(&broker, "rm", "removed");
     assert_eq!(visit(&broker, secret, false), [1, 2]);
     stop(broker);
-    let dump = primer(&["dump", "--data", &first]).good().stdout;
+    let dump = primer(&["backup", "--data", &first]).good().stdout;
     let all = lines(&dump);
     let registered = all.iter().filter(|line| line["row"]["table"] == "devices/registry");
     assert_eq!(registered.map(|line| &line["row"]["key"]).collect::<Vec<_>>(), ["pump-7"]);
@@ -59,7 +59,7 @@ fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
     assert_eq!([&end["rows"], &end["messages"], &end["left_out"]], [rows(&dump), 0, 0], "{end}");
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     assert_eq!(primer(&["store", "check", "--json", "--data", &second]).good().json()["messages"], 0);
-    assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
+    assert_eq!(content(&primer(&["backup", "--data", &second]).good().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(visit(&broker, secret, true), [2, 3, 4]);
     assert!(log_in(&broker, "wrong").is_none(), "the device is still registered");
@@ -80,7 +80,7 @@ fn a_merge_replaces_rows_one_by_one() {
     primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 rows", "0 messages", "--merge"]);
     primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).good();
     let merged = dump_of(&[replacing, added, kept, other]);
-    assert_eq!(content(&primer(&["dump", "--data", &data]).good().stdout), content(&merged));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&merged));
     let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
     assert_eq!([&stats["rows"], &stats["messages"], &stats["records_damaged"]], [4, 0, 0], "{stats}");
     let tables = json!([{ "name": "t", "entries": 3, "bytes": 19 }, { "name": "u", "entries": 1, "bytes": 4 }]);

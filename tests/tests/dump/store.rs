@@ -28,7 +28,7 @@ fn a_flipped_bit_is_found_in_its_file() {
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
     assert!(before == files(&place.file("data")), "a check changes nothing");
     // The undamaged data is still dumped, and the exit code reports that the dump is incomplete.
-    let dump = primer(&["dump", "--data", &data]);
+    let dump = primer(&["backup", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
     assert!(dump.stderr.contains("damaged"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
@@ -109,12 +109,12 @@ fn what_was_killed_is_looked_at_as_well() {
     }
     broker.kill9();
     let before = files(&place.file("data"));
-    let dump = primer(&["dump", "--data", &data]).good();
+    let dump = primer(&["backup", "--data", &data]).good();
     assert_eq!(content(&dump.stdout).len() - rows(&dump.stdout), 101);
     primer(&["store", "check", "--data", &data]).good();
     assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).good().json()["was_closed"], false);
     assert!(before == files(&place.file("data")), "looking changes nothing, recovery or not");
     let empty = place.arg("empty");
     stop(serve(&empty));
-    assert!(content(&primer(&["dump", "--data", &empty]).good().stdout).is_empty());
+    assert!(content(&primer(&["backup", "--data", &empty]).good().stdout).is_empty());
 }

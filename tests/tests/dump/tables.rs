@@ -31,7 +31,7 @@ fn serve_rules(place: &ScratchDir, data: &str, name: &str, script: &str) -> Brok
     let _ = fs::remove_dir_all(&rules);
     fs::create_dir_all(&rules).expect("a directory");
     fs::write(rules.join(name), script).expect("a script");
-    Launch::new().args(&["--rules", &place.arg("rules"), "--data", data, "--drain-timeout", "0"]).start()
+    Launch::new().args(&["--rules", &place.arg("rules"), "--data", data, "--set", "node.drain_timeout=0"]).start()
 }
 
 /// Publishes the given number of messages and receives as many from a queue.
@@ -71,7 +71,7 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     let broker = serve_rules(&place, &first, "count.rhai", &counting("out"));
     assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
-    let dump = primer(&["dump", "--data", &first]).good().stdout;
+    let dump = primer(&["backup", "--data", &first]).good().stdout;
     assert_eq!(names(&dump), ["rule/count", "rules"]);
     let lines = lines(&dump);
     let end = &lines.last().expect("a last line")["end"];
@@ -82,7 +82,7 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     assert!(place_of("queue") < place_of("table"), "{:?}", kinds.collect::<Vec<_>>());
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     primer(&["store", "check", "--data", &second]).good();
-    assert_eq!(content(&primer(&["dump", "--data", &second]).good().stdout), content(&dump));
+    assert_eq!(content(&primer(&["backup", "--data", &second]).good().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(counted(&broker, 2, "out"), ["4", "5"]);
     stop(broker);
@@ -102,7 +102,7 @@ fn a_merge_replaces_tables_as_a_whole() {
     let broker = serve_rules(&place, &from, "count.rhai", &counting("out"));
     assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
-    let dump = primer(&["dump", "--data", &from]).good().stdout;
+    let dump = primer(&["backup", "--data", &from]).good().stdout;
     let script = counting("other").replace("\"n\"", "\"m\"")
         + r#"rule("only", "in/+", |msg| { state.set("seen", true); enqueue("only", "yes"); ok });"#;
     let broker = serve_rules(&place, &into, "other.rhai", &script);
@@ -112,7 +112,7 @@ fn a_merge_replaces_tables_as_a_whole() {
     let merge = ["restore", "--merge", "--data", &into, "-"];
     primer_with(&merge, &dump).good();
     primer(&["store", "check", "--data", &into]).good();
-    let merged = primer(&["dump", "--data", &into]).good().stdout;
+    let merged = primer(&["backup", "--data", &into]).good().stdout;
     assert_eq!(names(&merged), ["rule/count", "rule/only", "rules"]);
     let of = |dump: &[u8], name: &str| -> Value {
         lines(dump).into_iter().find(|line| line["table"]["name"] == name).expect("the table")
@@ -122,7 +122,7 @@ fn a_merge_replaces_tables_as_a_whole() {
     }
     // A second merge has the same result.
     primer_with(&merge, &dump).good();
-    assert_eq!(names(&primer(&["dump", "--data", &into]).good().stdout), names(&merged));
+    assert_eq!(names(&primer(&["backup", "--data", &into]).good().stdout), names(&merged));
     let broker = serve(&into);
     assert_eq!(counted(&broker, 1, "out"), ["4"]);
     stop(broker);
@@ -134,15 +134,15 @@ fn a_table_without_entries_is_none() {
     let data = place.arg("data");
     let restore = ["restore", "--data", &data, "-"];
     primer_with(&restore, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
-    assert!(names(&primer(&["dump", "--data", &data]).good().stdout).is_empty());
+    assert!(names(&primer(&["backup", "--data", &data]).good().stdout).is_empty());
     primer_with(&restore, &made_up(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
-    assert_eq!(names(&primer(&["dump", "--data", &data]).good().stdout), ["t"]);
+    assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["t"]);
     primer_with(&restore, &made_up(&[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 tables"]);
     // In a merge, a table without entries replaces a table with entries.
     let merge = ["restore", "--merge", "--data", &data, "-"];
     primer_with(&merge, &made_up(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
     primer_with(&merge, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
-    assert_eq!(names(&primer(&["dump", "--data", &data]).good().stdout), ["u"]);
+    assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["u"]);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn the_largest_tables_are_restored() {
     fs::write(place.file("dump"), &dump).expect("a file");
     for args in [
         vec!["restore", "--data", &data, "--disk-limit", "1G", &file],
-        vec!["dump", "--data", &data, &other],
+        vec!["backup", "--data", &data, &other],
         vec!["store", "stats", "--data", &data],
     ] {
         let (took, peak_kib) = measured(&args);

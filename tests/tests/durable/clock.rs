@@ -23,7 +23,7 @@ impl Clocked {
         let folder = ScratchDir::new(name);
         let file = folder.write("time", offset);
         let broker = Launch::new()
-            .args(&["--data", "data", "--drain-timeout", "0", "--sys-interval", "1"])
+            .args(&["--data", "data", "--set", "node.drain_timeout=0", "--set", "sys.interval=1"])
             .env("LD_PRELOAD", &library.to_string_lossy())
             .env("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy())
             .env("FAKETIME_NO_CACHE", "1")
@@ -147,7 +147,7 @@ fn time_without_a_broker_counts_once_the_clock_is_set() {
         publish_all(&clocked.broker, "since");
         clocked.set("+30m"); // the session of `settle` lasts for an hour
         await_sys(&clocked.broker, "clients/expired", |count| count == 1);
-        let jobs = || against(&clocked.broker, "queue info jobs --json").json()["messages"].take();
+        let jobs = || against(&clocked.broker, "queue show jobs --json").json()["messages"].take();
         await_that("the queue has dropped a message", Duration::from_secs(10), || jobs() == 1);
 
         assert_eq!(device(&clocked.broker).recv().text(), "since", "{name}");

@@ -91,7 +91,7 @@ fn what_is_on_a_read_only_disk_can_be_dumped() {
         end(&mut broker, stop);
         mount.remount("ro");
         let run = |words: &[&str]| program::command().args(words).args(["--data", place]).output().expect("it starts");
-        let dump = run(&["dump"]);
+        let dump = run(&["backup"]);
         assert!(dump.status.success(), "{stop:?}: {dump:?}");
         assert!(String::from_utf8_lossy(&dump.stdout).contains("b24gdGhlIGNhcmQ"), "{stop:?}: {dump:?}");
         for words in [["store", "check"], ["store", "stats"]] {
@@ -189,7 +189,7 @@ fn a_damaged_store_is_opened_all_the_same() {
 /// The messages of a removed store file used to be lost without any report. The broker now reports the file once.
 #[test]
 fn a_file_that_is_missing_is_told_of() {
-    let mut broker = broker_with(&["--sys-interval", "1"]);
+    let mut broker = broker_with(&["--set", "sys.interval=1"]);
     let data = broker.dir().join("data");
     sleeper(broker.addr(), Version::V5, "away", "missing", 1);
     Client::v5(broker.addr(), "publisher").publish("missing", "lost", 1);

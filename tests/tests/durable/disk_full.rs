@@ -28,8 +28,9 @@ impl Small {
         let data = mount.path().join("data");
         fs::write(mount.path().join("ballast"), vec![1; ballast_bytes]).expect("ballast");
         let data = data.to_str().expect("a path");
-        let limit = ["--disk-limit", "1G", "--sys-interval", "1"];
-        let broker = broker_with(&[&["--data", data, "--overflow", overflow], &limit[..]].concat());
+        let limit = ["--disk-limit", "1G", "--set", "sys.interval=1"];
+        let broker =
+            broker_with(&[&["--data", data, "--set", &format!("sessions.overflow={overflow}")], &limit[..]].concat());
         sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
         Self { broker, mount }
     }

@@ -1,4 +1,4 @@
-//! Tests of the disk budget: `--overflow` decides what happens to messages that exceed it.
+//! Tests of the disk budget: `sessions.overflow` decides what happens to messages that exceed it.
 
 use std::{
     collections::VecDeque,
@@ -97,7 +97,7 @@ fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
 }
 
 fn rejecting() -> Broker {
-    let broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "reject", "--sys-interval", "1"]);
+    let broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
     broker
 }
@@ -182,7 +182,8 @@ fn the_client_that_the_disk_is_full_of_can_fetch_it() {
 #[ignore = "slow"]
 fn dropping_the_oldest_keeps_to_the_limit() {
     const TIMES: u64 = 6;
-    let mut broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "drop-oldest", "--sys-interval", "1"]);
+    let mut broker =
+        broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     let data = broker.dir().join("data");
     sleeper(broker.addr(), Version::V5, "sleeper", "flood", 1);
     sleeper(broker.addr(), Version::V5, "bystander", "quiet", 1);
@@ -216,7 +217,8 @@ fn dropping_the_oldest_keeps_to_the_limit() {
 #[test]
 #[ignore = "slow"]
 fn nobody_is_refused_while_the_oldest_go() {
-    let broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "drop-oldest", "--sys-interval", "1"]);
+    let broker =
+        broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "flood/#", 1);
     let publishers = ["one", "two", "three"].map(|id| {
         let mut publisher = Client::v5(broker.addr(), id);
@@ -240,7 +242,7 @@ fn nobody_is_refused_while_the_oldest_go() {
 #[test]
 #[ignore = "slow"]
 fn who_keeps_up_loses_nothing() {
-    let mut broker = broker_with(&["--disk-limit", LIMIT, "--overflow", "reject"]);
+    let mut broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject"]);
     let mut subscriber = lasting(broker.addr(), Version::V5, "quick");
     subscriber.subscribe("stream", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -278,7 +280,7 @@ fn sessions_can_be_opened_while_the_budget_is_spent() {
 /// The alarm text used to contain the number of written bytes, so every commit logged a new error.
 #[test]
 fn the_write_budget_is_one_alarm() {
-    let broker = broker_with(&["--daily-write-budget", "1M", "--sys-interval", "1"]);
+    let broker = broker_with(&["--set", "storage.daily_write_budget=1M", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     (0..40).for_each(|number| assert_eq!(publisher.publish("t", numbered(number), 1), 0));

@@ -66,7 +66,8 @@ fn make(broker: &Broker, definition: &Value) {
 #[test]
 #[ignore = "slow"]
 fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
-    let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "reject", "--sys-interval", "1"]);
+    let mut broker =
+        broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=reject", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, JOBS, 0);
@@ -86,7 +87,8 @@ fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
 #[test]
 #[ignore = "slow"]
 fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
-    let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "drop-oldest", "--sys-interval", "1"]);
+    let mut broker =
+        broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a"]);
     sleeper(broker.addr(), Version::V5, "away", "t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -109,7 +111,8 @@ fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
 #[test]
 #[ignore = "slow"]
 fn the_oldest_of_a_queue_make_room_once_and_for_all() {
-    let mut broker = broker_with(&["--disk-limit", "36M", "--overflow", "drop-oldest", "--sys-interval", "1"]);
+    let mut broker =
+        broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     make(&broker, &json!({"overflow": "drop_oldest"}));
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -144,7 +147,7 @@ fn a_full_disk_lets_consumers_get_on() {
     let data = mount.path().join("data");
     fs::write(mount.path().join("ballast"), vec![1; 30 << 20]).expect("ballast");
     let data = data.to_str().expect("a path");
-    let mut broker = broker_with(&["--data", data, "--disk-limit", "1G", "--sys-interval", "1"]);
+    let mut broker = broker_with(&["--data", data, "--disk-limit", "1G", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, JOBS, 0);

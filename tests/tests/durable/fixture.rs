@@ -43,7 +43,7 @@ pub(crate) fn broker() -> Broker {
 pub(crate) fn broker_with(args: &[&str]) -> Broker {
     // The process runs in its own folder, which contains this relative directory.
     let data = if args.contains(&"--data") { &[][..] } else { &["--data", "data"] };
-    Broker::with_args(&[data, &["--drain-timeout", "0"], args].concat())
+    Broker::with_args(&[data, &["--set", "node.drain_timeout=0"], args].concat())
 }
 
 /// Stops the broker and starts it again on the same data.

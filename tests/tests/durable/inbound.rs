@@ -107,8 +107,8 @@ fn a_released_identifier_is_free_again() {
 #[test]
 #[ignore = "slow"]
 fn a_publish_cut_off_anywhere_is_delivered_once() {
-    for sync in ["group", "each"] {
-        let mut broker = crate::durable::fixture::broker_with(&["--sync", sync]);
+    for sync in ["batch", "each"] {
+        let mut broker = crate::durable::fixture::broker_with(&["--set", &format!("storage.sync={sync}")]);
         sleeper(broker.addr(), Version::V5, "away", "in", 2);
         for round in 0..15_u16 {
             let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
@@ -129,7 +129,7 @@ fn a_publish_cut_off_anywhere_is_delivered_once() {
             publisher.disconnect();
         }
         let wanted: Vec<String> = (1..=60).map(|number: u32| number.to_string()).collect();
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 60)), wanted, "--sync {sync}");
+        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 60)), wanted, "--set storage.sync={sync}");
     }
 }
 

@@ -95,11 +95,11 @@ fn a_message_for_several_waits_for_each_of_them() {
     }
 }
 
-/// `--queue-qos0` stores QoS 0 messages like all others. Without it, only connected clients receive them.
+/// `sessions.queue_qos0 = true` stores QoS 0 messages like all others. Without it, only connected clients receive them.
 #[test]
 #[ignore = "slow"]
 fn qos_0_messages_are_kept_where_that_is_asked_for() {
-    for (args, count) in [(&["--queue-qos0"][..], 6), (&[][..], 3)] {
+    for (args, count) in [(&["--set", "sessions.queue_qos0=true"][..], 6), (&[][..], 3)] {
         for stop in Stop::BOTH {
             let mut broker = broker_with(args);
             sleeper(broker.addr(), Version::V311, "away", "zero", 1);

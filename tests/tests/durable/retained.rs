@@ -136,7 +136,7 @@ fn a_retained_message_waits_for_who_is_away_as_well() {
 #[test]
 fn many_retained_messages_come_back() {
     const COUNT: usize = 1000;
-    let mut broker = crate::durable::fixture::broker_with(&["--sys-interval", "1"]);
+    let mut broker = crate::durable::fixture::broker_with(&["--set", "sys.interval=1"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for n in 0..COUNT {
         publisher.publish_retained(&format!("many/{n:04}"), n.to_string(), 0);

@@ -19,7 +19,10 @@ const SKIPPED: u64 = MESSAGES - 10;
 /// Starts a broker that never syncs by its timer, and reports its figures each second. It waits so long for a
 /// delivery that a busy machine does not make a subscriber late.
 fn broker(more: &[&str]) -> Broker {
-    broker_with(&[&["--sys-interval", "1", "--sync-interval", "1h", "--delivery-wait", "3s"], more].concat())
+    broker_with(
+        &[&["--set", "sys.interval=1", "--set", "storage.sync_interval=1h", "--set", "storage.delivery_wait=3s"], more]
+            .concat(),
+    )
 }
 
 /// Starts a cluster of two.
@@ -91,7 +94,7 @@ fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() 
 #[test]
 fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
     // The wait has to be shorter than those 40 ms. A busy machine may then make a quarter of the deliveries late.
-    let broker = broker_with(&["--sys-interval", "1", "--delivery-wait", "35ms"]);
+    let broker = broker_with(&["--set", "sys.interval=1", "--set", "storage.delivery_wait=35ms"]);
     let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
     subscriber.raw().stream().set_nodelay(false).expect("a socket");
     subscriber.subscribe("t", 1);
@@ -110,7 +113,7 @@ fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
 
 /// Delivers a load at each node of a pair, so that one of the loads is not at the leader of a queue.
 fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
-    let nodes = pair(&["--copy-sync", copy_sync]);
+    let nodes = pair(&["--set", &format!("cluster.copy_sync={copy_sync}")]);
     for node in &nodes {
         deliver_promptly(node, topic).disconnect();
     }
@@ -122,8 +125,8 @@ fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
 #[test]
 #[ignore = "slow"]
 fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
-    assert_that_no_node_writes("t", "never");
-    assert_that_no_node_writes("t", "group");
+    assert_that_no_node_writes("t", "memory");
+    assert_that_no_node_writes("t", "batch");
 }
 
 /// Regression: with synced copies, the leader of a queue held a delivery back until its copy was written, while the
@@ -131,8 +134,8 @@ fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
 #[test]
 #[ignore = "slow"]
 fn a_follower_does_not_write_a_prompt_delivery_to_a_worker() {
-    assert_that_no_node_writes("$queue/jobs", "never");
-    assert_that_no_node_writes("$queue/jobs", "group");
+    assert_that_no_node_writes("$queue/jobs", "memory");
+    assert_that_no_node_writes("$queue/jobs", "batch");
 }
 
 #[test]
@@ -219,7 +222,7 @@ fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
 /// as long as the patience of the test's client.
 #[test]
 fn gathering_does_not_slow_down_a_pipelined_publisher() {
-    let nodes = pair(&["--gather", "10s"]);
+    let nodes = pair(&["--set", "storage.gather=10s"]);
     eventually("the log has two copies", || against(&nodes[0], "log create records").code == Some(0));
     let mut publisher = Client::v5(nodes[0].addr(), "publisher");
     for _ in 0..15 {

@@ -21,7 +21,7 @@ fn fill(broker: &Broker, queue: &str, messages: usize) {
 /// a core busy for good, and no other client was served.
 #[test]
 fn a_full_session_takes_no_more_from_a_queue() {
-    let mut broker = Broker::with_args(&["--max-queued-messages", "10"]);
+    let mut broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     fill(&broker, "jobs", 11);
     let neighbour = Neighbour::of(&broker);
     let mut worker = Client::v5_with(broker.addr(), "worker", |connect| connect.props(&[prop::prefetch(100)]));
@@ -43,7 +43,7 @@ fn a_full_session_takes_no_more_from_a_queue() {
 /// The same in bytes: unacknowledged messages fill the session, and the queue's next message exceeds the free room.
 #[test]
 fn a_session_full_of_bytes_takes_no_more_from_a_queue() {
-    let broker = Broker::with_args(&["--max-queued-bytes", "1M"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=1M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let neighbour = Neighbour::of(&broker);
     let mut worker = Client::v5(broker.addr(), "worker");
@@ -69,7 +69,7 @@ fn a_session_full_of_bytes_takes_no_more_from_a_queue() {
 /// A healthy worker got 100 of 400 jobs. The others became dead letters without having been sent.
 #[test]
 fn a_worker_with_a_small_session_gets_all_jobs() {
-    let broker = Broker::with_args(&["--max-queued-messages", "100"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=100"]);
     fill(&broker, "jobs", 400);
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/jobs", 1);

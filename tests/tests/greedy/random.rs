@@ -156,7 +156,8 @@ fn run(args: &[&str], seed: u64) {
 #[test]
 #[ignore = "slow"]
 fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
-    let limits = ["--max-queued-messages", "10", "--max-queued-bytes", "100K", "--memory-limit", "4M"];
+    let limits =
+        ["--set", "sessions.max_queued_messages=10", "--set", "sessions.max_queued_bytes=100K", "--memory-limit", "4M"];
     run(&limits, number("PRIMER_SEED", 1));
 }
 
@@ -165,6 +166,7 @@ fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
 fn a_broker_with_a_small_disk_serves_comes_to_rest_and_stops() {
     let folder = ScratchDir::new("random");
     let data = folder.arg("data");
-    let limits = ["--max-queued-messages", "50", "--memory-limit", "8M", "--disk-limit", "40M", "--data", &data];
+    let limits =
+        ["--set", "sessions.max_queued_messages=50", "--memory-limit", "8M", "--disk-limit", "40M", "--data", &data];
     run(&limits, number("PRIMER_SEED", 2));
 }

@@ -188,7 +188,7 @@ fn names_that_somebody_makes_up_leave_room_for_others() {
 fn identifiers_of_many_subscriptions_are_not_written_with_each_message() {
     let folder = Folder::new("identifiers", "");
     let data = folder.0.arg("data");
-    let mut broker = folder.start(&["--data", &data, "--sys-interval", "1"]);
+    let mut broker = folder.start(&["--data", &data, "--set", "sys.interval=1"]);
     let lasting = connect(Version::V5, "reader").clean(false).session_expiry(600);
     let mut reader = Client::open(broker.addr(), &lasting);
     // Each of the 12 levels is a name or `+`: 4,096 filters that match one topic.

@@ -51,7 +51,7 @@ fn nobody_answers_for_the_message_of_another_connection() {
     assert_eq!(first.publish(&job.topic, "ack", 1), 0x90, "the token has ended with its connection");
     assert_eq!(other.publish(user(&again, "primer-ack").expect("a topic"), "ack", 2), 0);
     assert_eq!(other.publish(&again.topic, "nack", 1), 0x90, "it is answered");
-    eventually("the job is done", || queue(&broker, "info jobs")["messages"] == 0);
+    eventually("the job is done", || queue(&broker, "show jobs")["messages"] == 0);
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn a_crashing_job_spares_the_jobs_of_the_worker_s_other_queues() {
             }
             client.abort();
         }
-        eventually("the bad job is dead", || queue(&broker, "info jobs")["dead_letters"] == 1);
-        assert_eq!(queue(&broker, "info more")["dead_letters"], 0, "{filters:?}");
+        eventually("the bad job is dead", || queue(&broker, "show jobs")["dead_letters"] == 1);
+        assert_eq!(queue(&broker, "show more")["dead_letters"], 0, "{filters:?}");
     }
 }
 
@@ -141,7 +141,7 @@ fn a_broker_that_stops_waits_for_the_answer_to_a_job_that_is_being_done() {
     assert_eq!(client.expect_closed(), Some(0x8B));
     assert!(broker.wait(primer_harness::TIMEOUT).is_some());
     broker.start_again();
-    assert_eq!(queue(&broker, "info jobs")["messages"], 0);
+    assert_eq!(queue(&broker, "show jobs")["messages"], 0);
 }
 
 #[test]
@@ -178,15 +178,15 @@ fn the_command_line_answers_a_queue_that_demands_answers() {
     assert_eq!(against(&broker, "queue get jobs -n 2").text(), "a\nb\n");
     assert_eq!(against(&broker, "queue get jobs --reject").text(), "c\n");
     eventually("only the rejected job is left", || {
-        let info = queue(&broker, "info jobs");
-        info["messages"] == 0 && queue(&broker, "info jobs --dead")["messages"] == 1
+        let info = queue(&broker, "show jobs");
+        info["messages"] == 0 && queue(&broker, "show jobs --dead")["messages"] == 1
     });
 }
 
 /// Regression: the second attempt was stored as failed in advance, and a stop in good order did not take that back.
 #[test]
 fn a_stop_of_the_broker_is_no_failure() {
-    let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     queue(&broker, "create jobs --max-deliveries 2");
     push(&broker, JOBS, &["a"]);
     let mut first = worker(&broker, Version::V5, "first", EXPLICIT);
@@ -247,6 +247,6 @@ fn a_frozen_broker_blames_no_worker_that_has_answered_in_time() {
     }
     std::thread::sleep(Duration::from_secs(3));
     broker.resume();
-    eventually("the queue is empty", || queue(&broker, "info jobs")["messages"] == 0);
+    eventually("the queue is empty", || queue(&broker, "show jobs")["messages"] == 0);
     assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there are no dead letters");
 }

@@ -84,7 +84,7 @@ fn texts(messages: &[Publish]) -> Vec<String> {
 fn a_message_that_is_too_large_for_one_consumer_stalls_nobody() {
     for deliveries_max in [0, 20] {
         let broker = Broker::start();
-        create(&broker, &json!({ "deliveries_max": deliveries_max }));
+        create(&broker, &json!({ "max_deliveries": deliveries_max }));
         let mut small = Client::v5_with(broker.addr(), "small", |c| c.props(&[prop::maximum_packet_size(100)]));
         small.subscribe(JOBS, 1);
         push(&broker, &[&"x".repeat(1_000)]);
@@ -136,10 +136,10 @@ fn acknowledgements_to_a_deleted_queue_are_let_be() {
 
 #[test]
 fn a_full_queue_refuses_and_says_so_as_the_version_can() {
-    for data in [&[][..], &["--data", "data", "--drain-timeout", "0"]] {
+    for data in [&[][..], &["--data", "data", "--set", "node.drain_timeout=0"]] {
         for qos in 1..=2 {
             let broker = Broker::with_args(data);
-            create(&broker, &json!({"messages_max": 2, "bind": ["t/#"], "overflow": "reject"}));
+            create(&broker, &json!({"max_messages": 2, "bind": ["t/#"], "overflow": "reject"}));
             for topic in [JOBS, "t/1"] {
                 push(&broker, &["a", "b"]);
                 let mut new = Client::v5(broker.addr(), "new");
@@ -168,7 +168,7 @@ fn a_takeover_gives_everything_back_once() {
     for qos in 1..=2 {
         let broker = Broker::start();
         // Without a limit of deliveries, returned messages are not dispatched one at a time.
-        create(&broker, &json!({"prefetch": 10, "deliveries_max": 0}));
+        create(&broker, &json!({"prefetch": 10, "max_deliveries": 0}));
         push(&broker, &["a", "b", "c"]);
         for round in 1..=5 {
             let mut client = Client::v5_with(broker.addr(), "same", |c| c.clean(false).session_expiry(100));
@@ -311,7 +311,7 @@ fn one_client_consumes_from_thousands_of_queues() {
 fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
     for qos in 1..=2 {
         let broker = Broker::start();
-        create(&broker, &json!({"lease_ms": 300}));
+        create(&broker, &json!({"lease": "300ms"}));
         let mut slow = worker(&broker, "slow", JOBS, qos);
         push(&broker, &["a"]);
         let late = slow.recv();
@@ -334,7 +334,7 @@ fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
 #[test]
 fn what_fails_waits_as_the_definition_says() {
     let broker = Broker::start();
-    create(&broker, &json!({"retry_delay_ms": 700}));
+    create(&broker, &json!({"retry_delay": "700ms"}));
     let mut client = worker(&broker, "worker", JOBS, 1);
     push(&broker, &["a"]);
     let message = client.recv();
@@ -368,7 +368,7 @@ fn spent_memory_refuses_and_recovers() {
 #[test]
 fn a_graceful_end_waits_for_acknowledgements() {
     for qos in 1..=2 {
-        let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "10"]);
+        let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=10"]);
         let mut client = Client::v5_with(broker.addr(), "worker", |c| c.props(&[prop::receive_maximum(1)]));
         client.manual_ack();
         client.subscribe(JOBS, qos);
@@ -391,8 +391,8 @@ fn a_graceful_end_waits_for_acknowledgements() {
 #[test]
 fn duplicates_are_acknowledged_over_the_disk() {
     for qos in 1..=2 {
-        let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
-        create(&broker, &json!({"dedupe_window_ms": 60_000, "bind": ["t"]}));
+        let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
+        create(&broker, &json!({"dedupe_window": "1m", "bind": ["t"]}));
         for first in [0, DUPLICATE] {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             let headers = [prop::user_property("primer-id", "7")];
@@ -476,7 +476,7 @@ fn command_until(end: Instant, broker: &Broker) -> u64 {
         for one in ["pauseQueue", "resumeQueue", "purgeQueue"] {
             command(broker, &json!({"command": one, "name": "jobs"}));
         }
-        let definition = json!({"messages_max": 1_000_000 - rounds, "bind": ["load/#"]});
+        let definition = json!({"max_messages": 1_000_000 - rounds, "bind": ["load/#"]});
         command(broker, &json!({"command": "updateQueue", "name": "jobs", "definition": definition}));
         if rounds % 4 == 3 {
             command(broker, &json!({"command": "deleteQueue", "name": "jobs"}));
@@ -495,7 +495,7 @@ fn command_until(end: Instant, broker: &Broker) -> u64 {
 #[test]
 #[ignore = "slow"]
 fn commands_of_all_kinds_under_load() {
-    let broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
+    let broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     create(&broker, &json!({"bind": ["load/#"]}));
     let addr = broker.addr();
     let end = Instant::now() + Duration::from_secs(5);

@@ -1,10 +1,12 @@
-//! `--overflow dead-letter`: messages that do not fit into a full session go to `$dead/sessions`.
+//! `sessions.overflow = "dead_letter"`: messages that do not fit into a full session go to `$dead/sessions`.
 
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE, Version};
 
 fn check(args: &[&str], is_killed: bool) {
-    let mut broker = Broker::with_args(&[&["--max-queued-messages", "3", "--overflow", "dead-letter"], args].concat());
+    let mut broker = Broker::with_args(
+        &[&["--set", "sessions.max_queued_messages=3", "--set", "sessions.overflow=dead_letter"], args].concat(),
+    );
     for version in Version::BOTH {
         let id = format!("panel-{version:?}");
         let topic = format!("alarms/{version:?}");

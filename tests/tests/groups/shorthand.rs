@@ -1,4 +1,4 @@
-//! With `--emqx-queues`, `$queue/FILTER` is as in EMQX 4: a shared subscription, unless the filter names a queue.
+//! With `mqtt.emqx_queues = true`, `$queue/FILTER` is as in EMQX 4: a shared subscription, unless the filter names a queue.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn shared(members: &mut [Client; 2], each: usize) -> BTreeSet<String> {
 #[test]
 fn plain_publishes_are_shared_where_there_is_no_queue() {
     for (filter, topic) in [("$queue/a/+", "a/b"), ("$queue/#", "a/b"), ("$queue/a/b", "a/b")] {
-        let broker = Broker::with_args(&["--emqx-queues"]);
+        let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
         let mut members = members(&broker, filter);
         let all = publish(&broker, topic, 6);
         assert_eq!(shared(&mut members, 3), all, "{filter}");
@@ -41,7 +41,7 @@ fn plain_publishes_are_shared_where_there_is_no_queue() {
 /// The same subscribers consume from the queue as soon as a message is published into it.
 #[test]
 fn the_queue_is_consumed_as_soon_as_there_is_one() {
-    let broker = Broker::with_args(&["--emqx-queues"]);
+    let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
     let mut members = members(&broker, "$queue/a");
     let all = publish(&broker, "$queue/a", 6);
     assert_eq!(shared(&mut members, 3), all);
@@ -50,7 +50,7 @@ fn the_queue_is_consumed_as_soon_as_there_is_one() {
 /// If the queue exists, the filter means the queue and nothing else.
 #[test]
 fn a_queue_that_exists_is_meant() {
-    let broker = Broker::with_args(&["--emqx-queues"]);
+    let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
     publish(&broker, "$queue/a", 1);
     let mut client = Client::v5(broker.addr(), "worker");
     client.subscribe("$queue/a", 1);

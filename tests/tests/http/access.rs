@@ -148,14 +148,14 @@ fn keys_come_from_a_file_or_a_command() {
         &[("keys", "# EMQX\nall:s1\n\nlook:s2:viewer\n")],
     );
     let stranger = Http::of(&broker);
-    let made = against(&broker, "key add made").text().trim_end().to_owned();
+    let made = against(&broker, "key create made").text().trim_end().to_owned();
     for request in ["GET /metrics", "GET prometheus/stats"] {
         for (key, status) in [("look:s2", 200), ("look:s1", 401), (&made, 200), ("made:", 401)] {
             stranger.with_key(key).expect(request, status, &[]);
         }
     }
     stranger.with_key("all:s1").expect("GET config", 200, &["http.keys_file", "primer.toml:4"]);
-    against(&broker, "key add made").failed(1, &["exists"]);
+    against(&broker, "key create made").failed(1, &["exists"]);
     against(&broker, "key rm all").failed(1, &["keys_file"]);
     broker.restart();
     let http = Http::of(&broker).with_key(&made);

@@ -54,7 +54,7 @@ fn a_missing_remote_and_a_full_outbox_raise_alarms() {
     let alarm = |name: &str, value: u64| format!("primer_alarm{{name=\"bridge_{name}\"}} {value}\n");
     http.await_words("/metrics", &[&alarm("refused", 0), &alarm("ring", 0), &alarm("down", 0), &alarm("full", 0)]);
     bridge_to_nowhere(&http);
-    http.expect(r#"PUT bridges/x {"messages_max":10}"#, 200, &[r#""messages_max":10"#]);
+    http.expect(r#"PUT bridges/x {"max_messages":10}"#, 200, &[r#""max_messages":10"#]);
     http.expect(r#"PUT bridges/x {"rate":"fast"}"#, 400, &["rate: "]);
     http.expect("POST bridges/x/test", 200, &[r#""is_fine":false"#]);
     http.expect("POST bridges/x/retry?dead_letters=true", 200, &[r#"{"moved":0}"#]);

@@ -71,7 +71,7 @@ fn schemathesis_gets_only_documented_answers() {
         let (broker, http) = start_with_twin();
         bridge_to_nowhere(&http);
         let _client = fill(&broker, &http);
-        let key = against(&broker, &format!("key add fuzzer --role {role}"));
+        let key = against(&broker, &format!("key create fuzzer --role {role}"));
         tool.current_dir(broker.dir()).arg("--config-file").arg(write(broker.dir(), "fuzz.toml", config));
         tool.args([
             "run",

@@ -10,7 +10,7 @@ pub(crate) const TWINS: &str = "[devices]\ntwin = true";
 
 /// Starts a broker with a data directory, and returns an administrator.
 pub(crate) fn start() -> (Broker, Http) {
-    let broker = Broker::with_args(&["--data", "data", "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--data", "data", "--set", "sys.interval=1"]);
     let http = Http::as_role(&broker, "administrator");
     (broker, http)
 }

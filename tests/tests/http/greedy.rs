@@ -151,7 +151,7 @@ fn a_huge_name_is_cut_and_can_be_banned() {
 #[test]
 #[ignore = "slow"]
 fn a_page_stays_small_with_100_000_sessions() {
-    let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--sys-interval", "0"]).start();
+    let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--set", "sys.interval=0"]).start();
     std::thread::scope(|scope| {
         for part in 0..4 {
             let broker = &broker;

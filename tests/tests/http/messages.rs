@@ -7,7 +7,7 @@ use crate::http::fixture::{apply, fill, resume, start};
 
 #[test]
 fn the_answer_to_a_publish_is_a_proof() {
-    let mut broker = Broker::with_args(&["--data", "data", "--gather", "500"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--set", "storage.gather=500ms"]);
     let http = Http::as_role(&broker, "publisher");
     let mut client = resume(&broker, "c");
     client.subscribe("t", 2);
@@ -28,7 +28,7 @@ fn the_answer_to_a_publish_is_a_proof() {
 fn a_refused_publish_has_its_reason() {
     let (_broker, http) = start();
     apply(&http, r#"rule("x", "locked", #{ stage: "ingress" }, |msg| refuse("no", 0x99));"#);
-    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     for (topic, status, word) in [
         ("nobody", 202, r#""reason_code":16"#),
         ("$queue/q", 200, r#""id""#),
@@ -75,8 +75,8 @@ fn queues_and_rules_are_managed() {
     let dry_run = format!("POST scripts/x/dry-run {}", json!({"text": r#"rule("x", "x", |msg| drop);"#}));
     for (request, status, word) in [
         ("GET queues/x/messages?from=newest", 200, "secret"),
-        (r#"PUT queues/x {"messages_max":7}"#, 200, r#""messages_max":7"#),
-        (r#"PUT queues/x {"size":7}"#, 400, "no field `size`"),
+        (r#"PUT queues/x {"max_messages":7}"#, 200, r#""max_messages":7"#),
+        (r#"PUT queues/x {"size":7}"#, 400, "`size`: there is no such setting"),
         ("POST queues/x/pause", 204, ""),
         ("GET queues", 200, r#""is_paused":true"#),
         ("POST queues/x/resume", 204, ""),
@@ -111,7 +111,7 @@ fn alarms_begin_and_end() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { loop {} });"#);
-    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     client.publish("$queue/q", "x", 1);
     http.await_words("alarms", &["the queue q is full"]);
     http.expect("POST queues/q/purge", 200, &[]);
@@ -127,7 +127,7 @@ fn alarms_begin_and_end() {
 fn a_sample_has_the_answer_that_its_publisher_got() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
-    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":1}}"#, 201, &[]);
+    http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     let _sampling = http.get("overview");
     assert_eq!(["first", "second"].map(|text| client.publish("$queue/q", text, 1)), [0, 0x97]);
     http.await_words("overview", &[r#""refusal":"queue_full""#, r#""refusal":null"#]);
@@ -139,7 +139,7 @@ fn a_sample_has_the_answer_that_its_publisher_got() {
 fn the_alarm_of_a_slowly_growing_queue_stays() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
-    http.expect(r#"POST queues {"name":"q","definition":{"messages_max":100}}"#, 201, &[]);
+    http.expect(r#"POST queues {"name":"q","definition":{"max_messages":100}}"#, 201, &[]);
     for turn in 0..110 {
         if turn % 7 == 0 {
             client.publish("$queue/q", "x", 1);

@@ -128,3 +128,25 @@ fn the_calls_of_emqx_exporter_are_answered() {
             && http.get("authorization/sources")["sources"].is_array()
     );
 }
+
+/// `UPDATE=1 cargo test reference` writes the page.
+#[test]
+fn the_reference_has_the_metrics_of_a_running_broker() {
+    let (broker, http) = start();
+    let _client = fill(&broker, &http);
+    bridge_to_nowhere(&http);
+    http.await_words("/metrics", &["primer_bridge_", "primer_devices", "primer_rule_calls_total{"]);
+    let scrape = http.expect("GET /metrics", 200, &[]).body;
+    let mut page = String::from(
+        "# Metrics\n\nThis page is generated from a running broker (`UPDATE=1 cargo test reference`). \
+         [HTTP](../guides/http.md) explains how to scrape them.\n\n| Name | Meaning |\n|---|---|\n",
+    );
+    for (name, help) in scrape.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')) {
+        page += &format!("| `{name}` | {help} |\n");
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(path, &page).expect("the page");
+    }
+    assert_eq!(std::fs::read_to_string(path).ok(), Some(page), "run `UPDATE=1 cargo test reference`");
+}

@@ -62,7 +62,7 @@ fn https_takes_a_new_certificate_while_running() {
 #[test]
 #[ignore = "slow"]
 fn a_full_or_stopping_broker_is_live_and_not_ready() {
-    let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "40M", "--overflow", "reject"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "40M", "--set", "sessions.overflow=reject"]);
     let http = Http::as_role(&broker, "operator");
     assert_eq!(
         ["livez", "readyz", "clusterz"].map(|path| http.expect(&format!("GET /{path}"), 200, &[]).body),

@@ -78,7 +78,7 @@ fn a_worker_that_does_not_answer() {
 
 #[test]
 fn a_client_that_does_not_acknowledge() {
-    let broker = Broker::with_args(&["--max-inflight", "2", "--max-queued-messages", "5"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_inflight=2", "--set", "sessions.max_queued_messages=5"]);
     let _stuck = subscriber(&broker, "stuck", "a");
     let mut publisher = Client::v5(broker.addr(), "plc");
     for _ in 0..4 {

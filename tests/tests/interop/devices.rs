@@ -24,7 +24,7 @@ fn assert_no_secret_is_logged(mut broker: Broker) {
 #[track_caller]
 fn check_shadow(name: &str) {
     let broker = start();
-    let added = ran::against(&broker, "device add pump-1");
+    let added = ran::against(&broker, "device create pump-1");
     let secret = added.text().split_whitespace().find(|word| word.starts_with(SECRET_PREFIX)).expect("a secret");
     let python = peers::python_with("awsiot, AWSIoTPythonSDK");
     run_check(python, "aws_shadow_checks.py", broker.port(), name, &["pump-1", secret]);

@@ -56,10 +56,10 @@ fn an_acknowledged_message_outlives_kill_9() {
     expect_numbers(&mut worker(&broker, "$queue/jobs"), 0..100);
 }
 
-/// With `--short wait`, the silence of the second node does not end the wait, so the test does not race a timer.
+/// With `cluster.under_replicated = "wait"`, the silence of the second node does not end the wait, so the test does not race a timer.
 #[test]
 fn an_acknowledgement_waits_for_the_copy_at_the_second_node() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--short", "wait"]);
+    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.under_replicated=wait"]);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
     json(first, &["queue", "create", "jobs"]);
     subscribe_and_leave(first, "archive", "plant/#");

@@ -19,7 +19,7 @@ fn commands_are_answered_in_their_order_each_for_itself() {
         let all = ask(
             &mut client,
             &json!([
-                {"command": "createQueue", "name": name, "definition": {"messages_max": 7}, "correlationData": 17},
+                {"command": "createQueue", "name": name, "definition": {"max_messages": 7}, "correlationData": 17},
                 {"command": "getQueue", "name": "nothing", "correlationData": ["x"]},
                 {"command": "getQueue", "name": name},
                 {"command": "getQueue"},
@@ -28,7 +28,7 @@ fn commands_are_answered_in_their_order_each_for_itself() {
         );
         assert_eq!(all.len(), 5);
         assert_eq!((&all[0]["command"], &all[0]["correlationData"]), (&json!("createQueue"), &json!(17)));
-        assert_eq!(all[0]["data"]["definition"]["messages_max"], 7);
+        assert_eq!(all[0]["data"]["definition"]["max_messages"], 7);
         assert_eq!(all[1]["error"], "there is no queue \"nothing\"");
         assert_eq!(all[1]["correlationData"], json!(["x"]));
         assert_eq!(all[2]["data"]["name"], json!(name));

@@ -14,13 +14,13 @@ fn queues_are_what_the_file_says() {
         list["queues"].as_array().expect("queues").iter().filter_map(|it| it["name"].as_str()).collect();
     assert_eq!(names, ["jobs", "readings"], "patterns without wildcards are queues from the start");
     queue(&broker, "put plant/7/alarms -m fire --header device=d", &[]).text();
-    let info = queue(&broker, "info plant/7/alarms --json", &[]).json();
-    assert_eq!((&info["definition"]["by_key"], &info["definition"]["ttl_ms"]), (&json!(true), &json!(604_800_000)));
+    let info = queue(&broker, "show plant/7/alarms --json", &[]).json();
+    assert_eq!((&info["definition"]["by_key"], &info["definition"]["ttl"]), (&json!(true), &json!("7d")));
     assert_eq!(queue(&broker, "browse plant/7/alarms --json", &[]).json()["messages"][0]["key"], "d");
     // A queue created by a command starts with the settings of the matching pattern.
     queue(&broker, "create plant/8/alarms --max-messages 5", &[]).text();
-    let info = queue(&broker, "info plant/8/alarms --json", &[]).json();
-    assert_eq!((&info["definition"]["by_key"], &info["definition"]["messages_max"]), (&json!(true), &json!(5)));
+    let info = queue(&broker, "show plant/8/alarms --json", &[]).json();
+    assert_eq!((&info["definition"]["by_key"], &info["definition"]["max_messages"]), (&json!(true), &json!(5)));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn a_file_that_is_wrong_ends_the_start_with_its_line() {
     let file = folder.write("queues.toml", "[queues.jobs]\noverflow = \"drop\"\n");
     let name = file.to_str().expect("a name");
     let story = Launch::new().args(&["--queues", name]).refusal();
-    for word in [&format!("{name}:2: "), "drop_oldest", "overflow = \"drop\""] {
+    for word in [&format!("{name}:2: "), "drop_oldest", "queues.jobs.overflow"] {
         assert!(story.contains(word), "no {word:?} in {story}");
     }
     std::fs::remove_file(&file).expect("the file");

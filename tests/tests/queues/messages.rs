@@ -84,7 +84,7 @@ fn a_look_shows_what_is_wanted_and_changes_nothing() {
     queue(&broker, "browse q --until 1h", &[]).failed(1, &["nothing of the kind"]);
     let full = queue(&broker, "browse q --full --from 2", &[]);
     assert!(full.text().contains("topic: a/2\n") && full.text().contains("\n\na2\nwith a line"), "{full:?}");
-    assert_eq!(queue(&broker, "info q --json", &[]).json()["counts"]["delivered"], 0);
+    assert_eq!(queue(&broker, "show q --json", &[]).json()["counts"]["delivered"], 0);
 }
 
 #[test]
@@ -149,11 +149,11 @@ fn more_than_the_window_is_taken_and_no_more_than_wanted() {
     queue_with(&broker, "put q --lines", &[], many.as_bytes()).text();
     let got = queue(&broker, "get q -n 2400", &[]);
     assert_eq!(lines(got.text()).len(), 2400);
-    let info = queue(&broker, "info q --json", &[]).json();
+    let info = queue(&broker, "show q --json", &[]).json();
     assert_eq!((&info["messages"], &info["counts"]["acked"]), (&json!(100), &json!(2400)));
     assert_eq!(queue(&broker, "get q --json", &[]).json()[0]["text"], "2400");
     // No message was delivered beyond the number requested: the next consumer gets its message as a first delivery.
-    assert_eq!(queue(&broker, "info q --json", &[]).json()["counts"]["redelivered"], 0);
+    assert_eq!(queue(&broker, "show q --json", &[]).json()["counts"]["redelivered"], 0);
 }
 
 #[test]

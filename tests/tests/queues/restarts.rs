@@ -8,7 +8,7 @@ use crate::queues::fixture::{queue, queue_with, texts};
 /// Starts a broker with a data directory.
 fn broker() -> Broker {
     // The process runs in a folder of its own, where this directory is created.
-    Broker::with_args(&["--data", "data", "--drain-timeout", "0"])
+    Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"])
 }
 
 #[test]
@@ -25,8 +25,8 @@ fn a_queue_and_what_was_said_of_it_outlive_kill_9() {
     broker.restart();
     let list = queue(&broker, "ls --json", &[]).json();
     assert_eq!(list["queues"].as_array().map(Vec::len), Some(1), "{list}");
-    let info = queue(&broker, "info jobs --json", &[]).json();
-    assert_eq!((&info["definition"]["messages_max"], &info["definition"]["bind"]), (&json!(60), &json!(["a/+"])));
+    let info = queue(&broker, "show jobs --json", &[]).json();
+    assert_eq!((&info["definition"]["max_messages"], &info["definition"]["bind"]), (&json!(60), &json!(["a/+"])));
     assert_eq!((&info["is_paused"], &info["is_kept"], &info["messages"]), (&json!(true), &json!(true), &json!(3)));
     let seen = queue(&broker, "browse jobs --json", &[]).json();
     assert_eq!(texts(&seen["messages"]), ["two", "three", "shown"]);
@@ -44,7 +44,7 @@ fn the_oldest_message_has_its_age_after_a_restart() {
     assert!(published.is_u64());
     broker.restart();
     assert_eq!(queue(&broker, "ls --json", &[]).json()["queues"][0]["oldest_unix_ms"], published);
-    assert_eq!(queue(&broker, "info jobs --json", &[]).json()["oldest_unix_ms"], published);
+    assert_eq!(queue(&broker, "show jobs --json", &[]).json()["oldest_unix_ms"], published);
 }
 
 #[test]

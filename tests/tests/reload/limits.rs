@@ -112,9 +112,9 @@ fn a_rate_slows_a_connected_client_down_and_its_end_frees_the_client() {
 
 #[test]
 fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
-    let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'never'\n");
+    let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'background'\n");
     let config = |max: usize| {
-        format!("[storage]\ndirectory = 'data'\nsync = 'never'\n[sessions]\nmax_queued_messages = {max}\n")
+        format!("[storage]\ndirectory = 'data'\nsync = 'background'\n[sessions]\nmax_queued_messages = {max}\n")
     };
     leave_session(&site);
     let mut publisher = site.client("publisher");
@@ -178,8 +178,8 @@ fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
 
 #[test]
 fn acknowledgements_wait_for_the_disk_once_a_reload_says_so() {
-    for keys in ["sync = 'group'", "sync = 'never'\ntopics_group = ['t']"] {
-        let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'never'\n");
+    for keys in ["sync = 'batch'", "sync = 'background'\ntopics_batch = ['t']"] {
+        let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'background'\n");
         leave_session(&site);
         let mut publisher = site.client("publisher");
         site.reload(&format!("[storage]\ndirectory = 'data'\n{keys}\n"));

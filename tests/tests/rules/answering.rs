@@ -1,5 +1,5 @@
 //! Fake broker that supports only the commands about rules and returns the answers that a test defines. Tests check the
-//! requests of `primer rules`, and its output for the answers.
+//! requests of `primer rule`, and its output for the answers.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! `primer rules` against a real broker, from the first script to its removal.
+//! `primer rule` against a real broker, from the first script to its removal.
 
 use primer_harness::ran::{Ran, end, lines, start};
 use primer_harness::{Broker, Client};
@@ -55,7 +55,7 @@ fn a_script_is_applied_watched_changed_and_ended() {
     assert!(tried.stdout.contains("$queue/warnings"), "{tried:?}");
     assert_eq!(ask(&broker, &["apply", &second, "--check"]).code, Some(0));
     assert!(ask(&broker, &["apply", &second]).text().contains("version 2"));
-    let watching = start(&["rules", "trace", "overheat", "-n", "1", "-p", &broker.port().to_string()]);
+    let watching = start(&["rule", "trace", "overheat", "-n", "1", "-p", &broker.port().to_string()]);
     std::thread::sleep(std::time::Duration::from_millis(300));
     until("it is seen", || {
         client.publish("sensors/8/temp", r#"{"celsius":21}"#, 1);

@@ -16,7 +16,7 @@ fn good_files_are_listed_with_their_rules() {
     let listed = lines(ran.text());
     assert_eq!(listed[0], "RULE STAGE SOURCE TIME SCRIPT");
     assert_eq!(listed[1], format!("a ingress x/+ 5 ms {file}:1"));
-    assert!(listed[2].starts_with("b group $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
+    assert!(listed[2].starts_with("b queued $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
     let json = rules(&["check", "--json", &file], "").json_with(0);
     assert_eq!((&json["rules"][0]["id"], &json["rules"][0]["timeout_ms"]), (&json!("a"), &json!(5)));
     assert!(rules(&["check", &place.file("none.rhai", "let x = 1;")], "").text().contains("there is no rule"));

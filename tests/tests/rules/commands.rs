@@ -1,4 +1,4 @@
-//! Requests that `primer rules` sends to a broker, and its output for the answers.
+//! Requests that `primer rule` sends to a broker, and its output for the answers.
 
 use primer_harness::ran::{Ran, lines};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ fn run(broker: &Answering, words: &[&str]) -> (Ran, Vec<Value>) {
 
 fn rule(id: &str) -> Value {
     json!({
-        "id": id, "source": "yard/+", "stage": "group", "script": "units.rhai", "line": 8, "queue": null,
+        "id": id, "source": "yard/+", "stage": "queued", "script": "units.rhai", "line": 8, "queue": null,
         "on_error": "DeadLetter", "timeout_ms": 1_000, "waiting": 12, "targets": [],
         "stats": {"calls": 2, "ok": 1, "dropped": 0, "retried": 0, "dead": 0, "refused": 0, "passed": 0, "outputs": 0,
             "outputs_refused": 0, "commits_failed": 0, "rested": 0, "operations": 60, "micros": 30, "micros_max": 20,
@@ -80,7 +80,10 @@ fn rules_are_listed_and_counted() {
     let (ran, asked) = run(&broker, &["ls"]);
     assert_eq!(asked, [json!({"command": "listRules"})]);
     let shown = lines(ran.text());
-    assert_eq!(shown[..2], ["RULE STAGE SOURCE SCRIPT CALLS FAILED WAITING", "units group yard/+ units.rhai:8 2 1 12"]);
+    assert_eq!(
+        shown[..2],
+        ["RULE STAGE SOURCE SCRIPT CALLS FAILED WAITING", "units queued yard/+ units.rhai:8 2 1 12"]
+    );
     assert!(shown.contains(&"tables: devices".to_owned()), "{ran:?}");
     let (ran, asked) = run(&broker, &["stats"]);
     assert_eq!(asked, [json!({"command": "stats"})]);

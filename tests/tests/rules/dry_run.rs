@@ -28,7 +28,7 @@ fn a_message_is_shown_with_what_would_come_of_it() {
     let ran = rules(&["test", &file, "--stdin", "--trace"], input);
     let shown = lines(ran.text());
     for line in [
-        &*format!("rule units: stage group, on yard/+, {file}:2"),
+        &*format!("rule units: stage queued, on yard/+, {file}:2"),
         "messages 1 seen, 1 matched, 1 changed",
         "verdicts 1 ok",
         "outputs 2",
@@ -126,7 +126,7 @@ fn cases_are_as_many_as_are_wanted_and_rules_that_are_named() {
     assert_eq!(count(&["--all"]), (40, 2));
     let shown = rules(&["test", &file, "--stdin", "--topic", "t", "--all"], &input);
     let at = |text: &str| shown.text().find(text).unwrap_or_else(|| panic!("no {text:?}"));
-    assert!(at("40. rule b: ok") < at("rule a: stage group"), "the figures come at the end");
+    assert!(at("40. rule b: ok") < at("rule a: stage queued"), "the figures come at the end");
     rules(&["test", &file, "--stdin", "--rule", "c"], "").said(1, &["no rule \"c\"", "a, b"]);
 }
 

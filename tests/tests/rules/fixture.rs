@@ -40,8 +40,8 @@ impl Place {
     }
 }
 
-/// Runs `primer rules` with these arguments.
+/// Runs `primer rule` with these arguments.
 #[track_caller]
 pub(crate) fn rules(arguments: &[&str], input: &str) -> Ran {
-    ran::run(&[&["rules"], arguments].concat(), input.as_bytes())
+    ran::run(&[&["rule"], arguments].concat(), input.as_bytes())
 }

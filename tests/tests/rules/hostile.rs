@@ -25,8 +25,8 @@ const HARM: [(&str, &str, &str); 10] = [
 fn rules(stage: &str) -> String {
     let mut text = "fn fn_f(n) { fn_f(n + 1) + 1 }\n".to_owned();
     for (name, body, _) in HARM {
-        let options = if stage == "group" {
-            "may_loop: true, messages_max: 200, overflow: \"drop_oldest\""
+        let options = if stage == "queued" {
+            "may_loop: true, max_messages: 200, overflow: \"drop_oldest\""
         } else {
             "stage: \"ingress\""
         };
@@ -74,7 +74,7 @@ fn others_go_on(stage: &str, feeds: usize) {
 #[test]
 #[ignore = "slow"]
 fn groups_of_harmful_rules_do_not_hold_others_up() {
-    others_go_on("group", 20);
+    others_go_on("queued", 20);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Mapping rules as their authors see them, with `primer rules` as a process, and as clients see them: rules from
+//! Mapping rules as their authors see them, with `primer rule` as a process, and as clients see them: rules from
 //! files, real clients, kills, reloads under load, and malicious scripts.
 
 mod answering;

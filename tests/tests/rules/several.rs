@@ -50,7 +50,7 @@ fn messages_of_a_topic_keep_their_order_also_through_a_retry() {
 fn qos_0_through_a_rule_to_a_prompt_worker_is_not_written() {
     let script = r#"rule("r", "a", |msg| { if msg.text.len() > 5 { enqueue("out", msg); } ok });"#;
     let folder = Place::with("r.rhai", script);
-    let broker = Broker::with_args(&["--data", "data", "--rules", folder.path(), "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--data", "data", "--rules", folder.path(), "--set", "sys.interval=1"]);
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/out", 1);
     let written = || {

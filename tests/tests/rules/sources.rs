@@ -18,7 +18,7 @@ rule("dead", "$dead/jobs", |msg| { publish("why", msg.dead.reason); ok });
 /// Creates a data directory with queued messages, dead letters and retained messages.
 fn filled(place: &Place) -> String {
     let data = place.arg("data");
-    let mut broker = Launch::new().args(&["--data", &data, "--drain-timeout", "0"]).start();
+    let mut broker = Launch::new().args(&["--data", &data, "--set", "node.drain_timeout=0"]).start();
     let port = broker.port().to_string();
     let queue = |words: &[&str]| {
         let ran = run(&[&["queue"], words, &["-p", &port]].concat(), b"");
@@ -49,7 +49,7 @@ fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
     let plain = place.arg("dump.jsonl");
     let packed = place.arg("dump.jsonl.gz");
     for dump in [&plain, &packed] {
-        assert_eq!(run(&["dump", "--data", &data, dump], b"").code, Some(0));
+        assert_eq!(run(&["backup", "--data", &data, dump], b"").code, Some(0));
         let json = rules(&["test", &file, "--dump", dump, "--json"], "").json_with(0);
         assert_eq!(payloads(&json, "dead"), [json!("rejected")]);
         // The dead letter also matches by the topic of its publish.
@@ -80,7 +80,7 @@ fn what_is_published_while_it_lasts_is_tried() {
     let mut client = Client::v5(broker.addr(), "publisher");
     client.publish_retained("state/old", "before", 1);
     let port = broker.port().to_string();
-    let arguments = ["rules", "test", &file, "--live", "3", "--all", "--json", "-p", &port];
+    let arguments = ["rule", "test", &file, "--live", "3", "--all", "--json", "-p", &port];
     let mut child = start(&arguments);
     // The dry run subscribes at an unknown time, so the messages are published repeatedly until it ends.
     let mut stdout = child.stdout.take().expect("its output");

@@ -37,7 +37,7 @@ fn a_probe_is_not_a_denied_client() {
 /// A silent probe is closed in time, and not logged as denied either. A client that sends anything else is.
 #[test]
 fn silence_is_not_denied_and_noise_is() {
-    let broker = Launch::new().args(&["--connect-timeout", "1", "-v"]).start();
+    let broker = Launch::new().args(&["--set", "mqtt.connect_timeout=1", "-v"]).start();
     let silent = TcpStream::connect(broker.addr()).unwrap();
     let _line = broker.wait_for_line(&format!("{} ended before it said anything", silent.local_addr().unwrap()));
     assert!(!broker.stderr().contains("denied"), "{}", broker.stderr());

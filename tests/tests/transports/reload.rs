@@ -47,7 +47,9 @@ fn passwords_and_rights_change_with_a_signal_and_nobody_is_cut() {
     let place = Place::new();
     let user = |name: &str, password: &str| {
         let file = place.arg("passwords");
-        let ran = run(&["passwd", "-b", "-H", "sha512-pbkdf2", "-I", "1000", &file, name, password]);
+        let words =
+            ["user", "create", name, "--file", &file, "--hash-function", "sha512-pbkdf2", "--iterations", "1000"];
+        let ran = primer_harness::ran::run(&words, password.as_bytes());
         assert_eq!(ran.code, Some(0), "{ran:?}");
     };
     std::fs::write(place.path().join("passwords"), "").unwrap();

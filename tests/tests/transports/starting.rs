@@ -71,7 +71,7 @@ fn a_file_of_passwords_or_rights_that_is_wrong_is_named_with_its_line() {
     let place = Place::new();
     std::fs::write(place.path().join("passwords"), "# users\nboat:plain\n").unwrap();
     std::fs::write(place.path().join("acl"), "user van\ntopic reed a/#\n").unwrap();
-    does_not_start(&place, "[access]\npassword_file = 'passwords'\n", &["passwords", "line 2", "primer passwd -U"]);
+    does_not_start(&place, "[access]\npassword_file = 'passwords'\n", &["passwords", "line 2", "primer user hash"]);
     does_not_start(&place, "[access]\npassword_file = 'gone'\n", &["gone"]);
     does_not_start(&place, "[access]\nacl_file = 'acl'\n", &["acl", "line 2", "reed"]);
 }

@@ -141,7 +141,7 @@ fn a_publish_that_is_not_allowed_is_acknowledged_or_ends_the_connection() {
 /// The same holds if the operator has disabled QoS 2 or retained messages, for which 3.1.1 has no code [MQTT-3.3.5-2].
 #[test]
 fn a_publish_that_the_operator_turned_off_is_acknowledged_or_ends_the_connection() {
-    let broker = Broker::with_args(&["--max-qos", "1", "--no-retain"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_qos=1", "--set", "mqtt.retain_available=false"]);
     let mut watcher = Client::v311(broker.addr(), "off-watch");
     watcher.subscribe("off/#", 1);
     for (packet, ack) in [
@@ -167,7 +167,8 @@ fn a_publish_that_the_operator_turned_off_is_acknowledged_or_ends_the_connection
 /// are delivered.
 #[test]
 fn a_publish_that_finds_a_full_queue_is_not_acknowledged() {
-    let broker = Launch::new().args(&["--overflow", "reject", "--max-queued-messages", "3"]).start();
+    let broker =
+        Launch::new().args(&["--set", "sessions.overflow=reject", "--set", "sessions.max_queued_messages=3"]).start();
     let mut subscriber = durable(broker.addr(), "full");
     subscriber.subscribe("full/t", 1);
     subscriber.disconnect();

@@ -86,7 +86,7 @@ fn nothing_comes_again_on_the_same_connection() {
 /// [MQTT-4.6.0-1] [MQTT-4.6.0-6].
 #[test]
 fn what_was_never_sent_comes_behind_what_comes_again() {
-    let broker = primer_harness::Broker::with_args(&["--max-inflight", "5"]);
+    let broker = primer_harness::Broker::with_args(&["--set", "mqtt.max_inflight=5"]);
     let mut subscriber = durable_manual(broker.addr(), "window");
     subscriber.subscribe("window/t", 1);
     let mut sender = Client::v311(broker.addr(), "window-pub");

@@ -42,7 +42,7 @@ fn a_leading_wildcard_does_not_match_a_dollar() {
     assert_matches("dollar/+/x", &["dollar/$c/x", "dollar/c/x"], &[]);
     assert_matches("$d/#", &["$d/dollar", "$d"], &["d/dollar", "$dd"]);
 
-    let broker = primer_harness::Launch::new().args(&["--sys-interval", "1"]).start();
+    let broker = primer_harness::Launch::new().args(&["--set", "sys.interval=1"]).start();
     let mut all = Client::v311(broker.addr(), "all");
     let mut plus = Client::v311(broker.addr(), "plus");
     let mut sys = Client::v311(broker.addr(), "sys");

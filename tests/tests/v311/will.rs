@@ -79,7 +79,7 @@ fn the_will_is_forgotten_after_disconnect_and_after_its_publication() {
 /// Without the will flag nothing is published, however the connection ends [MQTT-3.1.2-12].
 #[test]
 fn without_a_will_nothing_is_published() {
-    let broker = Broker::with_args(&["--sys-interval", "0"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=0"]);
     let mut watcher = Client::v311(broker.addr(), "watch");
     watcher.subscribe("#", 0);
     Client::v311(broker.addr(), "none").abort();

@@ -40,14 +40,14 @@ fn an_alias_of_0_or_above_the_stated_maximum_is_invalid() {
     for alias in [0, maximum + 1, u16::MAX] {
         assert_closed_with(broker.addr(), &with_alias("aliasmax", alias).build(), &[ALIAS_INVALID]);
     }
-    let none = Broker::with_args(&["--topic-alias-maximum", "0"]);
+    let none = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=0"]);
     assert_closed_with(none.addr(), &with_alias("aliasmax", 1).build(), &[ALIAS_INVALID]);
 }
 
 /// [MQTT-3.3.2-12]
 #[test]
 fn each_alias_up_to_the_stated_maximum_is_taken() {
-    let broker = Broker::with_args(&["--topic-alias-maximum", "300"]);
+    let broker = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=300"]);
     let mut subscriber = Client::v5(broker.addr(), "sub");
     subscriber.subscribe("all/+", 0);
     let mut publisher = Client::v5(broker.addr(), "pub");

@@ -35,7 +35,7 @@ fn numbers(messages: &[Publish]) -> Vec<u16> {
 /// Subscribers with room get all of them.
 #[test]
 fn each_publish_is_answered_for_itself() {
-    let broker = Broker::with_args(&["--max-queued-messages", "10", "--overflow", "reject"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     let mut away = durable(broker.addr(), "away");
     away.subscribe("t", 1);
     away.disconnect();
@@ -68,7 +68,7 @@ fn each_publish_that_nobody_gets_hears_so() {
 /// client's window was open.
 #[test]
 fn what_can_be_sent_at_once_is_not_trimmed() {
-    let broker = Broker::with_args(&["--max-queued-messages", "10"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     let mut subscriber = Client::v5(broker.addr(), "sub");
     subscriber.manual_ack();
     subscriber.subscribe("t", 1);

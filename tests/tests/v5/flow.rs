@@ -128,7 +128,7 @@ fn messages_sent_again_count_against_the_new_window() {
 /// [MQTT-3.3.4-7] [MQTT5-3.3.4] [MQTT-4.9.0-2]
 #[test]
 fn a_client_with_more_messages_under_way_than_allowed_is_disconnected_with_0x93() {
-    let broker = Broker::with_args(&["--receive-maximum", "3"]);
+    let broker = Broker::with_args(&["--set", "mqtt.receive_maximum=3"]);
     let open = |pids: std::ops::RangeInclusive<u16>| {
         let mut client = Client::v5(broker.addr(), &unique("over"));
         assert_eq!(prop::number(client.connack_props(), prop::RECEIVE_MAXIMUM), Some(3));
@@ -157,7 +157,7 @@ fn a_client_with_more_messages_under_way_than_allowed_is_disconnected_with_0x93(
 /// PUBACK and a refusing PUBREC free the place of the client's message [MQTT5-4.9].
 #[test]
 fn answered_messages_of_a_client_take_no_place() {
-    let broker = Broker::with_args(&["--receive-maximum", "1"]);
+    let broker = Broker::with_args(&["--set", "mqtt.receive_maximum=1"]);
     let mut client = Client::v5(broker.addr(), "free");
     for _ in 0..20 {
         assert_eq!(client.publish("free", "x", 1), 0x10);
@@ -167,10 +167,10 @@ fn answered_messages_of_a_client_take_no_place() {
     }
 }
 
-/// `--max-inflight` limits the messages in flight to a client that states no maximum of its own.
+/// `mqtt.max_inflight` limits the messages in flight to a client that states no maximum of its own.
 #[test]
 fn the_servers_own_bound_holds_too() {
-    let broker = Broker::with_args(&["--max-inflight", "4"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_inflight=4"]);
     let mut subscriber = manual(broker.addr(), "inflight");
     subscriber.subscribe("t", 1);
     let mut publisher = Client::v5(broker.addr(), "pub");

@@ -16,10 +16,10 @@ fn away(broker: &Broker) {
     subscriber.disconnect();
 }
 
-/// `--overflow reject`: PUBACK and PUBREC have 0x97, and exactly the accepted messages arrive.
+/// `sessions.overflow = "reject"`: PUBACK and PUBREC have 0x97, and exactly the accepted messages arrive.
 #[test]
 fn a_full_queue_refuses_with_0x97_and_loses_nothing_that_it_took() {
-    let broker = Broker::with_args(&["--max-queued-messages", "10", "--overflow", "reject"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
     let mut taken = Vec::new();
@@ -45,7 +45,7 @@ fn a_full_queue_refuses_with_0x97_and_loses_nothing_that_it_took() {
 /// MQTT 3.1.1 has no code for a refusal: the connection is closed without an acknowledgement.
 #[test]
 fn a_full_queue_closes_the_connection_of_a_3_1_1_publisher_without_an_acknowledgement() {
-    let broker = Broker::with_args(&["--max-queued-messages", "10", "--overflow", "reject"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v311(broker.addr(), "pub");
     for n in 0..10 {
@@ -69,7 +69,7 @@ fn a_full_queue_closes_the_connection_of_a_3_1_1_publisher_without_an_acknowledg
 /// By default the oldest messages are dropped, up to a tenth more than necessary, so that this is not done each time.
 #[test]
 fn a_full_queue_drops_the_oldest_by_default() {
-    let broker = Broker::with_args(&["--max-queued-messages", "10"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
     for n in 0..25 {
@@ -88,7 +88,7 @@ fn a_full_queue_drops_the_oldest_by_default() {
 /// A limit in bytes works like a limit in messages.
 #[test]
 fn a_queue_that_is_full_by_bytes_refuses_too() {
-    let broker = Broker::with_args(&["--max-queued-bytes", "20K", "--overflow", "reject"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=20K", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
     let codes: Vec<u8> = (0..30).map(|_| publisher.publish("t", [b'x'; 1000], 1)).collect();
@@ -99,10 +99,12 @@ fn a_queue_that_is_full_by_bytes_refuses_too() {
     subscriber.expect_no_publish_before_ping();
 }
 
-/// QoS 0 messages are not queued for a session without a connection, unless `--queue-qos0` is set.
+/// QoS 0 messages are not queued for a session without a connection, unless `sessions.queue_qos0 = true` is set.
 #[test]
 fn qos_0_is_queued_only_where_asked() {
-    for (args, wanted) in [(&[][..], &["kept"][..]), (&["--queue-qos0"], &["live", "kept", "last"])] {
+    for (args, wanted) in
+        [(&[][..], &["kept"][..]), (&["--set", "sessions.queue_qos0=true"], &["live", "kept", "last"])]
+    {
         let broker = Broker::with_args(args);
         away(&broker);
         let mut publisher = Client::v5(broker.addr(), "pub");

@@ -83,7 +83,7 @@ fn subscriptions_count_against_the_memory_limit() {
 /// A pause of the rate limiter was longer than the keep alive: the broker took the unread client for dead.
 #[test]
 fn a_pause_of_the_rate_limit_is_not_held_against_the_client() {
-    let broker = Broker::with_args(&["--max-publish-rate", "20", "--max-keep-alive", "60"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=20", "--set", "mqtt.max_keep_alive=60"]);
     let mut client = Client::v5_with(broker.addr(), "paused", |c| c.keep_alive(1));
     let mut bytes = Vec::new();
     for n in 1..=100_u16 {
@@ -145,7 +145,7 @@ fn a_delayed_message_that_expires_before_its_hour_is_not_sent() {
 /// A refused publish of a 3.1.1 client hid the results of the publishes after it: their QoS 2 exchanges never ended.
 #[test]
 fn what_stands_behind_a_refused_publish_is_settled() {
-    let broker = Broker::with_args(&["--max-queued-bytes", "2K", "--overflow", "reject"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=2K", "--set", "sessions.overflow=reject"]);
     let mut sleeper = durable(broker.addr(), "behind-sleeper");
     sleeper.subscribe("behind/#", 2);
     sleeper.disconnect();
@@ -204,7 +204,8 @@ fn a_will_that_could_not_be_published_is_refused_at_connect() {
 /// Values of `$SYS` were refused by the retained store while the memory was spent, and were never published again.
 #[test]
 fn sys_is_right_again_after_the_memory_was_spent() {
-    let broker = Broker::with_args(&["--memory-limit", "2M", "--sys-interval", "1", "--overflow", "reject"]);
+    let broker =
+        Broker::with_args(&["--memory-limit", "2M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = durable(broker.addr(), "pressed");
     sleeper.subscribe("pressed", 1);
     sleeper.disconnect();
@@ -254,7 +255,7 @@ fn a_password_may_hold_a_comma() {
 /// A connection without a CONNECT made every stop last for the whole drain timeout.
 #[test]
 fn a_socket_without_connect_does_not_hold_a_stop_up() {
-    let mut broker = Broker::with_args(&["--drain-timeout", "60"]);
+    let mut broker = Broker::with_args(&["--set", "node.drain_timeout=60"]);
     let _idle = primer_harness::Raw::connect(broker.addr());
     Client::v5(broker.addr(), "after-idle").disconnect(); // by now the idle connection is accepted
     broker.terminate();

@@ -140,7 +140,7 @@ fn the_clients_maximum_is_exact() {
 /// The server states its maximum, and closes the connection with 0x95 as soon as the remaining length exceeds it.
 #[test]
 fn a_packet_above_the_servers_maximum_is_refused() {
-    let broker = Broker::with_args(&["--max-packet-size", "1000"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1000"]);
     let mut client = Client::v5(broker.addr(), "toolarge");
     assert_eq!(prop::number(client.connack_props(), prop::MAXIMUM_PACKET_SIZE), Some(1000));
     let fixed = publish(Version::V5, "toolarge", &[0; 200]).qos(1, 1).build().len() - 200;

@@ -62,7 +62,7 @@ fn collect(client: &mut Client, is_enough: impl Fn(&BTreeMap<String, String>) ->
 /// Every name has a value, and the values are right.
 #[test]
 fn sys_has_the_names_of_mosquitto() {
-    let broker = Broker::with_args(&["--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let _others: Vec<_> = (0..3).map(|n| Client::v5(broker.addr(), &format!("other-{n}"))).collect();
     let mut client = Client::v5(broker.addr(), "watcher");
     client.publish_retained("kept", "x", 1);
@@ -87,7 +87,7 @@ fn sys_has_the_names_of_mosquitto() {
 /// Regression: the retained topics of each queue that had ever existed stayed until a restart.
 #[test]
 fn sys_forgets_a_queue_that_is_deleted() {
-    let broker = Broker::with_args(&["--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let mut client = Client::v5(broker.addr(), "watcher");
     let topic = "$SYS/broker/queues/order-1/messages";
     client.publish("$queue/order-1", "x", 1);
@@ -98,10 +98,10 @@ fn sys_forgets_a_queue_that_is_deleted() {
     collect(&mut client, |values| values.get(topic).is_some_and(String::is_empty));
 }
 
-/// `--sys-interval 0` disables `$SYS`.
+/// `sys.interval = 0` disables `$SYS`.
 #[test]
 fn sys_can_be_turned_off() {
-    let broker = Broker::with_args(&["--sys-interval", "0"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=0"]);
     let mut client = Client::v5(broker.addr(), "watcher");
     client.subscribe("$SYS/#", 0);
     let _other = Client::v5(broker.addr(), "other");

@@ -69,7 +69,7 @@ fn a_message_too_large_for_one_client_goes_to_the_other() {
 /// DISCONNECT that ends a connection.
 #[test]
 fn no_packet_is_larger_than_the_client_takes() {
-    let broker = Broker::with_args(&["--max-session-expiry", "10", "--max-keep-alive", "30"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=10", "--set", "mqtt.max_keep_alive=30"]);
     let filters: Vec<String> = (0..60).map(|n| format!("size/{n}")).collect();
     let subscribed: Vec<(&str, u8)> = filters.iter().map(|filter| (filter.as_str(), 1)).collect();
     let unsubscribed: Vec<&str> = filters.iter().map(String::as_str).collect();
@@ -100,7 +100,8 @@ fn no_packet_is_larger_than_the_client_takes() {
 /// properties [MQTT-3.2.2-20] [MQTT-3.1.2-24]. The code is always present.
 #[test]
 fn a_refusing_connack_leaves_out_what_does_not_fit() {
-    let broker = Broker::with_args(&["--user", "ann:secret", "--max-qos", "0", "--no-retain"]);
+    let broker =
+        Broker::with_args(&["--user", "ann:secret", "--set", "mqtt.max_qos=0", "--set", "mqtt.retain_available=false"]);
     for maximum in 1..=60_u32 {
         // The broker would delay more wrong passwords than these.
         let is_tried = [1, 4, 5, 20, 60].contains(&maximum);

@@ -72,7 +72,8 @@ fn session_present_tells_whether_there_was_a_session() {
 /// acknowledge flags 0 [MQTT-3.2.2-1], and the connection is closed [MQTT-3.2.2-7].
 #[test]
 fn refusals_have_a_code_of_connack_and_are_followed_by_a_close() {
-    let broker = Broker::with_args(&["--user", "ann:secret", "--max-qos", "0", "--no-retain"]);
+    let broker =
+        Broker::with_args(&["--user", "ann:secret", "--set", "mqtt.max_qos=0", "--set", "mqtt.retain_available=false"]);
     let right = |id| connect(V, id).user("ann").password(b"secret");
     let refused = [
         connect(V, "codes"),

@@ -9,7 +9,7 @@ use crate::v5_connect::fixture::{V, broker, opened_with};
 /// client that requests it gets the operator's setting.
 #[test]
 fn response_information_goes_to_those_who_ask() {
-    let broker = Broker::with_args(&["--response-information", "answers/here"]);
+    let broker = Broker::with_args(&["--set", "mqtt.response_information=answers/here"]);
     for (asked, told) in [(None, None), (Some(0), None), (Some(1), Some("answers/here"))] {
         let props: Vec<Prop> = asked.map(prop::request_response_information).into_iter().collect();
         let (_, _, props) = opened_with(broker.addr(), &connect(V, "response").props(&props));

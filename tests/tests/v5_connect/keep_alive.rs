@@ -62,7 +62,7 @@ fn the_clients_own_keep_alive_holds_unless_the_operator_sets_a_maximum() {
 /// shorter, and applies it.
 #[test]
 fn a_keep_alive_of_the_server_holds_in_place_of_the_clients() {
-    let broker = Broker::with_args(&["--max-keep-alive", "1"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_keep_alive=1"]);
     let packet = connect(V, "server-keep-alive").keep_alive(600);
     let (_, _, props) = opened_with(broker.addr(), &packet);
     assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), Some(1));

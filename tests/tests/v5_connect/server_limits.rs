@@ -34,7 +34,7 @@ fn breach(broker: &Broker, bytes: &[u8]) -> Option<u8> {
 #[test]
 fn a_maximum_qos_is_told_and_held() {
     for (maximum, option) in [(0_u8, "0"), (1, "1"), (2, "2")] {
-        let broker = Broker::with_args(&["--max-qos", option]);
+        let broker = Broker::with_args(&["--set", &format!("mqtt.max_qos={option}")]);
         let wanted = (maximum < 2).then_some(u32::from(maximum));
         assert_eq!(prop::number(&told(&broker), prop::MAXIMUM_QOS), wanted);
         let mut client = Client::v5(broker.addr(), "qos");
@@ -63,7 +63,7 @@ fn a_maximum_qos_is_told_and_held() {
 /// code 0x9A [MQTT5-3.2.2.3.5], and a CONNECT with a retained will is refused [MQTT-3.2.2-13].
 #[test]
 fn retain_unavailable_is_told_and_held() {
-    let broker = Broker::with_args(&["--no-retain"]);
+    let broker = Broker::with_args(&["--set", "mqtt.retain_available=false"]);
     assert_eq!(prop::number(&told(&broker), prop::RETAIN_AVAILABLE), Some(0));
     let retained = publish(V, "retain/t", b"x").retain();
     assert_eq!(breach(&broker, &retained.build()), Some(RETAIN_NOT_SUPPORTED));
@@ -82,7 +82,7 @@ fn retain_unavailable_is_told_and_held() {
 /// [MQTT5-3.2.2.3.6], and a packet of exactly that size is accepted.
 #[test]
 fn a_maximum_packet_size_is_told_and_held() {
-    let broker = Broker::with_args(&["--max-packet-size", "1000"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1000"]);
     assert_eq!(prop::number(&told(&broker), prop::MAXIMUM_PACKET_SIZE), Some(1000));
     let packet_of = |bytes: usize| {
         let packet = publish(V, "size/t", &vec![b'x'; bytes - 12]).build();
@@ -102,7 +102,7 @@ fn a_maximum_packet_size_is_told_and_held() {
 #[test]
 fn a_topic_alias_maximum_is_told_and_held() {
     let with_alias = |alias| publish(V, "alias/t", b"x").props(&[prop::topic_alias(alias)]).build();
-    let broker = Broker::with_args(&["--topic-alias-maximum", "3"]);
+    let broker = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=3"]);
     assert_eq!(prop::number(&told(&broker), prop::TOPIC_ALIAS_MAXIMUM), Some(3));
     for alias in [1, 2, 3] {
         assert_eq!(breach(&broker, &with_alias(alias)), None);
@@ -110,7 +110,7 @@ fn a_topic_alias_maximum_is_told_and_held() {
     for alias in [4, u16::MAX] {
         assert_eq!(breach(&broker, &with_alias(alias)), Some(TOPIC_ALIAS_INVALID));
     }
-    let without = Broker::with_args(&["--topic-alias-maximum", "0"]);
+    let without = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=0"]);
     assert!(matches!(prop::number(&told(&without), prop::TOPIC_ALIAS_MAXIMUM), None | Some(0)));
     for alias in [1, 2, u16::MAX] {
         assert_eq!(breach(&without, &with_alias(alias)), Some(TOPIC_ALIAS_INVALID));
@@ -122,7 +122,16 @@ fn a_topic_alias_maximum_is_told_and_held() {
 /// are granted.
 #[test]
 fn all_kinds_of_subscriptions_are_stated_as_available_and_granted() {
-    let bare = ["--max-qos", "0", "--no-retain", "--topic-alias-maximum", "0", "--receive-maximum", "1"];
+    let bare = [
+        "--set",
+        "mqtt.max_qos=0",
+        "--set",
+        "mqtt.retain_available=false",
+        "--set",
+        "mqtt.topic_alias_maximum=0",
+        "--set",
+        "mqtt.receive_maximum=1",
+    ];
     for broker in [Broker::start(), Broker::with_args(&bare)] {
         let props = told(&broker);
         for id in [

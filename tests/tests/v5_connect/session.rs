@@ -114,7 +114,7 @@ fn a_session_expires_when_its_time_is_over() {
 /// client that requests no more than the maximum gets no other value.
 #[test]
 fn a_shortened_expiry_is_told_and_kept_to() {
-    let broker = Broker::with_args(&["--max-session-expiry", "2"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=2"]);
     let told = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
     for asked in [3, 3600, u32::MAX] {
         let client = open(broker.addr(), "shortened", false, Some(asked));

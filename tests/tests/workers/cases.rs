@@ -41,7 +41,7 @@ fn expect_begun(site: &Site, wanted: &[&str]) {
 /// Deliveries had their original topics. Node-RED and paho's callbacks acknowledged them, and threw them away.
 pub(crate) fn topics(site: &Site, kind: Kind) {
     site.folder.write("heat.rhai", RULE);
-    site.primer(&format!("rules apply {}", site.folder.arg("heat.rhai")));
+    site.primer(&format!("rule apply {}", site.folder.arg("heat.rhai")));
     site.primer("queue create doors --bind doors/#");
     site.primer("log create telemetry --bind plant/#");
     site.publish("sensors/7/temp", ["a 0", "b 0", "c 0"]);

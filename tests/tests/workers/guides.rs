@@ -43,7 +43,7 @@ fn filters() -> BTreeSet<String> {
 fn check(kind: Kind) {
     let site = Site::start(5, 1);
     site.folder.write("heat.rhai", RULE);
-    site.primer(&format!("rules apply {}", site.folder.arg("heat.rhai")));
+    site.primer(&format!("rule apply {}", site.folder.arg("heat.rhai")));
     site.primer("log create telemetry --bind plant/+/telemetry");
     site.publish("$queue/jobs", ["to-browse 0"]);
     let filters = filters();

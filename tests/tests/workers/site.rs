@@ -12,7 +12,7 @@ use crate::workers::worker::{Kind, Worker};
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Arguments of each node.
-const ALONE: [&str; 4] = ["--data", "data", "--sys-interval", "1"];
+const ALONE: [&str; 4] = ["--data", "data", "--set", "sys.interval=1"];
 
 /// The rule of the README.
 pub(crate) const RULE: &str = r#"rule("overheat", "sensors/+/temp", |msg| { enqueue("alarms", msg); ok });"#;
@@ -110,7 +110,7 @@ impl Site {
 
     /// Returns the names of the jobs among the dead letters of `jobs`.
     pub(crate) fn dead(&self) -> BTreeSet<String> {
-        if self.primer("queue info jobs")["dead_letters"] == 0 {
+        if self.primer("queue show jobs")["dead_letters"] == 0 {
             return BTreeSet::new();
         }
         let page = self.primer("queue browse jobs --dead -n 1000");

@@ -31,7 +31,7 @@ use super::{
 /// Files with users and their rights.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessFiles {
-    /// Users and their password hashes, in the format of mosquitto's tools and `primer passwd`.
+    /// Users and their password hashes, in the format of mosquitto's tools and `primer user --file`.
     pub password_file: Option<PathBuf>,
     /// Topics that users may read and write, in mosquitto's format. Without this file and the next one, the rules of
     /// [`Open`] apply.

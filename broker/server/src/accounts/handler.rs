@@ -146,7 +146,9 @@ impl Context {
     fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), String> {
         let accounts = self.guard.accounts();
         if accounts.users.users().len() + new_users > MANAGED_USERS_MAX {
-            return Err(format!("{MANAGED_USERS_MAX} users are the limit: `primer device add` gives devices secrets"));
+            return Err(format!(
+                "{MANAGED_USERS_MAX} users are the limit: `primer device create` gives devices secrets"
+            ));
         }
         if accounts.acl.rules() + new_rules > MANAGED_RULES_MAX {
             return Err(format!("{MANAGED_RULES_MAX} rules are the limit: one rule with %u can replace many"));
@@ -272,7 +274,7 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
     } else if !realm.has_rules() {
         Some(RULES_ARE_OFF.to_owned())
     } else if rules.is_empty() && realm.rules_for(&rights::identity(&context.hub, Some(&name))).is_empty() {
-        Some(format!("{name} may do nothing yet: `primer acl add --user {name} readwrite TOPIC` gives a right"))
+        Some(format!("{name} may do nothing yet: `primer acl create --user {name} readwrite TOPIC` gives a right"))
     } else {
         None
     };
@@ -328,8 +330,8 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
     // This slip would stop a running plant.
     if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
         return Err(match request.name {
-            Requirement::Login => "nobody could log in any more: first create a user, with `primer user add NAME`",
-            Requirement::Rule => "no client could do anything any more: first add rules, with `primer acl add`",
+            Requirement::Login => "nobody could log in any more: first create a user, with `primer user create NAME`",
+            Requirement::Rule => "no client could do anything any more: first add rules, with `primer acl create`",
         }
         .into());
     }

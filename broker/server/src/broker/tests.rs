@@ -189,7 +189,7 @@ async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
     assert_eq!(second.read().await, "closed");
     let snapshot = broker.snapshot();
     assert_eq!((snapshot.connections, snapshot.connected, snapshot.sessions), (1, 1, 1));
-    assert_eq!((snapshot.connections_accepted, snapshot.connections_shed, snapshot.dropped()), (2, 1, 0));
+    assert_eq!((snapshot.totals.accepted.get(), snapshot.totals.shed.get(), snapshot.dropped()), (2, 1, 0));
 
     drop(first);
     timeout(PATIENCE, async {

@@ -239,7 +239,7 @@ pub struct Heal {
     /// True if the copies were in step at the time of the report.
     pub is_complete: bool,
     /// Messages that this node has accepted with too few copies.
-    pub short: u64,
+    pub under_replicated: u64,
     /// Messages from the other side.
     pub merged: u64,
     /// Messages from the other side, by queue.

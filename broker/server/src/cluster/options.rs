@@ -47,17 +47,18 @@ impl Default for ClusterOptions {
 impl ClusterOptions {
     pub(crate) fn short(&self, topic: &str) -> UnderReplicated {
         let matching = self.short_by_topic.iter().filter(|(filter, _)| topic::matches(filter, topic));
-        matching.map(|(_, short)| *short).max().unwrap_or(self.node.redundancy.short)
+        matching.map(|(_, short)| *short).max().unwrap_or(self.node.redundancy.under_replicated)
     }
 
     /// Returns true if any topic has the policy [`UnderReplicated::Wait`].
     pub(crate) fn may_wait_for_copies(&self) -> bool {
-        let mut policies = self.short_by_topic.iter().map(|(_, short)| short).chain([&self.node.redundancy.short]);
+        let mut policies =
+            self.short_by_topic.iter().map(|(_, short)| short).chain([&self.node.redundancy.under_replicated]);
         policies.any(|short| *short == UnderReplicated::Wait)
     }
 
     pub(crate) fn syncs_copies(&self, topic: &str) -> bool {
-        self.node.redundancy.copy_sync == CopySync::Group
+        self.node.redundancy.copy_sync == CopySync::Batch
             || self.synced_topics.iter().any(|filter| topic::matches(filter, topic))
     }
 }

@@ -42,7 +42,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         match (close, &self.activity.lost_because) {
             (Some(reason), _) => {
                 if reason == ReasonCode::SESSION_TAKEN_OVER {
-                    self.hub.counters.taken_over.add(1);
+                    self.hub.counters.totals.taken_over.add(1);
                 }
                 let is_expired =
                     reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());

@@ -283,7 +283,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 n => {
                     activity.written += n;
                     activity.is_unflushed = true;
-                    self.hub.counters.bytes_sent.add(n as u64);
+                    self.hub.counters.totals.sent_bytes.add(n as u64);
                 }
             }
         }
@@ -353,7 +353,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(Err(ending)) => return Poll::Ready(Err(ending)),
                 Poll::Ready(Ok(n)) => n,
             };
-            self.hub.counters.bytes_received.add(n as u64);
+            self.hub.counters.totals.received_bytes.add(n as u64);
             let bytes = scratch.get(..carried + n).unwrap_or_default();
             if std::mem::take(&mut self.was_asleep) && carried == 0 && lets_others_first(bytes) {
                 self.session.set_heard(self.hub.plane.clock.now_ms());
@@ -393,7 +393,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         self.activity.pending.truncate(carried + n);
-        self.hub.counters.bytes_received.add(n as u64);
+        self.hub.counters.totals.received_bytes.add(n as u64);
         Poll::Ready(self.work_on_pending().map(|()| n))
     }
 

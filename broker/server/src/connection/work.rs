@@ -171,10 +171,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let topic_bytes = if batch.link_share.is_some() { tally.topic_bytes } else { 0 };
         batch.finish(&hub);
         self.charge_links(admission, used + topic_bytes);
-        hub.counters.packets_received.add(tally.packets);
-        hub.counters.packets_sent.add(tally.answers);
+        hub.counters.totals.packets_received.add(tally.packets);
+        hub.counters.totals.packets_sent.add(tally.answers);
         hub.counters.publishes_received.add(tally.publishes);
-        hub.counters.publish_bytes_received.add(tally.payload_bytes);
+        hub.counters.totals.payload_received_bytes.add(tally.payload_bytes);
         self.slow_down(tally.publishes.iter().sum(), used as u64);
         result.map(|()| used)
     }
@@ -281,7 +281,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the violation of a client that does not read its answers.
     fn check_reading(&self, state: &SessionState) -> Option<Violation> {
         state.never_reads(&self.hub).then(|| {
-            self.hub.counters.slow_closed.add(1);
+            self.hub.counters.totals.slow_closed.add(1);
             let detail = "the client causes answers and does not read them";
             Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
         })
@@ -356,7 +356,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     pub(super) fn violated(&self, violation: &Violation) -> Ending {
-        self.hub.counters.violations.add(1);
+        self.hub.counters.totals.violations.add(1);
         Ending::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
     }
 

@@ -105,7 +105,7 @@ impl Console {
         );
 
         hub.counters.publishes_received.add([0, 1, 2].map(|qos| u64::from(qos == message.qos as u8)));
-        hub.counters.publish_bytes_received.add(message.payload.len() as u64);
+        hub.counters.totals.payload_received_bytes.add(message.payload.len() as u64);
         let rules = Rules { role: Role::Server, version: None, max_packet_size: 0 };
         hub.watch.read(batch.now_ms, &identity.client_id, &[], &rules, &[Step::Publish { incoming, token: None }]);
         Ok(outcome(hub, batch, acks))

@@ -63,7 +63,7 @@ pub(crate) async fn shake(
             return Err(refusal);
         }
     };
-    hub.counters.packets_received.add(1);
+    hub.counters.totals.packets_received.add(1);
     buffer.drain(..used);
     if let Some(name) = &origin.certified {
         request.username = Some(Arc::clone(name));
@@ -422,7 +422,7 @@ async fn authenticate(
             Ok(_) => return Err(refused(ReasonCode::PROTOCOL_ERROR)),
             Err(violation) => return Err(refused(violation.reason)),
         };
-        hub.counters.packets_received.add(1);
+        hub.counters.totals.packets_received.add(1);
         buffer.drain(..used);
     }
 }

@@ -34,7 +34,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 const LASTING_LOOKS: u32 = 5;
 
 const NO_LOGINS: &str =
-    "no device can log in: add a user with `primer user add`, or join a cluster with `primer cluster join`";
+    "no device can log in: add a user with `primer user create`, or join a cluster with `primer cluster join`";
 
 primer::commands! {
     handler "health";

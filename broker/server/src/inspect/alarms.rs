@@ -146,7 +146,7 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
             Warning,
             "log_room",
             "loses old records for lack of room",
-            "raise --disk-limit, or lower bytes_max",
+            "raise --disk-limit, or lower max_bytes",
         ),
         (
             log.has_diverged,
@@ -208,7 +208,7 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
             Fault,
             "rule_rests",
             format!("the rule {id} rests: too many calls have reached a limit"),
-            "see `primer rules stats`",
+            "see `primer rule stats`",
         )
     };
     Some(resting["rules"].as_array()?.iter().map(alarm).collect())
@@ -253,7 +253,7 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
     }
     let (cause, advice) = match consumers {
         _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),
-        0 if name.starts_with(OF_RULES) => ("its rule does not run".to_owned(), "see `primer rules ls`"),
+        0 if name.starts_with(OF_RULES) => ("its rule does not run".to_owned(), "see `primer rule ls`"),
         0 => ("it has no consumer".to_owned(), "start a consumer"),
         _ if let Some(group) = &queue.unattended => (
             format!("its group {group} has no consumer"),
@@ -264,7 +264,7 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
                 "its consumers hold {leased} messages, and finish {} a second",
                 (queue.out_rate * 10.0).round() / 10.0
             ),
-            "add consumers, or find the slow group with `primer queue groups`",
+            "add consumers, or find the slow group with `primer queue group ls`",
         ),
     };
     let (severity, kind, state) = match queue.full_in_ms {
@@ -320,7 +320,7 @@ fn remedy(reason: &str) -> &'static str {
     match reason {
         "slow_consumer" => "the client or its network is too slow: subscribe to less, or use QoS 1",
         "queue_overflow" => {
-            "let the client fetch its messages, end its session, or raise --max-queued-messages and --memory-limit"
+            "let the client fetch its messages, end its session, or raise sessions.max_queued_messages and --memory-limit"
         }
         "queue_full" => "add consumers, or raise the limit of the queue",
         MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the rule",

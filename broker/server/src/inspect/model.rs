@@ -139,7 +139,7 @@ pub struct Flow {
     pub publishers: Vec<String>,
     /// Topics, with `+` for differing levels.
     pub topic: String,
-    /// Rules of stage `ingress`. Rules of stage `group` appear as queues.
+    /// Rules of stage `ingress`. Rules of stage `queued` appear as queues.
     pub rules: Vec<String>,
     /// Queues.
     pub queues: Vec<String>,

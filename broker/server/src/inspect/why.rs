@@ -414,7 +414,7 @@ impl Inquiry<'_> {
                 if passes { Fine } else { Fault },
                 "rule",
                 text,
-                if passes { "" } else { "see `primer rules trace`" },
+                if passes { "" } else { "see `primer rule trace`" },
             )?;
         }
         Some(())
@@ -471,7 +471,7 @@ impl Inquiry<'_> {
                 Fault,
                 "backlog",
                 format!("its session is full, with {waiting} messages"),
-                "see --max-queued-messages and --overflow",
+                "see sessions.max_queued_messages and sessions.overflow",
             )?;
         }
         self.add(Fine, "backlog", format!("has room in its session: {waiting} waiting, {in_flight} unacknowledged"), "")

@@ -153,7 +153,7 @@ impl<'v> AckCollector<'v> {
         } else {
             hub.sync_of(targets::undelayed(burst.first().topic))
         };
-        if sync != Some(Sync::Never) {
+        if sync != Some(Sync::Background) {
             batch.draft.asks_for(sync);
             self.of_queues.append(&mut self.stored);
         }

@@ -453,7 +453,7 @@ impl<'b> Batch<'b> {
         let _ = self.submit(hub);
         self.wakers.drain(..).for_each(Waker::wake);
         hub.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);
-        hub.counters.publish_bytes_sent.add(std::mem::take(&mut self.sent_bytes));
+        hub.counters.totals.payload_sent_bytes.add(std::mem::take(&mut self.sent_bytes));
     }
 }
 

@@ -494,7 +494,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
             }
         }
     }
-    hub.counters.packets_sent.add((before - acks.len()) as u64);
+    hub.counters.totals.packets_sent.add((before - acks.len()) as u64);
     if let Some(connected) = state.attachment.connected_mut() {
         connected.ack_timer.take_if(|timer| timer.advance(&hub.counters, before - acks.len()));
     }

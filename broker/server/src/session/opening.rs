@@ -264,7 +264,7 @@ impl Entering<'_> {
         let is_present = state.is_established() && !terms.clean_start;
         machine.accept(commit_opening(is_present, &state.queue), terms, self.limits, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
-        hub.counters.taken_over.add(1);
+        hub.counters.totals.taken_over.add(1);
         packets
     }
 

@@ -391,7 +391,7 @@ impl SessionState {
                 "does not read, and its user or address has its share of the memory"
             );
             self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
-            hub.counters.slow_closed.add(1);
+            hub.counters.totals.slow_closed.add(1);
             self.wake();
             return self.backlog();
         }

@@ -183,15 +183,16 @@ pub(crate) fn subscribe(
     let known = tell_cluster(hub, Rows::lock(hub), session, changes);
     let confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(known));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
-    hub.counters.subscribes.add(1);
-    hub.counters.subscribes_refused.add(codes.iter().filter(|code| ReasonCode(**code).is_error()).count() as u64);
+    let refused = codes.iter().filter(|code| ReasonCode(**code).is_error()).count();
+    hub.counters.totals.subscribes.add(1);
+    hub.counters.totals.subscribes_refused.add(refused as u64);
     let why = wanted.iter().find_map(|one| one.why.as_deref().or(one.refused.map(ReasonCode::name)));
     let mut guard = session.lock();
     let state = &mut *guard;
     if hub.access_changes() != asked_at {
         state.access_changed(hub); // a concurrent change of rights may have missed these subscriptions
     }
-    hub.counters.packets_sent.add(1);
+    hub.counters.totals.packets_sent.add(1);
     let mut held = Vec::new();
     // A refusal must not wait for the last commit, which has failed.
     let journal = hub.plane.journal().filter(|journal| stored.len() > 0 || journal.takes_writes().is_ok());
@@ -258,7 +259,7 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 
 /// Carries out an UNSUBSCRIBE and answers it.
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
-    hub.counters.unsubscribes.add(1);
+    hub.counters.totals.unsubscribes.add(1);
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
     if refuse_removal(hub, &mut session.lock(), packet) {
         return;
@@ -271,7 +272,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     let known = tell_cluster(hub, Rows::lock(hub), session, filters.iter().map(|whole| (*whole, None)));
     let mut guard = session.lock();
     let state = &mut *guard;
-    hub.counters.packets_sent.add(1);
+    hub.counters.totals.packets_sent.add(1);
     state.add_gate(known);
     let mut held = Vec::new();
     let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
@@ -298,7 +299,7 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
     let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
     let has_codes = state.machine.version().is_some_and(Version::is_v5);
     if has_codes && state.machine.answer_unsubscribe(packet.packet_id, &codes, &mut state.outbox) {
-        hub.counters.packets_sent.add(1);
+        hub.counters.totals.packets_sent.add(1);
     } else {
         state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
     }
@@ -382,7 +383,7 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
             topic: whole,
             ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
         });
-        hub.counters.subscribes_denied.add(1);
+        hub.counters.totals.subscribes_denied.add(1);
     } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(hub, address)) {
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     }

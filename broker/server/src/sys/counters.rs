@@ -6,58 +6,97 @@ use std::{
     time::Duration,
 };
 
+use documented::DocumentedFields;
 use parking_lot::Mutex;
 use primer::frontend::QueueCopies;
+use serde::Serialize;
 
-macro_rules! counters {
-    ($($field:ident: $text:literal,)*) => {
-        /// Totals since the start.
-        #[derive(Debug, Default)]
-        pub(crate) struct Counters {
-            $(#[doc = $text] pub(crate) $field: Count,)*
-            pub(crate) publishes_received: ByQos,
-            pub(crate) publishes_sent: ByQos,
-            pub(crate) refused_connects: ByReason,
-            pub(crate) disconnects: ByReason,
-            /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2.
-            pub(crate) ack_times: Mutex<[Histogram; 2]>,
-        }
-    };
+/// Counters without labels, since the start.
+///
+/// A field is all that a counter needs: it appears as `$SYS/broker/totals/NAME`, and in Prometheus as
+/// `primer_NAME_total` with its comment as the help.
+#[derive(Debug, Clone, Default, Serialize, DocumentedFields)]
+#[non_exhaustive]
+pub struct Totals {
+    /// Packets from clients.
+    pub packets_received: Count,
+    /// Packets to clients.
+    pub packets_sent: Count,
+    /// Bytes from clients.
+    pub received_bytes: Count,
+    /// Bytes to clients.
+    pub sent_bytes: Count,
+    /// Bytes of payloads from clients.
+    pub payload_received_bytes: Count,
+    /// Bytes of payloads to clients.
+    pub payload_sent_bytes: Count,
+    /// Accepted sockets.
+    pub accepted: Count,
+    /// Sockets that were closed unread at the limit of connections.
+    pub shed: Count,
+    /// CONNECT packets that were answered with success.
+    pub logins: Count,
+    /// Successful CONNECT packets without a proven user.
+    pub anonymous_logins: Count,
+    /// Connections that ended because their client identifier connected again.
+    pub taken_over: Count,
+    /// Connections that ended because the client broke the protocol.
+    pub violations: Count,
+    /// Connections that were closed because the client did not read.
+    pub slow_closed: Count,
+    /// Sessions that ended by their expiry.
+    pub sessions_expired: Count,
+    /// SUBSCRIBE packets.
+    pub subscribes: Count,
+    /// Filters that were refused for any reason.
+    pub subscribes_refused: Count,
+    /// Filters that were refused for lack of the right to read.
+    pub subscribes_denied: Count,
+    /// UNSUBSCRIBE packets.
+    pub unsubscribes: Count,
 }
 
-counters! {
-    packets_received: "Control packets received.",
-    packets_sent: "Control packets sent, without PUBLISH packets.",
-    publish_bytes_received: "Payload bytes received.",
-    publish_bytes_sent: "Payload bytes sent.",
-    bytes_received: "Bytes read from sockets.",
-    bytes_sent: "Bytes written to sockets.",
-    sockets: "Connections accepted.",
-    connects: "CONNECTs that were answered with success.",
-    sessions_expired: "Sessions that ended by their expiry.",
-    taken_over: "Connections that ended because their client identifier connected again.",
-    subscribes: "SUBSCRIBE packets received.",
-    connects_anonymous: "Successful CONNECTs without a proven user.",
-    subscribes_refused: "Filters refused for any reason.",
-    subscribes_denied: "Filters refused for lack of the right to read.",
-    unsubscribes: "UNSUBSCRIBE packets received.",
-    shed_connections: "Connections closed unread because a limit was reached.",
-    violations: "Connections that ended because the client broke the protocol.",
-    slow_closed: "Connections closed because the client did not read.",
-    short: "Messages of sessions that were accepted with too few copies.",
-    repaired: "Messages of sessions that this node has taken in after their publish.",
-    sessions_moved: "Sessions that have followed their clients to this node.",
-    sessions_adopted: "Sessions taken over from a lost or draining node.",
-    wills_adopted: "Wills taken over from a lost or draining node.",
-    wills_withdrawn: "Retained wills of connected clients that were replaced by the earlier message.",
-    conflicts: "Connections closed after a partition because their client had connected on the other side.",
+impl Totals {
+    /// Returns the name, the help and the value of each counter.
+    pub fn each(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+        let values = serde_json::json!(self);
+        let described = Self::FIELD_NAMES.iter().zip(Self::FIELD_DOCS);
+        described.map(move |(name, help)| (*name, *help, values[name].as_u64().unwrap_or_default()))
+    }
+}
+
+/// All counters of a broker.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    /// `packets_sent` lacks the PUBLISH packets here, which spares the hot path a second counter.
+    pub(crate) totals: Totals,
+    pub(crate) publishes_received: ByQos,
+    pub(crate) publishes_sent: ByQos,
+    pub(crate) refused_connects: ByReason,
+    pub(crate) disconnects: ByReason,
+    /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2.
+    pub(crate) ack_times: Mutex<[Histogram; 2]>,
+    /// Messages of sessions that were accepted with too few copies.
+    pub(crate) short: Count,
+    /// Messages of sessions that this node has taken in after their publish.
+    pub(crate) repaired: Count,
+    /// Sessions that have followed their clients to this node.
+    pub(crate) sessions_moved: Count,
+    /// Sessions taken over from a lost or draining node.
+    pub(crate) sessions_adopted: Count,
+    /// Wills taken over from a lost or draining node.
+    pub(crate) wills_adopted: Count,
+    /// Retained wills of connected clients that were replaced by the earlier message.
+    pub(crate) wills_withdrawn: Count,
+    /// Connections closed after a partition because their client had connected on the other side.
+    pub(crate) conflicts: Count,
 }
 
 impl Counters {
     /// Returns the counters of the replication, with their public names.
     pub(crate) fn of_cluster(&self, queues: &QueueCopies) -> [(&'static str, u64); 8] {
         [
-            ("short", self.short.get() + queues.short),
+            ("under_replicated", self.short.get() + queues.short),
             ("merged", self.repaired.get() + queues.merged.values().sum::<u64>()),
             ("queues_adopted", queues.adopted),
             ("sessions_moved", self.sessions_moved.get()),
@@ -70,8 +109,15 @@ impl Counters {
 }
 
 /// One counter.
-#[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+#[derive(Debug, Default, Serialize)]
+pub struct Count(AtomicU64);
+
+/// A clone keeps the present value.
+impl Clone for Count {
+    fn clone(&self) -> Self {
+        Self(self.get().into())
+    }
+}
 
 impl Count {
     pub(crate) fn add(&self, n: u64) {
@@ -80,7 +126,9 @@ impl Count {
         }
     }
 
-    pub(crate) fn get(&self) -> u64 {
+    /// Returns the value.
+    #[must_use]
+    pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

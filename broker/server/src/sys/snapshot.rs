@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use primer::{drops::Reason, info::QueueInfo, journal::Figures};
 
 use super::store;
-use crate::{hub::Hub, sys::counters::Histogram};
+use crate::{
+    hub::Hub,
+    sys::counters::{Histogram, Totals},
+};
 
 /// Figures of a broker. Counters start at zero with the process.
 #[derive(Debug, Clone, Default)]
@@ -15,48 +18,22 @@ pub struct Snapshot {
     pub uptime: Duration,
     /// Wall-clock time in milliseconds since 1970.
     pub unix_ms: u64,
+    /// Counters without labels.
+    pub totals: Totals,
     /// Sessions, with and without a connection.
     pub sessions: u64,
     /// Sessions with a connection.
     pub connected: u64,
-    /// Sessions that have ended by their expiry.
-    pub sessions_expired: u64,
     /// Connections now, also those without a session.
     pub connections: u64,
     /// Highest number of connections at a time.
     pub connections_max: u64,
-    /// Connections accepted.
-    pub connections_accepted: u64,
-    /// CONNECT packets answered with success.
-    pub connects: u64,
-    /// CONNECT packets answered with success, without a proven user.
-    pub connects_anonymous: u64,
     /// CONNECT packets refused.
     pub connects_refused: u64,
-    /// Connections closed unread because a limit was reached.
-    pub connections_shed: u64,
-    /// Connections that ended because their client identifier connected again.
-    pub taken_over: u64,
-    /// Connections that ended because the client violated the protocol.
-    pub violations: u64,
-    /// Connections closed because the client did not read.
-    pub slow_closed: u64,
-    /// Control packets received.
-    pub packets_received: u64,
-    /// Control packets sent, PUBLISH packets included.
-    pub packets_sent: u64,
     /// PUBLISH packets received.
     pub publishes_received: u64,
     /// PUBLISH packets sent.
     pub publishes_sent: u64,
-    /// Payload bytes received.
-    pub payload_bytes_received: u64,
-    /// Payload bytes sent.
-    pub payload_bytes_sent: u64,
-    /// Bytes read from sockets.
-    pub bytes_received: u64,
-    /// Bytes written to sockets.
-    pub bytes_sent: u64,
     /// Messages in the queues of sessions.
     pub queued: u64,
     /// Bytes of the messages in the queues of sessions.
@@ -95,14 +72,6 @@ pub struct Snapshot {
     pub refusals: BTreeMap<String, u64>,
     /// Ended connections, by reason.
     pub disconnects: BTreeMap<String, u64>,
-    /// SUBSCRIBE packets received.
-    pub subscribes: u64,
-    /// Filters refused for any reason.
-    pub subscribes_refused: u64,
-    /// Filters refused for lack of the right to read.
-    pub subscribes_denied: u64,
-    /// UNSUBSCRIBE packets received.
-    pub unsubscribes: u64,
     /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2. Every 64th read is measured.
     pub ack_times: [Histogram; 2],
     served: Served,
@@ -160,32 +129,19 @@ impl Snapshot {
             let trie = hub.plane.routes.read();
             (trie.len() as u64, trie.shared_len() as u64)
         };
+        let totals = c.totals.clone();
+        totals.packets_sent.add(c.publishes_sent.get());
         Self {
+            totals,
             uptime: hub.uptime(),
             unix_ms: hub.plane.clock.unix_ms(),
-
-            sessions_expired: c.sessions_expired.get(),
             connections: hub.connections.get(),
             connections_max: hub.connections.max(),
-            connections_accepted: c.sockets.get(),
-            connects: c.connects.get(),
-            connects_anonymous: c.connects_anonymous.get(),
             connects_refused: c.refused_connects.get(),
-            connections_shed: c.shed_connections.get(),
-            taken_over: c.taken_over.get(),
-            violations: c.violations.get(),
-            slow_closed: c.slow_closed.get(),
-            packets_received: c.packets_received.get(),
-            packets_sent: c.packets_sent.get() + c.publishes_sent.get(),
             publishes_received: c.publishes_received.get(),
             publishes_sent: c.publishes_sent.get(),
-            payload_bytes_received: c.publish_bytes_received.get(),
-            payload_bytes_sent: c.publish_bytes_sent.get(),
-            bytes_received: c.bytes_received.get(),
-            bytes_sent: c.bytes_sent.get(),
             retained: hub.plane.retained.len() as u64,
             retained_bytes: hub.plane.retained.bytes() as u64,
-
             subscriptions,
             shared_subscriptions,
             memory_bytes: hub.plane.budget.used() as u64,
@@ -200,10 +156,6 @@ impl Snapshot {
             sent_by_qos: c.publishes_sent.each(),
             refusals: c.refused_connects.each(),
             disconnects: c.disconnects.each(),
-            subscribes: c.subscribes.get(),
-            subscribes_refused: c.subscribes_refused.get(),
-            subscribes_denied: c.subscribes_denied.get(),
-            unsubscribes: c.unsubscribes.get(),
             ack_times: *c.ack_times.lock(),
             ..*walked
         }

@@ -110,15 +110,15 @@ impl Sys {
             return Vec::new();
         }
         let totals = [
-            ("messages/received", snapshot.packets_received),
-            ("messages/sent", snapshot.packets_sent),
+            ("messages/received", snapshot.totals.packets_received.get()),
+            ("messages/sent", snapshot.totals.packets_sent.get()),
             ("publish/received", snapshot.publishes_received),
             ("publish/sent", snapshot.publishes_sent),
             ("publish/dropped", snapshot.dropped()),
-            ("bytes/received", snapshot.bytes_received),
-            ("bytes/sent", snapshot.bytes_sent),
-            ("sockets", snapshot.connections_accepted),
-            ("connections", snapshot.connects),
+            ("bytes/received", snapshot.totals.received_bytes.get()),
+            ("bytes/sent", snapshot.totals.sent_bytes.get()),
+            ("sockets", snapshot.totals.accepted.get()),
+            ("connections", snapshot.totals.logins.get()),
         ];
         let mut values = Vec::new();
         for (name, total) in totals {
@@ -146,30 +146,26 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
         ("clients/disconnected", disconnected),
         ("clients/inactive", disconnected),
         ("clients/maximum", s.connections_max),
-        ("clients/expired", s.sessions_expired),
+        ("clients/expired", s.totals.sessions_expired.get()),
         ("connections/socket/count", s.connections),
-        ("messages/received", s.packets_received),
-        ("messages/sent", s.packets_sent),
+        ("messages/received", s.totals.packets_received.get()),
+        ("messages/sent", s.totals.packets_sent.get()),
         ("messages/stored", s.queued + s.retained),
         ("store/messages/count", s.queued + s.retained),
         ("store/messages/bytes", s.queued_bytes + s.retained_bytes),
         ("publish/messages/received", s.publishes_received),
         ("publish/messages/sent", s.publishes_sent),
         ("publish/messages/dropped", s.dropped()),
-        ("publish/bytes/received", s.payload_bytes_received),
-        ("publish/bytes/sent", s.payload_bytes_sent),
-        ("bytes/received", s.bytes_received),
-        ("bytes/sent", s.bytes_sent),
+        ("publish/bytes/received", s.totals.payload_received_bytes.get()),
+        ("publish/bytes/sent", s.totals.payload_sent_bytes.get()),
+        ("bytes/received", s.totals.received_bytes.get()),
+        ("bytes/sent", s.totals.sent_bytes.get()),
         ("subscriptions/count", s.subscriptions),
         ("shared_subscriptions/count", s.shared_subscriptions),
         ("retained messages/count", s.retained),
         ("heap/current", s.memory_bytes),
         ("heap/maximum", s.memory_bytes_max),
         ("connections/refused", s.connects_refused),
-        ("connections/shed", s.connections_shed),
-        ("connections/taken_over", s.taken_over),
-        ("connections/violations", s.violations),
-        ("connections/slow_closed", s.slow_closed),
         ("delayed/count", s.delayed),
     ];
     let texts = [
@@ -178,7 +174,9 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
     ];
     let figures = figures.into_iter().map(|(name, figure)| (name, figure.to_string()));
     let drops = s.drops.iter().map(|(reason, count)| (format!("broker/drops/{}", reason.name()), count.to_string()));
-    texts.into_iter().chain(figures).map(|(name, value)| (format!("broker/{name}"), value)).chain(drops).collect()
+    let totals = s.totals.each().map(|(name, _, count)| (format!("broker/totals/{name}"), count.to_string()));
+    let of_mosquitto = texts.into_iter().chain(figures).map(|(name, value)| (format!("broker/{name}"), value));
+    of_mosquitto.chain(totals).chain(drops).collect()
 }
 
 /// Returns the names of the nodes that answer, separated by commas.

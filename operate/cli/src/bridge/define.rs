@@ -78,7 +78,9 @@ impl Define {
 
     /// Makes relative paths absolute. With `--host` the files may be on another machine, so the paths stay.
     fn resolve_files(&self, keys: &mut Map<String, Value>, folder: &Path) -> anyhow::Result<()> {
-        for (key, value) in keys.iter_mut().filter(|_| self.target.host.is_none()) {
+        let (connection, _) = self.target.connection()?;
+        let is_here = connection.host.is_none() || connection.prefers_socket();
+        for (key, value) in keys.iter_mut().filter(|_| is_here) {
             let mut one = BridgeDefinition::deserialize(json!({key: value})).unwrap_or_default();
             if let Some((_, file)) = one.files_mut().next() {
                 *value = path::absolute(folder.join(file))?.to_string_lossy().into();

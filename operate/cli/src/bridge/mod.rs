@@ -25,10 +25,8 @@ use crate::control::{self, Target, missing_nodes};
 #[derive(Debug, Subcommand)]
 pub(crate) enum BridgeCommand {
     /// List the bridges with state and backlog.
-    #[command(alias = "list")]
     Ls(Ls),
     /// Show a bridge with lanes, counters and definition.
-    #[command(alias = "info")]
     Show(Show),
     /// Create a bridge. With a data directory, the bridge outlives a restart.
     Create(Define),

@@ -163,7 +163,7 @@ fn lanes(lanes: &[LaneStatus]) -> String {
             lane.priority.to_string(),
             count(lane.messages as u64),
             bytes(lane.bytes),
-            lane.bytes_max.map_or_else(|| "disk".to_owned(), bytes),
+            lane.max_bytes.map_or_else(|| "disk".to_owned(), bytes),
             count(lane.dropped),
             count(lane.expired),
             count(lane.dead_letters as u64),

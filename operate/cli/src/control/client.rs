@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use primer_broker::access::COMMAND_LINE_PREFIX;
 use primer_mqtt::{
     ReasonCode,
@@ -17,7 +17,10 @@ use primer_mqtt::{
     },
 };
 
-use super::{Target, link::Link};
+use super::{
+    Connection, Target,
+    link::{Link, Way},
+};
 
 /// Time without a packet after which the client sends PINGREQ, and then time for the answer.
 const SILENCE: Duration = Duration::from_secs(15);
@@ -58,7 +61,14 @@ pub(crate) struct Client {
 impl Client {
     /// Connects. The broker sends at most `receive_max` unacknowledged messages, and that many of a queue at once.
     pub(crate) fn connect(target: &Target, receive_max: Option<u16>) -> anyhow::Result<Self> {
-        let (stream, address) = Link::open(target)?;
+        let (connection, context) = target.connection()?;
+        let client = Self::open(connection, receive_max);
+        let Some(name) = context else { return client };
+        client.with_context(|| format!("cannot connect with the context {name:?} (see `primer context`)"))
+    }
+
+    fn open(connection: Connection, receive_max: Option<u16>) -> anyhow::Result<Self> {
+        let (stream, Way { address, needs_login }) = Link::open(&connection)?;
         let mut connect_properties = PropertiesBuf::new();
         if let Some(receive_max) = receive_max {
             connect_properties.push(&Property::ReceiveMaximum(receive_max));
@@ -67,8 +77,8 @@ impl Client {
         let session = Session::new(Options {
             client_id: Some(format!("{COMMAND_LINE_PREFIX}{:016x}", primer::system::random())),
             keep_alive: 0, // `put` may read its standard input for hours
-            username: target.username.clone(),
-            password: target.password.clone().map(String::into_bytes),
+            username: connection.username.filter(|_| needs_login),
+            password: connection.password.filter(|_| needs_login).map(String::into_bytes),
             inflight_max: WINDOW_MAX,
             connect_properties,
             ..Options::default()

@@ -2,19 +2,18 @@
 
 use std::{
     io::{self, ErrorKind},
-    path::PathBuf,
     time::Duration,
 };
 
 use anyhow::{Context, anyhow};
-use primer_dial::{LinkError, Server, Tls, tls};
+use primer_dial::{LinkError, Server, tls};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     runtime::Runtime,
     time::timeout,
 };
 
-use super::Target;
+use super::Connection;
 use crate::operators;
 
 const HOST: &str = "127.0.0.1";
@@ -25,23 +24,28 @@ pub(super) struct Link {
     stream: primer_dial::Link,
 }
 
+/// Way to a broker.
+pub(super) struct Way {
+    pub(super) address: String,
+    /// False at the operators' socket.
+    pub(super) needs_login: bool,
+}
+
 impl Link {
-    /// Connects. Returns the link and the address of the broker.
-    pub(super) fn open(target: &Target) -> anyhow::Result<(Self, String)> {
+    /// Connects. Returns the link, and the way that it has taken.
+    pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, Way)> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime")?;
-        let mut server = server(target);
-        let is_operator =
-            target.host.is_none() && target.username.is_none() && target.unix.is_none() && !server.is_tls();
-        for path in operators::candidates(target.port).into_iter().filter(|_| is_operator) {
+        let mut server = connection.server();
+        for path in operators::candidates(connection.port).into_iter().filter(|_| connection.prefers_socket()) {
             let socket = Server { unix: Some(path), ..Server::default() };
             if let Ok(stream) = runtime.block_on(primer_dial::open(&socket, None)) {
-                return Ok((Self { runtime, stream }, socket.place()));
+                return Ok((Self { runtime, stream }, Way { address: socket.place(), needs_login: false }));
             }
         }
         server.host.get_or_insert_with(|| HOST.to_owned());
         let config = tls::config(&server).map_err(explain)?;
         let stream = runtime.block_on(primer_dial::open(&server, config.as_ref())).map_err(explain)?;
-        Ok((Self { runtime, stream }, server.place()))
+        Ok((Self { runtime, stream }, Way { address: server.place(), needs_login: true }))
     }
 
     /// Reads into `bytes`. Fails with [`ErrorKind::TimedOut`] when nothing arrives in time.
@@ -61,26 +65,7 @@ impl Link {
     }
 }
 
-fn server(target: &Target) -> Server {
-    let file = |file: &Option<PathBuf>| file.clone();
-    Server {
-        host: target.host.clone(),
-        port: target.port,
-        unix: target.unix.clone(),
-        tls: Tls {
-            cafile: file(&target.tls.cafile),
-            capath: file(&target.tls.capath),
-            os_certs: target.tls.tls_use_os_certs,
-            cert: file(&target.tls.cert),
-            key: file(&target.tls.cert_key),
-            insecure: target.tls.insecure,
-            ..Tls::default()
-        },
-        ..Server::default()
-    }
-}
-
-/// Describes a failed connection with the names of the options of `primer queue` and `primer rules`.
+/// Describes a failed connection with the names of the options of `primer queue` and `primer rule`.
 fn explain(error: LinkError) -> anyhow::Error {
     match error {
         LinkError::Refused { place, why } => anyhow!(

@@ -2,12 +2,12 @@
 //! `$CONTROL/NAME/v1`, and output.
 
 pub(crate) mod client;
+mod connection;
 mod link;
 
 use std::{
     fmt,
     io::{self, Write},
-    path::PathBuf,
     process::ExitCode,
     time::{Duration, Instant},
 };
@@ -23,7 +23,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use self::client::Client;
-use crate::table::plain;
+pub(crate) use self::connection::Connection;
+use crate::{context::Contexts, table::plain};
 
 /// Maximum time to wait for an answer; enough to move millions of messages.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -31,25 +32,12 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// Options for the connection to the broker and for the output.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// Host name or address of the broker. Without this option and -u, the command uses the operators' socket of the
-    /// broker at this machine if it may, and else 127.0.0.1.
-    #[arg(short = 'h', long, env = "PRIMER_HOST", help_heading = "Broker")]
-    pub(crate) host: Option<String>,
-    /// Port of the broker; 1883 if not given, or 8883 with TLS.
-    #[arg(short, long, env = "PRIMER_PORT", help_heading = "Broker")]
-    pub(crate) port: Option<u16>,
-    /// Unix socket of the broker, instead of host and port.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["host", "port"], help_heading = "Broker")]
-    pub(crate) unix: Option<PathBuf>,
-    /// User name.
-    #[arg(short, long, env = "PRIMER_USERNAME", help_heading = "Broker")]
-    pub(crate) username: Option<String>,
-    /// Password.
-    #[arg(short = 'P', long, env = "PRIMER_PASSWORD", hide_env_values = true, help_heading = "Broker")]
-    pub(crate) password: Option<String>,
     #[command(flatten)]
-    tls: TlsArgs,
-    /// Print one JSON value instead of text.
+    pub(crate) given: Connection,
+    /// Saved address and login to use [default: the current context, unless -h, -p or --unix is given].
+    #[arg(long, value_name = "NAME", env = "PRIMER_CONTEXT", help_heading = "Broker")]
+    context: Option<String>,
+    /// Print JSON instead of text, also for an error.
     #[arg(long)]
     pub(crate) json: bool,
     /// Print help.
@@ -57,28 +45,35 @@ pub(crate) struct Target {
     help: Option<bool>,
 }
 
-/// TLS options of the connection to the broker. One of the first three options, or port 8883, turns TLS on.
-#[derive(Debug, Args)]
-struct TlsArgs {
-    /// File with the certificates of the authorities to trust; turns TLS on
-    #[arg(long, value_name = "FILE", env = "PRIMER_CAFILE", help_heading = "Broker")]
-    cafile: Option<PathBuf>,
-    /// Directory with certificate files of the authorities to trust; turns TLS on
-    #[arg(long, value_name = "DIR", help_heading = "Broker")]
-    capath: Option<PathBuf>,
-    /// Trust the authorities of this system; turns TLS on
-    #[arg(long, help_heading = "Broker")]
-    tls_use_os_certs: bool,
-    /// File with the client certificate
-    #[arg(long, value_name = "FILE", requires = "cert_key", help_heading = "Broker")]
-    cert: Option<PathBuf>,
-    /// File with the private key of the client certificate
-    #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Broker")]
-    cert_key: Option<PathBuf>,
-    /// Accept a certificate for another host name
-    #[arg(long, help_heading = "Broker")]
-    insecure: bool,
+impl Target {
+    /// Returns the options of the connection, and the name of the context that has completed them.
+    pub(crate) fn connection(&self) -> anyhow::Result<(Connection, Option<String>)> {
+        let given = self.given.clone();
+        // The login of the current context must not go to another broker.
+        if self.context.is_none() && given.has_address() {
+            return Ok((given, None));
+        }
+        let contexts = Contexts::load()?;
+        let Some(name) = self.context.as_deref().or(contexts.current()) else { return Ok((given, None)) };
+        Ok((given.or(contexts.get(name)?), Some(name.to_owned())))
+    }
 }
+
+/// Refusal of a command by the broker.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    /// Stable name of the kind, such as `NOT_FOUND`.
+    pub(crate) code: String,
+    message: String,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Refusal {}
 
 /// Options of a command that answers for the cluster, or for one node.
 #[derive(Debug, Args)]
@@ -133,7 +128,7 @@ impl Control {
                 serde_json::from_slice(&arrived.payload).context("the broker's answer is not JSON")?;
             let Some(first) = answer.pointer_mut("/responses/0") else { bail!("the broker's answer has no response") };
             if let Some(why) = first.get("error").and_then(Value::as_str) {
-                bail!("{why}");
+                bail!(Refusal { code: text(&first["code"]).to_owned(), message: why.to_owned() });
             }
             return Ok(first.get_mut("data").map(Value::take).unwrap_or_default());
         }
@@ -171,7 +166,7 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
         return error.context(format!(
             "commands about {about} need the operators' socket, or a user who may write to $CONTROL/#. For the \
              socket, run the command on the broker's machine without -h and -u, as the user who has started the \
-             broker, or with sudo for the service. `primer user add NAME --rights admin` makes such a user"
+             broker, or with sudo for the service. `primer user create NAME --rights admin` makes such a user"
         ));
     }
     if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {
@@ -212,14 +207,6 @@ pub(crate) fn exit_code(is_in_trouble: bool) -> ExitCode {
     if is_in_trouble { ExitCode::from(3) } else { ExitCode::SUCCESS }
 }
 
-/// Turns the error of a closed standard output into success.
-pub(crate) fn unless_unread(result: anyhow::Result<ExitCode>) -> anyhow::Result<ExitCode> {
-    match result {
-        Err(error) if error.is::<Unread>() => Ok(ExitCode::SUCCESS),
-        result => result,
-    }
-}
-
 /// Prints the data as JSON with `--json`, and otherwise as the text that `people` returns.
 pub(crate) fn print<T: Serialize>(target: &Target, data: &T, people: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
     let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { people(data) };
@@ -233,7 +220,7 @@ pub(crate) fn missing_nodes(missing: &[String]) -> String {
 
 /// Error of a write to a closed standard output.
 #[derive(Debug)]
-struct Unread;
+pub(crate) struct Unread;
 
 impl fmt::Display for Unread {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -15,10 +15,9 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClaimCommand {
     /// Create a claim, and print its key and secret for the firmware.
-    #[command(alias = "add")]
     Create(Create),
     /// List the claims.
-    #[command(alias = "list", disable_help_flag = true)]
+    #[command(disable_help_flag = true)]
     Ls(Target),
     /// Delete a claim. Its devices stay.
     #[command(disable_help_flag = true)]

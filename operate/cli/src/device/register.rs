@@ -1,4 +1,4 @@
-//! `primer device add` and `update`.
+//! `primer device create` and `update`.
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
@@ -141,6 +141,6 @@ fn warn_without_rights(control: &mut Control, id: &str) {
     // A caller who may manage devices, and not users, gets no advice.
     let rights = control.call(&GetRights { user: Some(id.to_owned()), topic: None });
     if rights.is_ok_and(|rights| rights.may_do_nothing) {
-        eprintln!("primer: {id} may do nothing yet: `primer acl add` gives a right to its --user or its --group");
+        eprintln!("primer: {id} may do nothing yet: `primer acl create` gives a right to its --user or its --group");
     }
 }

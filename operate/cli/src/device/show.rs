@@ -91,7 +91,7 @@ pub(super) fn claims(claims: &[ClaimRow]) -> String {
     table.print(terminal_width())
 }
 
-pub(super) fn bans(bans: &[Ban]) -> String {
+pub(crate) fn bans(bans: &[Ban]) -> String {
     let mut table = Table::new(&[("KIND", Left), ("WHO", Left), ("ENDS IN", Right), ("REASON", Left)]);
     for ban in bans {
         let kind = match ban.kind {

@@ -24,7 +24,7 @@ use self::{
     certificates::Authority,
     site::{Logins, Site},
 };
-use crate::{config, data, install, operators::SERVICE_SOCKET};
+use crate::{config, context::Contexts, control::Connection, data, install, operators::SERVICE_SOCKET};
 
 /// Configuration, with placeholders in braces.
 const TEMPLATE: &str = include_str!("primer.toml");
@@ -163,13 +163,25 @@ impl<'i> Setup<'i> {
         // The users come last, because a failure after that would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
+        match self.save_context(logins) {
+            Ok(()) => {
+                println!("\nThe context {:?} is saved: `primer pub` and `primer sub` need no options.", self.name);
+            }
+            Err(error) => println!("\nNo context is saved for `primer pub` and `primer sub`: {error:#}"),
+        }
         if !site.is_closed().await? {
             eprintln!(
                 "primer: the cluster does not require logins and rules, and this box admits only the users of \
-                 `primer user add`. `primer user require on` and `primer acl require on` close all boxes"
+                 `primer user create`. `primer user require on` and `primer acl require on` close all boxes"
             );
         }
         Ok(())
+    }
+
+    fn save_context(&self, logins: Option<Logins>) -> anyhow::Result<()> {
+        let cafile = std::path::absolute(self.directory.join("ca.crt"))?;
+        let login = logins.map(|logins| ("admin".to_owned(), logins.admin));
+        Contexts::load()?.add_as_current(&self.name, Connection::to_own_box(cafile, login))
     }
 
     /// Returns the authority of the site, which is created if needed.
@@ -245,7 +257,7 @@ impl<'i> Setup<'i> {
             return Ok(());
         };
         let cafile = quoted(&self.directory.join("ca.crt"));
-        println!("Keep this text: the passwords are shown only now.\n");
+        println!("Keep this text: the passwords are not shown again.\n");
         println!("The user `device` may use all topics. Devices use port 1883, or TLS with a copy of ca.crt:");
         println!(
             "  {sudo}mosquitto_pub -h {host} -p 8883 --cafile {cafile} -u device -P {device} -q 1 -t hello -m world\n"
@@ -254,7 +266,7 @@ impl<'i> Setup<'i> {
         let site = if host.contains(':') { &format!("[{host}]") } else { host };
         println!("  https://{site}:18083 as admin, with the password {admin}\n");
         println!("You manage the broker at this machine without a password. Limit each sensor to its own topics:");
-        println!("  {sudo}primer user add boiler --rights sensor\n");
+        println!("  {sudo}primer user create boiler --rights sensor\n");
         println!("For a second box, run this here, and the line that it prints there:");
         println!("  {sudo}primer cluster invite");
         Ok(())

@@ -32,7 +32,7 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Number of entries, from the newest.
-    #[arg(long, default_value_t = 50)]
+    #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 50)]
     limit: usize,
     #[command(flatten)]
     target: Target,

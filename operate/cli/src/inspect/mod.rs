@@ -2,7 +2,7 @@
 
 pub(crate) mod audit;
 #[cfg(feature = "tools")]
-mod pages;
+pub(crate) mod pages;
 #[cfg(feature = "tools")]
 pub(crate) mod status;
 #[cfg(feature = "tools")]

@@ -74,7 +74,7 @@ fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [Strin
     table.print(None)
 }
 
-fn clients(all: &Overview) -> String {
+pub(crate) fn clients(all: &Overview) -> String {
     let rows = all.clients.iter().map(|row| {
         let from = row.from.map_or_else(|| "away".to_owned(), |from| from.ip().to_string());
         [

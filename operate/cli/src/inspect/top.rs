@@ -55,7 +55,7 @@ pub(crate) struct Top {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Maximum number of rows, 1 to 1000.
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
     limit: u16,
     /// Print the page and exit. The default with --json, and without a terminal.
     #[arg(long)]

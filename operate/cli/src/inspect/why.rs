@@ -45,7 +45,7 @@ pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
     Ok(if answer.arrives { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(super) fn text(client: &str, topic: Option<&str>, why: &model::Why) -> String {
+pub(crate) fn text(client: &str, topic: Option<&str>, why: &model::Why) -> String {
     let what = topic.unwrap_or("messages");
     let sentence = match why.steps.iter().max_by_key(|step| step.severity).map(|step| (step.severity, &step.text)) {
         Some((Severity::Fault, text)) => format!("{client} does not get {what}: {text}"),

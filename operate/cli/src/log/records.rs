@@ -25,7 +25,7 @@ pub(crate) struct Append {
     /// Name of the log.
     name: String,
     /// Payloads. Without any, each line of standard input is a record.
-    #[arg(value_name = "PAYLOAD")]
+    #[arg(value_name = "PAYLOAD", allow_negative_numbers = true)]
     payloads: Vec<String>,
     /// One payload, as for `primer pub`.
     #[arg(short, long, conflicts_with = "payloads")]
@@ -70,7 +70,7 @@ pub(crate) struct Last {
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
     /// Stop after this many records.
-    #[arg(short = 'n', long, value_name = "N")]
+    #[arg(short = 'n', long = "count", value_name = "N")]
     max: Option<usize>,
     /// Print only the payloads, as they are, each on a line.
     #[arg(long, conflicts_with = "json")]

@@ -76,9 +76,9 @@ fn log_table(AllLogs { logs }: &AllLogs) -> String {
 pub(super) fn log(log: &LogInfo) -> String {
     let name = plain(&log.name);
     let limits = [
-        log.definition.age_max.map(|age| units::span(units::millis(age))),
-        Some(units::bytes(log.definition.bytes_max)),
-        log.definition.messages_max.map(|count| format!("{} records", units::count(count))),
+        log.definition.max_age.map(|age| units::span(units::millis(age))),
+        Some(units::bytes(log.definition.max_bytes)),
+        log.definition.max_messages.map(|count| format!("{} records", units::count(count))),
     ];
     let dead_letters = format!("{} in the queue $dead/$log/{name}", units::count(log.dead_letters));
     let lines = [

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
-    io::{ErrorKind, Write},
+    io::Write,
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
 };
@@ -16,11 +16,7 @@ pub(super) fn at(path: &Path) -> String {
 
 /// Reads the text of a file.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    let bytes = fs::read(path).map_err(|error| {
-        let is_missing = error.kind() == ErrorKind::NotFound;
-        let error = anyhow::Error::new(error).context(at(path));
-        if is_missing { error.context("there is no such file: -c begins one") } else { error }
-    })?;
+    let bytes = fs::read(path).with_context(|| at(path))?;
     String::from_utf8(bytes).map_err(|error| {
         let good = error.as_bytes().get(..error.utf8_error().valid_up_to()).unwrap_or_default();
         let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
@@ -28,15 +24,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     })
 }
 
-/// Returns the number of users in a file that is about to be replaced, ignoring invalid lines; 0 if it cannot be read.
-pub(super) fn users(path: &Path) -> usize {
-    let bytes = fs::read(path).unwrap_or_default();
-    let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    lines.filter(|line| !line.starts_with(b"#") && line.contains(&b':')).count()
-}
-
-/// Replaces a file. The file keeps its owner, and its mode unless `is_new` is set. A new file is only for its owner.
-pub(super) fn write(path: &Path, text: &str, is_new: bool) -> anyhow::Result<()> {
+/// Replaces a file. The file keeps its owner and its mode. A new file is only for its owner.
+pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     // A link is kept, and its target replaced.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = match fs::metadata(path) {
@@ -51,9 +40,7 @@ pub(super) fn write(path: &Path, text: &str, is_new: bool) -> anyhow::Result<()>
             if (now.uid(), now.gid()) != (before.uid(), before.gid()) {
                 fchown(&file, Some(before.uid()), Some(before.gid()))?;
             }
-            if !is_new {
-                file.set_permissions(Permissions::from_mode(before.mode() & 0o7777))?;
-            }
+            file.set_permissions(Permissions::from_mode(before.mode() & 0o7777))?;
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;

@@ -1,11 +1,11 @@
-//! `primer passwd`: manages a password file, with the options of `mosquitto_passwd`.
+//! Hashes of passwords, and `primer user --file`, which edits a password file.
 
 pub(crate) mod ask;
 mod file;
 
-use std::{ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use primer_access::{
     limits::{ITERATIONS, ITERATIONS_MAX},
@@ -20,7 +20,7 @@ const PASSWORD_BYTES_MAX: usize = 65_535;
 
 /// Hash function for passwords.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Hashing {
+enum Function {
     /// Argon2id with 19 MiB and two passes.
     Argon2id,
     /// PBKDF2 with HMAC-SHA-512, for mosquitto 1.6 and later.
@@ -29,166 +29,102 @@ enum Hashing {
     Sha512,
 }
 
-/// Options of `primer passwd`.
+/// Options for the hash of a password.
 #[derive(Debug, Args)]
-pub(crate) struct Passwd {
-    /// Create the file; an existing file is overwritten.
-    #[arg(short, long, conflicts_with_all = ["delete", "update"])]
-    create: bool,
-    /// Take the password from the command line. Insecure: other local users can see it in the process list.
-    #[arg(short, long, requires = "password", conflicts_with_all = ["delete", "update"])]
-    batch: bool,
-    /// Remove the user.
-    #[arg(short = 'D', long, conflicts_with = "update")]
-    delete: bool,
-    /// Hash all plain-text passwords in the file.
-    #[arg(short = 'U', long, conflicts_with = "user")]
-    update: bool,
+pub(crate) struct Hashing {
     /// Hash function.
-    #[arg(short = 'H', long = "hash", value_enum, default_value_t = Hashing::Argon2id)]
-    hashing: Hashing,
+    #[arg(long, value_name = "NAME", value_enum, default_value_t = Function::Argon2id)]
+    hash_function: Function,
     /// Iterations of sha512-pbkdf2 [default: 210000].
-    #[arg(short = 'I', long, value_parser = clap::value_parser!(u32).range(1..=i64::from(ITERATIONS_MAX)))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ITERATIONS_MAX)))]
     iterations: Option<u32>,
-    /// Password file; `-` prints the user's line to standard output.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// User name.
-    #[arg(value_name = "USER", required_unless_present = "update")]
-    user: Option<String>,
-    /// Password, with -b. Without -b, the program prompts for the password, or reads the first line of standard input
-    /// if that is not a terminal.
-    #[arg(value_name = "PASSWORD", requires = "batch")]
-    password: Option<OsString>,
 }
 
-/// Runs the command.
-pub(crate) fn run(passwd: &Passwd) -> anyhow::Result<()> {
-    let kind = kind(passwd)?;
-    let user = passwd.user.as_deref().unwrap_or_default();
-    if !passwd.update && !passwords::is_name(user) {
-        bail!(
-            "`{}` is no user name for a password file: no colon, no control character, no # or blank at the start, \
-             no blank at the end",
-            user.escape_default()
-        );
+impl Hashing {
+    /// Asks for a password, and returns its hash.
+    pub(crate) fn ask(&self) -> anyhow::Result<Hash> {
+        let kind = self.kind()?;
+        let password = ask::password()?;
+        let length = password.len();
+        ensure!(length > 0, "the password is empty");
+        ensure!(length <= PASSWORD_BYTES_MAX, "the password has {length} bytes; the maximum is {PASSWORD_BYTES_MAX}");
+        hash(kind, &password)
     }
-    let to_stdout = passwd.file.as_os_str() == "-";
-    if to_stdout && (passwd.update || passwd.delete) {
-        bail!("-D and -U change a file, not standard output: name one");
+
+    fn kind(&self) -> anyhow::Result<Kind> {
+        Ok(match (self.hash_function, self.iterations) {
+            (Function::Sha512Pbkdf2, iterations) => Kind::Pbkdf2 { iterations: iterations.unwrap_or(ITERATIONS) },
+            (_, Some(_)) => bail!("--iterations is for --hash-function sha512-pbkdf2"),
+            (Function::Argon2id, None) => Kind::DEFAULT,
+            (Function::Sha512, None) => Kind::Sha512,
+        })
     }
-    if passwd.update {
-        return update(passwd, kind);
-    }
-    if passwd.delete {
-        return delete(passwd, user);
-    }
+}
+
+/// Returns the names of the users in a file.
+pub(crate) fn names(path: &Path) -> anyhow::Result<Vec<String>> {
+    let text = file::read(path)?;
+    let users = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    Ok(users.filter_map(|line| Some(line.split_once(':')?.0.to_owned())).collect())
+}
+
+/// Adds a user to a file, which is created if it is missing.
+pub(crate) fn create(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
+    ensure!(
+        passwords::is_name(user),
+        "`{}` is no user name for a password file: no colon, no control character, no # or blank at the start, no \
+         blank at the end",
+        user.escape_default()
+    );
+    let before = if path.exists() { file::read(path)? } else { String::new() };
+    let is_known = passwords::remove(&before, user).with_context(|| file::at(path))?.is_some();
+    ensure!(!is_known, "{} has the user `{user}` already: `primer user passwd` changes the password", path.display());
+    let after = passwords::set(&before, user, &hashing.ask()?).with_context(|| file::at(path))?;
+    save(path, &after, &format!("the user {user} is created"))
+}
+
+/// Changes the password of a user in a file.
+pub(crate) fn change(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
+    let before = file::read(path)?;
     // Errors in the file are reported before the program asks for a password.
-    let before = if passwd.create || to_stdout { String::new() } else { file::read(&passwd.file)? };
-    let hash = hash(kind, &password(passwd)?)?;
-    if to_stdout {
-        println!("{user}:{hash}");
+    without(&before, user, path)?;
+    let after = passwords::set(&before, user, &hashing.ask()?).with_context(|| file::at(path))?;
+    save(path, &after, "the password is changed")
+}
+
+/// Removes a user from a file.
+pub(crate) fn remove(path: &Path, user: &str) -> anyhow::Result<()> {
+    save(path, &without(&file::read(path)?, user, path)?, &format!("the user {user} is deleted"))
+}
+
+/// Replaces the plain passwords in a file with their hashes.
+pub(crate) fn hash_plain(path: &Path, hashing: &Hashing) -> anyhow::Result<()> {
+    let kind = hashing.kind()?;
+    let made = passwords::hash_plain(&file::read(path)?, |password| {
+        hash(kind, password).map_err(|error| HashError::Failed(error.to_string()))
+    });
+    let (after, count) = made.with_context(|| file::at(path))?;
+    if count == 0 {
+        println!("0 passwords hashed");
         return Ok(());
     }
-    let is_known = passwords::remove(&before, user).with_context(|| file::at(&passwd.file))?.is_some();
-    let after = passwords::set(&before, user, &hash).with_context(|| file::at(&passwd.file))?;
-    let dropped = if passwd.create { file::users(&passwd.file) } else { 0 };
-    let is_there = passwd.file.exists();
-    file::write(&passwd.file, &after, passwd.create)?;
-    println!("{user}: {}", if is_known { "has a new password" } else { "added" });
-    if dropped > 0 {
-        println!("replaced a file with {dropped} user{}", if dropped == 1 { "" } else { "s" });
-    }
-    if is_there {
-        println!("{RELOAD}");
-    }
+    save(path, &after, &format!("{count} passwords hashed"))
+}
+
+/// Returns the text of a file without one of its users.
+fn without(text: &str, user: &str, path: &Path) -> anyhow::Result<String> {
+    let rest = passwords::remove(text, user).with_context(|| file::at(path))?;
+    rest.with_context(|| format!("no user `{user}` in {}", path.display()))
+}
+
+fn save(path: &Path, text: &str, done: &str) -> anyhow::Result<()> {
+    file::write(path, text)?;
+    println!("{done}\n{RELOAD}");
     Ok(())
-}
-
-fn update(passwd: &Passwd, kind: Kind) -> anyhow::Result<()> {
-    let before = file::read(&passwd.file)?;
-    let made = passwords::hash_plain(&before, |password| {
-        let salt = salt(kind).map_err(|error| HashError::Failed(error.to_string()))?;
-        Hash::new(kind, password, &salt)
-    });
-    let (after, hashed) = made.with_context(|| file::at(&passwd.file))?;
-    if hashed > 0 {
-        file::write(&passwd.file, &after, false)?;
-    }
-    println!("{hashed} passwords hashed");
-    if hashed > 0 {
-        println!("{RELOAD}");
-    }
-    Ok(())
-}
-
-fn delete(passwd: &Passwd, user: &str) -> anyhow::Result<()> {
-    let before = file::read(&passwd.file)?;
-    let after = passwords::remove(&before, user).with_context(|| file::at(&passwd.file))?;
-    let Some(after) = after else { bail!("no user `{user}` in {}", passwd.file.display()) };
-    file::write(&passwd.file, &after, false)?;
-    println!("{user}: removed\n{RELOAD}");
-    Ok(())
-}
-
-fn kind(passwd: &Passwd) -> anyhow::Result<Kind> {
-    if passwd.iterations.is_some() && passwd.hashing != Hashing::Sha512Pbkdf2 {
-        bail!("-I is for -H sha512-pbkdf2");
-    }
-    Ok(match passwd.hashing {
-        Hashing::Argon2id => Kind::DEFAULT,
-        Hashing::Sha512Pbkdf2 => Kind::Pbkdf2 { iterations: passwd.iterations.unwrap_or(ITERATIONS) },
-        Hashing::Sha512 => Kind::Sha512,
-    })
-}
-
-fn password(passwd: &Passwd) -> anyhow::Result<Vec<u8>> {
-    let password = match &passwd.password {
-        Some(given) => given.clone().into_vec(),
-        None => ask::password()?,
-    };
-    if password.is_empty() {
-        bail!("the password is empty");
-    }
-    if password.len() > PASSWORD_BYTES_MAX {
-        bail!("the password has {} bytes; the maximum is {PASSWORD_BYTES_MAX}", password.len());
-    }
-    Ok(password)
 }
 
 pub(crate) fn hash(kind: Kind, password: &[u8]) -> anyhow::Result<Hash> {
-    Ok(Hash::new(kind, password, &salt(kind)?)?)
-}
-
-fn salt(kind: Kind) -> anyhow::Result<Vec<u8>> {
     let mut salt = vec![0; kind.salt_bytes()];
     getrandom::fill(&mut salt).map_err(|_| anyhow::anyhow!("cannot get random bytes for a salt"))?;
-    Ok(salt)
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Debug, Parser)]
-    struct Line {
-        #[command(flatten)]
-        passwd: Passwd,
-    }
-
-    #[test]
-    fn what_is_hashed_with() {
-        let kind_of = |options: &[&str]| {
-            let line = Line::try_parse_from([&["passwd"], options, &["file", "user"]].concat()).unwrap();
-            kind(&line.passwd).map_err(|error| error.to_string())
-        };
-        assert_eq!(kind_of(&[]), Ok(Kind::Argon2id { memory_kib: 19_456, passes: 2, lanes: 1 }));
-        assert_eq!(kind_of(&["-H", "sha512-pbkdf2"]), Ok(Kind::Pbkdf2 { iterations: 210_000 }));
-        assert_eq!(kind_of(&["-H", "sha512-pbkdf2", "-I", "7"]), Ok(Kind::Pbkdf2 { iterations: 7 }));
-        assert_eq!(kind_of(&["-H", "sha512"]), Ok(Kind::Sha512));
-        assert!(kind_of(&["-I", "7"]).unwrap_err().contains("-H sha512-pbkdf2"));
-        assert!(Line::try_parse_from(["passwd", "-H", "sha512-pbkdf2", "-I", "10000001", "file", "user"]).is_err());
-    }
+    Ok(Hash::new(kind, password, &salt)?)
 }

@@ -2,7 +2,6 @@
 //! module contains arguments, tables and JSON; the broker does the work.
 
 mod browse;
-mod define;
 mod get;
 mod put;
 mod show;
@@ -10,6 +9,7 @@ mod show;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
+use primer::Definition;
 use primer::queue_commands::{
     CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
     UpdateQueue,
@@ -18,6 +18,7 @@ use primer::queue_commands::{
 use crate::{
     consent::Destructive,
     control::{self, NodeScope, Target},
+    settings,
 };
 
 /// Prefix of the names of dead-letter queues.
@@ -27,21 +28,15 @@ const DEAD: &str = "$dead/";
 #[derive(Debug, Subcommand)]
 pub(crate) enum Queue {
     /// List all queues with their messages, size, consumers and dead letters.
-    #[command(visible_alias = "list")]
     #[command(disable_help_flag = true)]
     Ls(Target),
     /// Show the definition, groups and counters of a queue.
-    Info(Info),
+    Show(Show),
     /// Create a queue. Succeeds if the queue exists with the same definition.
     ///
-    /// TIME is a number of seconds, or has a unit: 500ms, 30s, 5m, 2h, 7d. SIZE is a number of bytes, or ends with K, M
-    /// or G. Options not given have the values of the closest pattern in the broker's queue definitions (`primer serve
-    /// --queues`), or else the defaults below.
+    /// A setting that is not given has the value of the closest pattern in the configuration, or else its default.
     Create(Create),
-    /// Change options of a queue. Its other options and its messages stay as they are.
-    ///
-    /// TIME is a number of seconds, or has a unit: 500ms, 30s, 5m, 2h, 7d. SIZE is a number of bytes, or ends with K, M
-    /// or G. The defaults below apply to `create` only.
+    /// Change the given settings of a queue. Its messages stay.
     Update(Create),
     /// Delete a queue and its messages. Its dead letters are kept.
     Rm(Destructive<One>),
@@ -60,8 +55,6 @@ pub(crate) enum Queue {
     Pause(One),
     /// Resume deliveries of a queue.
     Resume(One),
-    /// List the consumer groups of a queue.
-    Groups(One),
     /// Manage consumer groups.
     #[command(subcommand)]
     Group(GroupCommand),
@@ -72,6 +65,8 @@ pub(crate) enum Queue {
 /// Commands of `primer queue group`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
+    /// List the consumer groups of a queue.
+    Ls(One),
     /// Delete a group and end its subscriptions. Messages that no other group needs are deleted, unless this is the
     /// last group.
     Rm(Destructive<GroupRm>),
@@ -105,7 +100,7 @@ pub(crate) struct One {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Info {
+pub(crate) struct Show {
     #[command(flatten)]
     named: Named,
     /// Show the counters of one node, in place of those of the whole cluster.
@@ -121,7 +116,7 @@ pub(crate) struct Create {
     #[command(flatten)]
     named: Named,
     #[command(flatten)]
-    define: define::Define,
+    define: settings::Given<Definition>,
     #[command(flatten)]
     target: Target,
 }
@@ -135,7 +130,7 @@ pub(crate) struct Move {
     #[arg(value_name = "TO")]
     to: Option<String>,
     /// Maximum number of messages to move; all if not given.
-    #[arg(short = 'n', long, value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    #[arg(short = 'n', long = "count", value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     max: Option<usize>,
     #[command(flatten)]
     target: Target,
@@ -152,25 +147,20 @@ pub(crate) struct GroupRm {
     target: Target,
 }
 
-/// Runs one command. A closed standard output, as after `| head`, is not an error.
 pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
-    control::unless_unread(carry_out(queue))
-}
-
-fn carry_out(queue: Queue) -> anyhow::Result<ExitCode> {
     match queue {
         Queue::Ls(target) => show::list(&target)?,
         Queue::Stats(NodeScope { node, target }) => control::show(&target, &GetTotals { node }, show::totals)?,
-        Queue::Info(Info { named, node, target }) => {
+        Queue::Show(Show { named, node, target }) => {
             control::show(&target, &GetQueue { name: named.name(), node }, show::queue)?;
         }
-        Queue::Groups(One { named, target }) => show::groups(&target, named.name())?,
+        Queue::Group(GroupCommand::Ls(One { named, target })) => show::groups(&target, named.name())?,
         Queue::Create(Create { named, define, target }) => {
-            let request = CreateQueue { name: named.name(), definition: Some(define.changes()?) };
+            let request = CreateQueue { name: named.name(), definition: Some(define.changes) };
             control::show(&target, &request, |_| format!("created the queue {:?}\n", request.name))?;
         }
         Queue::Update(Create { named, define, target }) => {
-            let request = UpdateQueue { name: named.name(), definition: define.changes()? };
+            let request = UpdateQueue { name: named.name(), definition: define.changes };
             control::show(&target, &request, |_| format!("the queue {:?} is changed\n", request.name))?;
         }
         Queue::Rm(asking) => {

@@ -26,7 +26,10 @@ pub(crate) struct Put {
     /// Name of the queue, which is created if missing.
     #[arg(value_name = "QUEUE")]
     name: String,
-    /// Payload of a message; may be given several times, for one message each.
+    /// Payloads, for one message each.
+    #[arg(value_name = "PAYLOAD", conflicts_with_all = ["messages", "file", "lines"], allow_negative_numbers = true)]
+    payloads: Vec<String>,
+    /// One payload, as for `primer pub`; may be repeated.
     #[arg(short, long = "message", value_name = "TEXT", conflicts_with_all = ["file", "lines"])]
     messages: Vec<String>,
     /// File with the payload of one message; standard input if it is `-`.
@@ -57,7 +60,7 @@ pub(crate) struct Put {
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
     /// Topic that consumers see; `$queue/QUEUE` if not given.
-    #[arg(long, value_name = "TOPIC")]
+    #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
     #[command(flatten)]
     target: Target,
@@ -101,8 +104,9 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
 }
 
 fn send(put: &Put, putting: &mut Putting) -> anyhow::Result<()> {
-    if !put.messages.is_empty() {
-        return put.messages.iter().try_for_each(|message| putting.publish(message.as_bytes()));
+    let given = [&put.payloads[..], &put.messages].concat();
+    if !given.is_empty() {
+        return given.iter().try_for_each(|message| putting.publish(message.as_bytes()));
     }
     if put.lines {
         let mut input = BufReader::new(io::stdin().lock());

@@ -1,9 +1,8 @@
 //! Output of queues, groups and totals for people.
 
-use std::{fmt::Write as _, time::Duration};
+use std::fmt::Write as _;
 
 use primer::{
-    Definition, KeyOf,
     info::Moved,
     queue_commands::{ConsumerGroup, GetQueue, ListQueues, MovedMessages, QueueDetails, QueueSummary, QueueTotals},
 };
@@ -27,7 +26,7 @@ struct AllQueues {
     missing: Vec<String>,
 }
 
-/// Result of `primer queue groups`.
+/// Result of `primer queue group ls`.
 #[derive(Serialize)]
 struct Groups {
     name: String,
@@ -97,9 +96,12 @@ pub(super) fn queue(QueueDetails { summary: queue, definition, missing }: &Queue
     ];
     lines.extend(queue.leader.as_ref().map(|leader| ("leader", plain(leader))));
     lines.extend(queue.copies_at.as_ref().map(|nodes| ("copies at", plain(&nodes.join(", ")))));
-    lines.extend(settings(definition));
     let mut shown = format!("queue {}\n", plain(&queue.name));
     for (name, value) in lines {
+        let _ = writeln!(shown, "  {name:<17} {value}");
+    }
+    shown.push_str("\nsettings\n");
+    for (name, value) in crate::settings::rows(definition) {
         let _ = writeln!(shown, "  {name:<17} {value}");
     }
     shown.push_str("\nsince the broker started\n");
@@ -109,55 +111,6 @@ pub(super) fn queue(QueueDetails { summary: queue, definition, missing }: &Queue
         }
     }
     format!("{shown}\n{}{}", group_table(&queue.groups), missing_nodes(missing))
-}
-
-fn settings(definition: &Definition) -> Vec<(&'static str, String)> {
-    let time = |time: Duration| if time.is_zero() { "0".to_owned() } else { units::span(units::millis(time)) };
-    let key = match &definition.key {
-        KeyOf::Property(name) => format!("property:{name}"),
-        other => word(other),
-    };
-    let deliveries = match definition.deliveries_max {
-        0 => "no limit".to_owned(),
-        most => units::count(most.into()),
-    };
-    let mut rows = vec![
-        ("max messages", definition.messages_limit().map_or_else(|| "no limit".to_owned(), units::count)),
-        ("max size", definition.bytes_limit().map_or_else(|| "no limit".to_owned(), units::bytes)),
-        ("overflow", word(definition.overflow).replace('_', "-")),
-        ("ttl", definition.ttl.map_or("never".to_owned(), time)),
-        ("lease", definition.lease.map_or("as long as the connection".to_owned(), time)),
-        ("max deliveries", deliveries),
-        ("prefetch", definition.prefetch.map_or("auto".to_owned(), |count| units::count(count.into()))),
-        ("explicit ack", yes_or_no(definition.explicit_ack)),
-        ("retry delay", definition.retry_delay.map_or_else(|| "auto".to_owned(), time)),
-        ("dedupe window", time(definition.dedupe_window)),
-        ("group expiry", definition.group_expiry.map_or("never".to_owned(), time)),
-        ("default priority", definition.priority.to_string()),
-        ("at most once", yes_or_no(definition.at_most_once)),
-        ("by key", yes_or_no(definition.by_key)),
-        ("key of", key),
-        ("sync", word(definition.sync)),
-        (
-            "bound to",
-            if definition.bind.is_empty() { "nothing".to_owned() } else { plain(&definition.bind.join("  ")) },
-        ),
-    ];
-    for (name, group) in &definition.groups {
-        let prefetch = group.prefetch.map(|prefetch| format!(", prefetch {prefetch}")).unwrap_or_default();
-        let explicit = group.explicit_ack.map(|is_on| format!(", explicit ack {}", yes_or_no(is_on)));
-        rows.push(("group", format!("{}{prefetch}{}", plain(name), explicit.unwrap_or_default())));
-    }
-    rows.extend(definition.local.then(|| ("local", "true".to_owned())));
-    rows.extend(definition.copies.map(|copies| ("copies", word(copies))));
-    rows.extend(definition.short.map(|short| ("short", word(short))));
-    rows.extend(definition.copy_sync.map(|sync| ("copy sync", word(sync))));
-    rows
-}
-
-/// Returns the value of a setting as files spell it.
-fn word(value: impl Serialize) -> String {
-    serde_json::to_string(&value).unwrap_or_default().replace('"', "")
 }
 
 fn yes_or_no(is_so: bool) -> String {

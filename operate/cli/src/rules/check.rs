@@ -1,4 +1,4 @@
-//! `primer rules check`: reads and compiles scripts in this process.
+//! `primer rule check`: reads and compiles scripts in this process.
 
 use std::{
     fs::File,
@@ -18,7 +18,7 @@ use crate::{
     units,
 };
 
-/// Options of `primer rules check`.
+/// Options of `primer rule check`.
 #[derive(Debug, Args)]
 pub(crate) struct Check {
     /// Scripts, or directories, which stand for all their files that end in .rhai. All are checked as one set.
@@ -163,7 +163,7 @@ fn silence_ms(rule: &Rule) -> Option<u64> {
 
 pub(super) const fn stage(stage: Stage) -> &'static str {
     match stage {
-        Stage::Group => "group",
+        Stage::Queued => "queued",
         Stage::Ingress => "ingress",
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Change {
     pub(super) new: Option<Value>,
 }
 
-/// Returns the differences between two messages, which have the JSON format of `primer rules`.
+/// Returns the differences between two messages, which have the JSON format of `primer rule`.
 pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
     let mut changes = Vec::new();
     let (Some(before), Some(after)) = (old.as_object(), new.as_object()) else {

@@ -1,4 +1,4 @@
-//! `primer rules`: commands for mapping rules. `check` and `test` run the rules in this process, and need no broker for
+//! `primer rule`: commands for mapping rules. `check` and `test` run the rules in this process, and need no broker for
 //! most tasks. The other commands send requests to a running broker.
 
 mod call;
@@ -14,14 +14,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{
-    consent::Destructive,
-    control::{self, Target},
-    table::plain,
-    units,
-};
+use crate::{consent::Destructive, control::Target, table::plain, units};
 
-/// Commands of `primer rules`.
+/// Commands of `primer rule`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rules {
     /// Check scripts for errors: syntax, unknown functions, options, message loops. Needs no broker.
@@ -29,7 +24,6 @@ pub(crate) enum Rules {
     /// Test scripts on messages: show what the rules would do, without any effect.
     Test(Box<test::Test>),
     /// List the rules and scripts of a broker.
-    #[command(visible_alias = "list")]
     Ls(show::Ls),
     /// Print the text of a script.
     Show(script::Show),
@@ -56,12 +50,7 @@ pub(crate) struct Plain {
     target: Target,
 }
 
-/// Runs one command. A closed standard output, as after `| head`, is not an error.
 pub(crate) fn run(rules: Rules) -> anyhow::Result<ExitCode> {
-    control::unless_unread(carry_out(rules))
-}
-
-fn carry_out(rules: Rules) -> anyhow::Result<ExitCode> {
     match rules {
         Rules::Check(check) => return check::run(&check),
         Rules::Test(test) => return test::run(&test),

@@ -1,4 +1,4 @@
-//! Commands for the scripts of a running broker: `show`, `apply`, `rollback`, `rm` and `reload` of `primer rules`.
+//! Commands for the scripts of a running broker: `show`, `apply`, `rollback`, `rm` and `reload` of `primer rule`.
 
 use std::{
     fs::File,
@@ -21,7 +21,7 @@ use crate::{
     table::plain,
 };
 
-/// Options of `primer rules show`.
+/// Options of `primer rule show`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Show {
@@ -34,7 +34,7 @@ pub(crate) struct Show {
     target: Target,
 }
 
-/// Options of `primer rules apply`.
+/// Options of `primer rule apply`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Apply {
@@ -51,7 +51,7 @@ pub(crate) struct Apply {
     target: Target,
 }
 
-/// Options of `primer rules rollback`.
+/// Options of `primer rule rollback`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Rollback {
@@ -64,7 +64,7 @@ pub(crate) struct Rollback {
     target: Target,
 }
 
-/// Options of `primer rules rm`.
+/// Options of `primer rule rm`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Rm {

@@ -16,7 +16,7 @@ use crate::{
     units,
 };
 
-/// Options of `primer rules ls`.
+/// Options of `primer rule ls`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
@@ -27,7 +27,7 @@ pub(crate) struct Ls {
     target: Target,
 }
 
-/// Options of `primer rules stats`.
+/// Options of `primer rule stats`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Stats {
@@ -37,7 +37,7 @@ pub(crate) struct Stats {
     scope: Ls,
 }
 
-/// JSON of `primer rules stats`.
+/// JSON of `primer rule stats`.
 #[derive(Serialize)]
 struct FlatStats<'f> {
     rules: BTreeMap<&'f str, FlatFigures<'f>>,
@@ -82,7 +82,7 @@ fn list_rules(list: &RuleList) -> String {
 
 fn rules_table(rules: &[RuleRow]) -> String {
     if rules.is_empty() {
-        return "no rules yet: run `primer rules apply FILE`, or give the broker a directory of scripts\n".to_owned();
+        return "no rules yet: run `primer rule apply FILE`, or give the broker a directory of scripts\n".to_owned();
     }
     let mut table = Table::new(&[
         ("RULE", Align::Left),
@@ -258,7 +258,7 @@ mod tests {
     #[test]
     fn rules_and_scripts_are_listed() {
         let data = json!({
-            "rules": [{"id": "units", "stage": "group", "source": "yard/+", "script": "u.rhai", "line": 8,
+            "rules": [{"id": "units", "stage": "queued", "source": "yard/+", "script": "u.rhai", "line": 8,
                 "on_error": "Retry", "timeout_ms": 9, "targets": [], "is_resting": false,
                 "stats": busy().stats, "waiting": null}],
             "scripts": [{"name": "u.rhai", "active": 2, "error": "u.rhai:1:1: no", "versions": [
@@ -269,12 +269,12 @@ mod tests {
         let shown = list_rules(&from_value(data).unwrap());
         let lines: Vec<String> =
             shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[1], "units group yard/+ u.rhai:8 4 1 -");
+        assert_eq!(lines[1], "units queued yard/+ u.rhai:8 4 1 -");
         assert_eq!(lines[4], "u.rhai 2 file 0 ms 1 2");
         for line in ["directory: rules", "tables: devices", "warning: two rules see it", "error: u.rhai:1:1: no"] {
             assert!(lines.iter().any(|known| known == line), "no {line:?} in {shown}");
         }
-        assert!(list_rules(&RuleList::default()).contains("primer rules apply"));
+        assert!(list_rules(&RuleList::default()).contains("primer rule apply"));
     }
 
     #[test]

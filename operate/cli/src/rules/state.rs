@@ -1,4 +1,4 @@
-//! `primer rules state`: shows or deletes the stored state of a rule.
+//! `primer rule state`: shows or deletes the stored state of a rule.
 
 use clap::Args;
 use primer_mapping::commands::{GetState, ResetState, StateEntries};
@@ -10,7 +10,7 @@ use crate::{
     units,
 };
 
-/// Options of `primer rules state`.
+/// Options of `primer rule state`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Look {

@@ -1,4 +1,4 @@
-//! `primer rules trace`: shows the next calls of a broker's rules, step by step.
+//! `primer rule trace`: shows the next calls of a broker's rules, step by step.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 /// Maximum time in seconds for which the broker waits.
 const SECONDS_MAX: u64 = 300;
 
-/// Options of `primer rules trace`.
+/// Options of `primer rule trace`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Watch {
@@ -26,7 +26,7 @@ pub(crate) struct Watch {
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
     /// Maximum number of calls, 1 to 100.
-    #[arg(short = 'n', long = "calls", value_name = "CALLS", default_value_t = 10,
+    #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u8).range(1..=100))]
     calls: u8,
     /// Maximum time to wait for the calls, up to 5 minutes: seconds, or 2m.

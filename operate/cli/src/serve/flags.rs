@@ -1,14 +1,14 @@
-//! Options of `primer serve`, generated from the table of configuration keys: one for each key with an option. Values
-//! are passed to the configuration, which combines all sources.
+//! Options of `primer serve`. A few keys of the configuration have an option of their own, and `--set` reaches all of
+//! them. Values are passed to the configuration, which combines all sources.
 
 use std::{
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, builder::PossibleValuesParser};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use primer_config::{
-    Flags, Given, Kind,
+    Flags, Given,
     schema::{Default, Flag, Key, SECTIONS, Takes},
 };
 
@@ -35,6 +35,14 @@ pub(crate) struct Said {
     queues: Option<PathBuf>,
     #[command(flatten)]
     keys: Keys,
+    /// Any key of the configuration, such as mqtt.max_qos=1; repeatable. `primer config explain KEY` describes a key.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
+    set: Vec<(String, String)>,
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as mqtt.max_qos=1")?;
+    Ok((key.trim().to_owned(), value.to_owned()))
 }
 
 /// Options from the table of keys: the full name of each key, and the given values.
@@ -43,11 +51,11 @@ struct Keys(Vec<(String, Vec<String>)>);
 
 impl Said {
     pub(crate) fn into_flags(self) -> Flags {
-        let Self { config, port, bind, queues, keys } = self;
+        let Self { config, port, bind, queues, keys, set } = self;
         let named =
             config.or_else(|| std::env::var_os("PRIMER_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from));
         let config = named.or_else(|| Some(Path::new(".").join(FILE)).filter(|here| here.symlink_metadata().is_ok()));
-        Flags { config, port, bind, queues, keys: keys.0 }
+        Flags { config, port, bind, queues, keys: keys.0, set }
     }
 }
 
@@ -93,46 +101,24 @@ fn all() -> impl Iterator<Item = (&'static str, &'static Key, Flag)> {
 fn argument(key: &'static Key, flag: Flag) -> Arg {
     let argument = Arg::new(flag.long).long(flag.long).help(help(key, flag));
     let argument = if let Some(short) = flag.short { argument.short(short) } else { argument };
-    match (flag.takes, key.kind) {
-        (Takes::Nothing { .. }, _) => argument.action(ArgAction::SetTrue),
-        (Takes::Value(name), Kind::Choice(words)) => {
-            // Options are written with dashes.
-            let dashed = words.iter().map(|word| word.replace('_', "-"));
-            let words = dashed.zip(words.iter()).map(|(dashed, word)| {
-                let value = clap::builder::PossibleValue::new(dashed.clone());
-                if dashed == **word { value } else { value.alias(*word) }
-            });
-            argument.value_name(name).value_parser(PossibleValuesParser::new(words))
+    match flag.takes {
+        Takes::Nothing { .. } => argument.action(ArgAction::SetTrue),
+        // Errors about a value show it, so secrets are checked later.
+        Takes::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
+        Takes::Value(name) => {
+            let check = |text: &str| key.kind.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
+            argument.value_name(name).value_parser(check)
         }
-        (Takes::Value(name), kind) => {
-            // Errors about a value show it, so secrets are checked later.
-            if key.is_secret() {
-                return argument.value_name(name).action(ArgAction::Append);
-            }
-            argument.value_name(name).value_parser(move |text: &str| checked(kind, text, text))
-        }
-        (Takes::Milliseconds, kind) => argument.value_name("MS").value_parser(move |text: &str| {
-            let is_bare = text.ends_with(|last: char| last.is_ascii_digit());
-            if is_bare { checked(kind, &format!("{text}ms"), text) } else { checked(kind, text, text) }
-        }),
     }
-}
-
-/// Checks a value against its key immediately, so that the error names the option.
-fn checked(kind: Kind, read: &str, text: &str) -> Result<String, String> {
-    kind.read(Given::Word(read), "".as_ref()).map(|_| text.to_owned())
 }
 
 /// Returns the description of the key, with its default.
 fn help(key: &Key, flag: Flag) -> String {
-    let doc = if let Takes::Nothing { doc: Some(doc), .. } = flag.takes { doc } else { key.doc };
+    let doc = if let Takes::Nothing { doc, .. } = flag.takes { doc } else { key.doc };
     let mut text = doc.trim_end_matches('.').to_owned();
-    if matches!(flag.takes, Takes::Milliseconds) {
-        text.push_str(", in milliseconds");
-    }
     match (flag.takes, key.default) {
         (Takes::Nothing { .. }, _) | (_, Default::Value("")) => {}
-        (_, Default::Value(value)) => text.push_str(&format!(" [default: {}]", value.replace('_', "-"))),
+        (_, Default::Value(value)) => text.push_str(&format!(" [default: {value}]")),
         (_, Default::Nothing { means, .. }) => text.push_str(&format!(" [default: {means}]")),
     }
     if let Some(variable) = key.variable {
@@ -161,19 +147,9 @@ mod tests {
     #[test]
     fn what_is_given_is_handed_on_and_nothing_else() {
         assert!(said(&[]).unwrap().keys.is_empty());
-        let flags =
-            said(&["-v", "--user", "a:b", "--user", "c:d", "--overflow", "dead-letter", "--gather", "20"]).unwrap();
-        let keys: Vec<_> = flags.keys.iter().map(|(name, values)| (name.as_str(), values.join(" "))).collect();
-        let wanted = [
-            ("log.level", String::new()),
-            ("access.users", "a:b c:d".to_owned()),
-            ("sessions.overflow", "dead_letter".to_owned()),
-            ("storage.gather", "20".to_owned()),
-        ];
-        assert_eq!(keys.iter().map(|it| it.0).collect::<Vec<_>>(), wanted.iter().map(|it| it.0).collect::<Vec<_>>());
-        assert_eq!(keys[1], wanted[1]);
-        assert!(said(&["--overflow", "drop_oldest"]).is_ok());
-        assert!(said(&["--gather", "50ms"]).is_ok() && said(&["--gather", "5s"]).is_ok(), "a unit may be said");
+        let flags = said(&["--user", "a:b", "--user", "c:d", "--set", "hook.url=http://a/?b=c"]).unwrap();
+        assert_eq!(flags.keys, [("access.users".to_owned(), vec!["a:b".to_owned(), "c:d".to_owned()])]);
+        assert_eq!(flags.set, [("hook.url".to_owned(), "http://a/?b=c".to_owned())]);
         assert!(said(&["--user", ":secret"]).is_ok(), "a secret is refused where it is not shown");
         let flags = said(&["-c", "f", "-p", "1", "--bind", "::1,[::2]"]).unwrap();
         assert_eq!((flags.config, flags.port, flags.bind.len()), (Some("f".into()), Some(1), 2));
@@ -182,10 +158,8 @@ mod tests {
     #[test]
     fn what_is_not_allowed_is_refused_by_its_option() {
         for (arguments, words) in [
-            (["--max-qos", "3"], &["--max-qos", "`3` is too much", "0 to 2"][..]),
-            (["--disk-limit", "1M"], &["--disk-limit", "too little"]),
-            (["--overflow", "burn"], &["--overflow", "drop-oldest", "dead-letter", "reject"]),
-            (["--gather", "20000"], &["--gather", "too much"]),
+            (["--disk-limit", "1M"], &["--disk-limit", "too little"][..]),
+            (["--set", "mqtt.max_qos"], &["KEY=VALUE"]),
             (["--bind", "example.org"], &["--bind", "no IP address"]),
         ] {
             let why = said(&arguments).unwrap_err();
@@ -197,7 +171,7 @@ mod tests {
     fn each_option_says_what_holds_without_it() {
         let help = <Said as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-        for text in ["[default: 16M]", "[default: drop-oldest]", "PRIMER_DISK_LIMIT", "half of what the machine"] {
+        for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of what the machine"] {
             assert!(help.contains(text), "no {text} in {help}");
         }
     }

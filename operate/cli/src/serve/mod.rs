@@ -175,7 +175,7 @@ async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
 #[cfg(feature = "rules")]
 fn host_of_rules(limits: primer_config::RuleLimits) -> Host {
     use primer_mapping::{Limits, Stage};
-    let group = Limits { timeout: limits.timeout, memory_bytes: limits.memory_bytes, ..Limits::GROUP };
+    let group = Limits { timeout: limits.timeout, memory_bytes: limits.memory_bytes, ..Limits::QUEUED };
     let ingress = Limits { timeout: limits.ingress_timeout, memory_bytes: limits.memory_bytes, ..Limits::INGRESS };
-    Host::new().limits(Stage::Group, group).limits(Stage::Ingress, ingress)
+    Host::new().limits(Stage::Queued, group).limits(Stage::Ingress, ingress)
 }

@@ -5,7 +5,6 @@ use axum::{
     extract::{Path, Query},
     response::IntoResponse,
 };
-#[cfg(feature = "openapi")]
 use primer_broker::accounts::commands::{Access, AclSubject};
 use primer_broker::accounts::commands::{
     AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, EffectiveRights, GetAccess, GetRights,
@@ -13,60 +12,56 @@ use primer_broker::accounts::commands::{
 };
 use serde::Deserialize;
 
-use super::routes::{Routes, route};
+use super::routes::{Routes, routes};
 use crate::{app::AppState, error::Answer, guard::Audit, options::Role};
 
 pub(super) fn add(all: &mut Routes) {
     all.add(
         Role::Administrator,
         [
-            route!(get_access),
-            route!(get_rights),
-            route!(create_user),
-            route!(set_password),
-            route!(delete_user),
-            route!(add_acl_rule),
-            route!(remove_acl_rule),
-            route!(set_requirement),
+            routes!(get_access),
+            routes!(get_rights),
+            routes!(create_user),
+            routes!(set_password),
+            routes!(delete_user),
+            routes!(add_acl_rule),
+            routes!(remove_acl_rule),
+            routes!(set_requirement),
         ],
     );
 }
 
 /// Lists the users and the ACL rules in force.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))
-)]
+#[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))]
 async fn get_access(app: AppState) -> Answer<AccountList> {
     app.call(GetAccess {}).await
 }
 
 /// Says what somebody may do, with the rule that decides.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/access/rights",
     params(GetRights),
     responses((status = 200, body = EffectiveRights))
-))]
+)]
 async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<EffectiveRights> {
     app.call(request).await
 }
 
 /// Creates a user at all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/access/users",
     request_body = CreateUser,
     responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
     let rights = request.rights.map(|preset| format!(" {preset:?}").to_lowercase()).unwrap_or_default();
     (Extension(Audit::Detail(format!("{}{rights}", request.name))), app.call(request).await)
 }
 
 /// Either a password or its hash.
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewPassword {
     password: Option<String>,
@@ -75,38 +70,38 @@ struct NewPassword {
 }
 
 /// Changes the password of a user.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put,
     path = "/api/v5/access/users/{name}",
     request_body = NewPassword,
     responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
     app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash, rights: None }))
         .await
 }
 
 /// Deletes a user with its rights, and disconnects the user's clients at all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessChanged> {
     app.call(DeleteUser { name }).await
 }
 
 /// Adds an ACL rule at all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/access/rules",
     request_body = AclRule,
     responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResponse {
     (Extension(Audit::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
 }
 
 /// Removes the ACL rule that has exactly these fields.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     delete,
     path = "/api/v5/access/rules",
     params(
@@ -116,18 +111,18 @@ async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResp
         ("topic" = String, Query),
     ),
     responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl IntoResponse {
     (Extension(Audit::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
 }
 
 /// Makes a login or a rule necessary for all clients, or ends that.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put,
     path = "/api/v5/access/requirement",
     request_body = SetRequirement,
     responses((status = 200, body = AccessChanged))
-))]
+)]
 async fn set_requirement(app: AppState, Json(request): Json<SetRequirement>) -> impl IntoResponse {
     let detail = format!("{:?} {}", request.name, if request.is_on { "on" } else { "off" });
     (Extension(Audit::Detail(detail.to_lowercase())), app.call(request).await)

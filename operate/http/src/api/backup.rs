@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use super::{
     gather::missing_header,
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -26,11 +26,11 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Administrator, [route!(download_backup)]);
+    all.add(Role::Administrator, [routes!(download_backup)]);
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct BackupOptions {
     /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
@@ -38,10 +38,10 @@ struct BackupOptions {
 }
 
 /// Returns a backup of all nodes for `primer restore`. The header `x-missing-nodes` names nodes that it lacks.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))
-))]
+)]
 async fn download_backup(
     app: AppState,
     caller: Extension<Caller>,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     page::{Page, Paging, read_time, time},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -21,12 +21,11 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_bans)]);
-    all.add(Role::Operator, [route!(create_ban), route!(delete_ban)]);
+    all.add(Role::Viewer, [routes!(list_bans)]);
+    all.add(Role::Operator, [routes!(create_ban), routes!(delete_ban)]);
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Banned {
     r#as: BanKind,
     who: String,
@@ -51,16 +50,14 @@ impl From<Ban> for Banned {
 }
 
 /// Seconds since 1970, RFC 3339, or `infinity`.
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(untagged)]
 enum Until {
     Seconds(u64),
     Text(String),
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 struct NewBan {
     r#as: BanKind,
     who: String,
@@ -86,17 +83,17 @@ async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
 }
 
 /// Lists the bans in force.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
-))]
+)]
 async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
     app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
 }
 
 /// Bans and disconnects a client, a user or an address, at all nodes. Operators may only ban a `clientid`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned))
-))]
+)]
 async fn create_ban(
     app: AppState,
     caller: Extension<Caller>,
@@ -130,7 +127,7 @@ async fn create_ban(
 }
 
 /// Lifts a ban. Operators may only lift the ban of a `clientid`.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
 async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
     check_role(&caller, kind)?;
     let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{AppState, this_node},
@@ -31,16 +31,21 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_bridges), route!(get_bridge), route!(get_bridge_metrics)]);
+    all.add(Role::Viewer, [routes!(list_bridges), routes!(get_bridge), routes!(get_bridge_metrics)]);
     all.add(
         Role::Operator,
-        [route!(pause_bridge), route!(resume_bridge), route!(retry_bridge), route!(sync_bridge), route!(test_bridge)],
+        [
+            routes!(pause_bridge),
+            routes!(resume_bridge),
+            routes!(retry_bridge),
+            routes!(sync_bridge),
+            routes!(test_bridge),
+        ],
     );
-    all.add(Role::Administrator, [route!(create_bridge), route!(update_bridge), route!(delete_bridge)]);
+    all.add(Role::Administrator, [routes!(create_bridge), routes!(update_bridge), routes!(delete_bridge)]);
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct BridgeRow {
     /// `mqtt` or `http`.
     r#type: &'static str,
@@ -64,15 +69,14 @@ impl BridgeRow {
     }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct BridgeMetrics {
     /// Counters of this node under the names of EMQX.
     metrics: BTreeMap<&'static str, u64>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Retrying {
     /// True to return the dead letters to the outbox as well.
     dead_letters: Option<bool>,
@@ -84,9 +88,9 @@ fn bare(id: &str) -> String {
 }
 
 /// Lists the bridges by name, with the counters of all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>))
-))]
+)]
 async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
     if app.console.node().backend().commands("bridge").is_none() {
         return Ok(Gathered { body: Vec::new(), missing: Vec::new() });
@@ -96,9 +100,9 @@ async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<B
 }
 
 /// Returns a bridge, with the counters of all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails))
-))]
+)]
 async fn get_bridge(
     app: AppState,
     caller: Extension<Caller>,
@@ -113,9 +117,9 @@ async fn get_bridge(
 }
 
 /// Returns the counters of a bridge in the form for emqx-exporter.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
-))]
+)]
 async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeMetrics> {
     let request = GetBridge { name: bare(&name), node: this_node(app.console.node()) };
     let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } = app.call(request).await?.0.status;
@@ -133,65 +137,65 @@ async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeM
 }
 
 /// Creates a bridge.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/bridges", request_body = CreateBridge,
     responses((status = 201, body = BridgeDetails))
-))]
+)]
 async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<impl IntoResponse, ApiError> {
     Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name.clone())), app.call(new).await?))
 }
 
 /// Changes the given keys of a definition. `null` stands for the default.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put,
     path = "/api/v5/bridges/{name}",
     request_body = BTreeMap<String, Value>,
     responses((status = 200, body = BridgeDetails))
-))]
+)]
 async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> Answer<BridgeDetails> {
     app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
 }
 
 /// Deletes a bridge. Lanes with messages stay as queues.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(DeleteBridge { name: bare(&name) }).await
 }
 
 /// Closes the connection. The outbox keeps filling.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(PauseBridge { name: bare(&name) }).await
 }
 
 /// Lets a paused bridge connect again.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(ResumeBridge { name: bare(&name) }).await
 }
 
 /// Ends the backoff, so that the next attempt is made at once.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/bridges/{name}/retry", params(Retrying),
     responses((status = 200, body = BridgeRetried))
-))]
+)]
 async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>) -> Answer<BridgeRetried> {
     let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
     Ok(Json(answer.outcome))
 }
 
 /// Puts the retained messages of the outgoing topics into the outbox again.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
-))]
+)]
 async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> {
     Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
 }
 
 /// Tries each address, without disturbing the bridge's connection. A failed step is no error of the request.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
-))]
+)]
 async fn test_bridge(app: AppState, name: Path<String>) -> Answer<BridgeTrial> {
     app.call(TestBridge { name: bare(&name) }).await
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(get_history), route!(get_chart)]);
+    all.add(Role::Viewer, [routes!(get_history), routes!(get_chart)]);
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,8 +43,8 @@ impl NodeRequest for GetChart {
     }
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Latest {
     /// Seconds: an hour by default, and up to a day. Points are 10 seconds apart, and beyond an hour 2 minutes.
     latest: Option<u64>,
@@ -69,8 +69,7 @@ async fn gather(app: &App, scope: &Scope, request: GetChart) -> ClusterAnswer<Sl
 }
 
 /// Messages during an interval, and the state at the end.
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Point {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -86,9 +85,9 @@ struct Point {
 }
 
 /// Returns the history of the messages, oldest first. The newest point is 10 to 20 seconds old.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>))
-))]
+)]
 async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
     let request = GetChart { subject: Subject::Node, name: String::new(), window: query.window(&app) };
     let Gathered { body, missing } = gather(&app, &scope, request).await?;
@@ -101,8 +100,7 @@ async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -
 }
 
 /// Point of a chart.
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct ChartPoint {
     /// End in milliseconds since 1970.
     time_stamp: u64,
@@ -116,12 +114,12 @@ struct ChartPoint {
 /// Returns the chart of a queue, a log, a bridge or a rule, oldest first. The newest point is 10 to 20 seconds old.
 ///
 /// `kind` is `queue`, `log`, `bridge` or `rule`. A chart outlasts its subject, so an unknown name has zeros.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
     params(Latest, Scope),
     responses((status = 200, body = Vec<ChartPoint>))
-))]
+)]
 async fn get_chart(
     app: AppState,
     Path((subject, name)): Path<(Subject, String)>,

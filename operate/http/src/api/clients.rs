@@ -19,7 +19,7 @@ use super::{
     elsewhere::{ClientRequest, at_its_node},
     gather::{ClusterAnswer, Gathered, NodeRequest, Rows, Scope, SessionList, missing_header},
     page::{Page, Paging, check_bulk, cut, read_time, time},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -29,13 +29,15 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_clients), route!(scroll_clients), route!(get_client)]);
-    all.add(Role::Operator, [route!(disconnect), route!(disconnect_all), route!(list_waiting), route!(list_in_flight)]);
+    all.add(Role::Viewer, [routes!(list_clients), routes!(scroll_clients), routes!(get_client)]);
+    all.add(
+        Role::Operator,
+        [routes!(disconnect), routes!(disconnect_all), routes!(list_waiting), routes!(list_in_flight)],
+    );
 }
 
 /// Session with its client. With `fields`, only the named fields are present.
-#[derive(Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
 pub(super) struct Client {
     clientid: String,
@@ -94,16 +96,15 @@ impl Client {
     }
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ConnState {
     Connected,
     Disconnected,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Filter {
     clientid: Option<String>,
     username: Option<String>,
@@ -111,9 +112,9 @@ struct Filter {
     like_clientid: Option<String>,
     /// Part of the user name.
     like_username: Option<String>,
-    #[cfg_attr(feature = "openapi", param(value_type = Option<String>))]
+    #[param(value_type = Option<String>)]
     ip_address: Option<IpAddr>,
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     conn_state: Option<ConnState>,
     proto_ver: Option<u8>,
     clean_start: Option<bool>,
@@ -182,12 +183,12 @@ impl SessionList for Clients {
 }
 
 /// Lists the clients, node by node, and oldest session first.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/clients",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Client>))
-))]
+)]
 async fn list_clients(
     app: AppState,
     paging: Query<Paging>,
@@ -210,12 +211,12 @@ async fn list_clients(
 }
 
 /// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/clients_v2",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Client>))
-))]
+)]
 async fn scroll_clients(
     app: AppState,
     paging: Query<Paging>,
@@ -238,16 +239,13 @@ impl ClientRequest for GetClient {
 }
 
 /// Returns a client of any node.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))
-)]
+#[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
     at_its_node(&app, id.0, GetClient).await.map(Json)
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Discard {
     /// Also ends a persistent session, with all messages.
     discard: Option<bool>,
@@ -268,10 +266,7 @@ impl ClientRequest for Discard {
 }
 
 /// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))
-)]
+#[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     at_its_node(&app, id.0, query.0).await?;
@@ -294,17 +289,16 @@ impl NodeRequest for DisconnectAll {
 }
 
 /// Disconnects the listed clients, at any node.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204))
-))]
+)]
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
     check_bulk(&ids)?;
     let replies = Scope { node: None }.ask(&app, DisconnectAll(ids.to_vec())).await?;
     Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&replies.missing), StatusCode::NO_CONTENT))
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Encoding {
     Base64,
@@ -312,18 +306,17 @@ enum Encoding {
     None,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Peek {
     /// `meta.position` of the page before.
     position: Option<String>,
     /// Encoding of payloads: Base64 by default.
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     payload: Option<Encoding>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct Held {
     msgid: String,
     topic: String,
@@ -332,16 +325,14 @@ struct Held {
     payload: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct HeldMeta {
     count: usize,
     /// Beginning of the next page, or `end_of_data`.
     position: String,
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct HeldPage {
     data: Vec<Held>,
     meta: HeldMeta,
@@ -394,23 +385,23 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
 }
 
 /// Lists the unsent messages of a session.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/mqueue_messages",
     params(Paging, Peek),
     responses((status = 200, body = HeldPage))
-))]
+)]
 async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, query: Query<Peek>) -> Answer<HeldPage> {
     at_its_node(&app, id.0, ListHeld { is_sent: false, limit: paging.limit(), query: query.0 }).await.map(Json)
 }
 
 /// Lists the unacknowledged messages of a session.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/inflight_messages",
     params(Paging, Peek),
     responses((status = 200, body = HeldPage))
-))]
+)]
 async fn list_in_flight(
     app: AppState,
     id: Path<String>,

@@ -9,7 +9,7 @@ use primer_broker::cluster::commands::{Forget, GetStatus, Heals, ListHeals, Memb
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::AppState,
@@ -19,12 +19,12 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(get_cluster), route!(get_readiness), route!(list_heals)]);
-    all.add(Role::Administrator, [route!(forget_node)]);
+    all.add(Role::Viewer, [routes!(get_cluster), routes!(get_readiness), routes!(list_heals)]);
+    all.add(Role::Administrator, [routes!(forget_node)]);
 }
 
 /// Lists the members and links. A broker without a cluster has none.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/cluster", responses((status = 200, body = Members))))]
+#[utoipa::path(get, path = "/api/v5/cluster", responses((status = 200, body = Members)))]
 async fn get_cluster(app: AppState) -> Answer<Members> {
     if app.console.node().cluster().is_none_or(Cluster::has_ended) {
         return Ok(Json::default());
@@ -33,18 +33,15 @@ async fn get_cluster(app: AppState) -> Answer<Members> {
 }
 
 /// Says whether the other nodes have caught up, so that this node may stop.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness)))
-)]
+#[utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness)))]
 async fn get_readiness(app: AppState) -> Answer<Readiness> {
     app.call(Ready { node: None }).await
 }
 
 /// Lists the last heal reports.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/cluster/heals", params(Scope), responses((status = 200, body = Heals))
-))]
+)]
 async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope>) -> ClusterAnswer<Heals> {
     let Json(mut all) = app.call(ListHeals { node: scope.0.node }).await?;
     all.heals.iter_mut().filter(|_| !caller.sees_payloads()).for_each(|heal| heal.changed_on_both_sides.clear());
@@ -52,7 +49,7 @@ async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope
 }
 
 /// Removes a lost node for good, as `primer cluster forget` does. A node that is connected is refused.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204)))]
 async fn forget_node(app: AppState, Path(node): Path<String>) -> Done {
     app.run(Forget { node, force: false }).await
 }

@@ -7,7 +7,6 @@ use axum::{
     response::IntoResponse,
 };
 use primer::frontend::Command;
-#[cfg(feature = "openapi")]
 use primer_registry::{
     commands::AddedDevices,
     status::{ClaimRow, DeviceSecret},
@@ -23,7 +22,7 @@ use serde_json::{Map, Value};
 
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState, with_path},
@@ -34,10 +33,10 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_devices), route!(count_devices), route!(get_device), route!(list_claims)]);
-    all.add(Role::Operator, [route!(approve_device), route!(rebirth_device)]);
-    all.add(Role::Administrator, [route!(add_devices), route!(update_device), route!(remove_device)]);
-    all.add(Role::Administrator, [route!(create_claim), route!(delete_claim)]);
+    all.add(Role::Viewer, [routes!(list_devices), routes!(count_devices), routes!(get_device), routes!(list_claims)]);
+    all.add(Role::Operator, [routes!(approve_device), routes!(rebirth_device)]);
+    all.add(Role::Administrator, [routes!(add_devices), routes!(update_device), routes!(remove_device)]);
+    all.add(Role::Administrator, [routes!(create_claim), routes!(delete_claim)]);
 }
 
 /// Carries out a command of the registry.
@@ -53,36 +52,33 @@ async fn run(app: &App, request: impl Command) -> Done {
 }
 
 /// Lists the devices in the order of their identifiers.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage))
-))]
+)]
 async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answer<DevicePage> {
     call(&app, ListDevices { max: request.max.map(|max| max.clamp(1, ROWS_MAX)), ..request }).await
 }
 
 /// Counts the devices.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))
-)]
+#[utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     call(&app, StatDevices {}).await
 }
 
 /// Returns a device with its counters, its products and the names of its twins.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails))
-))]
+)]
 async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
     let Json(body) = call(&app, GetDevice { id, node: scope.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Registers all of the devices, or none. No other answer has their secrets.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/devices", request_body = AddDevices,
     responses((status = 201, body = AddedDevices))
-))]
+)]
 async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl IntoResponse, ApiError> {
     let detail = match new.ids.split_at_checked(AUDITED_NAMES_MAX) {
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
@@ -92,10 +88,10 @@ async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl 
 }
 
 /// Changes the given fields of a registered device. Disconnects the device, except for tags.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put, path = "/api/v5/devices/{id}", request_body = UpdateDevice,
     responses((status = 200, body = DeviceSecret))
-))]
+)]
 async fn update_device(
     app: AppState,
     Path(id): Path<String>,
@@ -108,43 +104,40 @@ async fn update_device(
 }
 
 /// Removes a device with its secret, session, presence, twins, and its entities in Home Assistant.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204)))]
 async fn remove_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, RemoveDevice { id }).await
 }
 
 /// Lets a device that waits for approval have its credentials at its next request.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204)))]
 async fn approve_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, ApproveDevice { id }).await
 }
 
 /// Asks the Sparkplug edge node `GROUP/NODE` to repeat its births.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204)))]
 async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, Rebirth { id }).await
 }
 
 /// Lists the claims, without their secrets.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList)))
-)]
+#[utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList)))]
 async fn list_claims(app: AppState) -> Answer<ClaimList> {
     call(&app, ListClaims {}).await
 }
 
 /// Creates a claim, with which new devices register themselves. No other answer has the claim's secret.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/claims", request_body = CreateClaim, responses((status = 201, body = ClaimRow))
-))]
+)]
 async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<impl IntoResponse, ApiError> {
     let claim = call(&app, new).await?;
     Ok((StatusCode::CREATED, Extension(Audit::Detail(claim.key.clone())), claim))
 }
 
 /// Deletes a claim. The devices that have come by the claim stay.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204)))]
 async fn delete_claim(app: AppState, Path(key): Path<String>) -> Done {
     run(&app, DeleteClaim { key }).await
 }

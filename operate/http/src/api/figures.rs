@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
     page::{Page, Paging, time},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -31,23 +31,22 @@ pub(super) fn add(all: &mut Routes) {
     all.add(
         Role::Viewer,
         [
-            route!(list_nodes),
-            route!(get_node),
-            route!(get_stats),
-            route!(get_metrics),
-            route!(get_node_stats),
-            route!(get_node_metrics),
-            route!(get_current),
-            route!(list_listeners),
-            route!(list_alarms),
-            route!(list_authenticators),
-            route!(list_authorizers),
+            routes!(list_nodes),
+            routes!(get_node),
+            routes!(get_stats),
+            routes!(get_metrics),
+            routes!(get_node_stats),
+            routes!(get_node_metrics),
+            routes!(get_current),
+            routes!(list_listeners),
+            routes!(list_alarms),
+            routes!(list_authenticators),
+            routes!(list_authorizers),
         ],
     );
 }
 
-#[derive(Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct NodeRow {
     node: String,
     version: String,
@@ -118,9 +117,9 @@ impl NodeRequest for GetNode {
 }
 
 /// Lists the nodes. The node that is asked comes first.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>))
-))]
+)]
 async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<NodeRow>> {
     let Replies { by_node, missing } = scope.ask(&app, GetNode).await?;
     let mut rows: Vec<NodeRow> = by_node.into_iter().map(|(_, row)| row).collect();
@@ -134,18 +133,14 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 }
 
 /// Returns a node.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))
-)]
+#[utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
     let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
     rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
 }
 
 /// Numbers by name.
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Numbers {
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
@@ -153,16 +148,15 @@ struct Numbers {
     all: BTreeMap<String, u64>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 #[serde(untagged)]
 enum PerNode {
     Sum(Numbers),
     Each(Vec<Numbers>),
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Aggregate {
     /// Gives an object in place of a list of nodes.
     aggregate: Option<bool>,
@@ -217,49 +211,42 @@ async fn per_node(app: &App, query: &Aggregate, scope: &Scope, request: GetNumbe
 }
 
 /// Returns the gauges. A session and its subscriptions count at the node that serves the session.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
-))]
+)]
 async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetNumbers::Gauges).await
 }
 
 /// Returns the counters.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode))
-))]
+)]
 async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetNumbers::Counters).await
 }
 
 /// Returns the gauges of a node.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))
-)]
+#[utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
 }
 
 /// Returns the counters of a node.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))
-)]
+#[utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
 
 /// Returns some gauges, and the messages per second over the last 10 to 20 seconds.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
-))]
+)]
 async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
     sum(&app, &scope, GetNumbers::Current).await
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct Listener {
     node: String,
     id: String,
@@ -271,8 +258,7 @@ pub(super) struct Listener {
     certificate_expires_at: Option<String>,
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct ListenerStatus {
     running: bool,
     current_connections: u64,
@@ -294,9 +280,9 @@ impl NodeRequest for ListListeners {
 }
 
 /// Lists the listeners, with a row for each address of each node.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>))
-))]
+)]
 async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
     let Replies { by_node, missing } = scope.ask(&app, ListListeners).await?;
     Ok(Gathered { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
@@ -320,8 +306,7 @@ fn own_listeners(app: &App) -> Vec<Listener> {
     app.console.listeners().into_iter().map(row).collect()
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
     /// First of the nodes that raise the alarm. `details.nodes` has all of them.
     node: String,
@@ -335,8 +320,8 @@ struct Alarm {
     duration: u64,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct ListAlarms {
     /// `false` gives the last 100 ended alarms of each node.
     activated: Option<bool>,
@@ -378,12 +363,12 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
 }
 
 /// Lists the alarms.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/alarms",
     params(Paging, ListAlarms, Scope),
     responses((status = 200, body = Page<Alarm>))
-))]
+)]
 async fn list_alarms(
     app: AppState,
     paging: Query<Paging>,
@@ -405,19 +390,13 @@ async fn list_alarms(
 }
 
 /// Lists the authenticators of EMQX: none.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>)))
-)]
+#[utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>)))]
 async fn list_authenticators() -> Json<Value> {
     Json(json!([]))
 }
 
 /// Lists the authorization sources of EMQX: none.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object)))
-)]
+#[utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object)))]
 async fn list_authorizers() -> Json<Value> {
     Json(json!({"sources": []}))
 }

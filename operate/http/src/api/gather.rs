@@ -19,8 +19,8 @@ use crate::{app::App, error::ApiError};
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 
 /// Nodes that an answer is about.
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Scope {
     /// Name of one node, in place of the whole cluster. The header `x-missing-nodes` of an answer about the cluster
     /// names the nodes that have not answered.

@@ -9,7 +9,7 @@ use axum::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::routes::{Routes, route};
+use super::routes::{Routes, routes};
 use crate::{
     app::AppState,
     error::ApiError,
@@ -18,12 +18,12 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Access::Open, [route!(livez), route!(readyz), route!(clusterz), route!(status)]);
-    all.add(Access::Metrics, [route!(prometheus), route!(prometheus_as_emqx)]);
+    all.add(Access::Open, [routes!(livez), routes!(readyz), routes!(clusterz), routes!(status)]);
+    all.add(Access::Metrics, [routes!(prometheus), routes!(prometheus_as_emqx)]);
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Verbose {
     /// Adds a line for each check, with any value.
     verbose: Option<String>,
@@ -44,32 +44,29 @@ impl Verbose {
 }
 
 /// Checks that the timers of the broker run.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/livez",
     params(Verbose),
     responses((status = 200, body = String), (status = 503, body = String))
-))]
+)]
 async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
     query.answer(&[("timers", (!app.console.is_live()).then(|| "no turn for 30 s".to_owned()))], "stuck")
 }
 
 /// Checks that the node takes clients and messages. Other nodes do not count.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/readyz",
     params(Verbose),
     responses((status = 200, body = String), (status = 503, body = String))
-))]
+)]
 async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
     query.answer(&app.console.readiness(), "unready")
 }
 
 /// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))
-)]
+#[utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))]
 async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     match emqx::nodes(&app.console) {
         [1, 0] => "alone\n".to_owned(),
@@ -84,20 +81,20 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     }
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Format {
     /// `json`, or text by default.
     format: Option<String>,
 }
 
 /// Says that the broker runs, in the words of EMQX.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/status",
     params(Format),
     responses((status = 200, content((String = "text/plain"), (Object = "application/json"))))
-))]
+)]
 pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
     if !app.console.is_live() {
         return Err(ApiError::unavailable("the broker is stuck"));
@@ -111,26 +108,22 @@ pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Respon
     })
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Names {
     Primer,
     Mosquitto,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Naming {
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     names: Option<Names>,
 }
 
 /// Returns the metrics for Prometheus.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))
-)]
+#[utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))]
 async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
@@ -142,10 +135,7 @@ async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> 
 }
 
 /// Returns the metrics for Prometheus under the names of EMQX.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))
-)]
+#[utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))]
 async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
     emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)
 }

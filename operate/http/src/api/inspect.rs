@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
     page::{Page, Paging},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -34,24 +34,24 @@ use crate::{
 pub(super) fn add(all: &mut Routes) {
     all.add(
         Role::Viewer,
-        [route!(get_overview), route!(list_live_topics), route!(why), route!(list_incidents), route!(get_store)],
+        [routes!(get_overview), routes!(list_live_topics), routes!(why), routes!(list_incidents), routes!(get_store)],
     );
-    all.add(Role::Administrator, [route!(list_audit)]);
+    all.add(Role::Administrator, [routes!(list_audit)]);
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct View {
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     sort: Option<Sort>,
     /// Part of a name.
     filter: Option<String>,
 }
 
 /// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview))
-))]
+)]
 async fn get_overview(
     app: AppState,
     caller: Extension<Caller>,
@@ -70,8 +70,8 @@ async fn get_overview(
     Ok(Gathered { missing: page.missing.clone(), body: page })
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct TopicSearch {
     /// Part of a topic.
     filter: Option<String>,
@@ -80,12 +80,12 @@ struct TopicSearch {
 /// Lists the retained topics, and those with a message at any node in the last 5 seconds, each with its last message.
 ///
 /// The nodes record for 10 seconds after each request, so the first answer has only retained topics.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/live/topics",
     params(Paging, TopicSearch, Scope),
     responses((status = 200, body = LiveTopics))
-))]
+)]
 async fn list_live_topics(
     app: AppState,
     caller: Extension<Caller>,
@@ -105,18 +105,15 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
     flows.iter_mut().flat_map(|flow| &mut flow.samples).for_each(|sample| sample.text = None);
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Question {
     client: String,
     topic: Option<String>,
 }
 
 /// Follows a message to a client, up to the first step at which the message would stop.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))
-)]
+#[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
     let Question { client, topic } = question.0;
     let mut why = app.call(AskWhy { client, topic }).await?.0;
@@ -130,10 +127,10 @@ async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>
     Ok(Gathered { missing: why.missing.clone(), body: why })
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Whose {
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     kind: Option<Kind>,
     client: Option<String>,
 }
@@ -141,12 +138,12 @@ struct Whose {
 /// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
 ///
 /// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/incidents",
     params(Paging, Whose, Scope),
     responses((status = 200, body = Page<Incident>))
-))]
+)]
 async fn list_incidents(
     app: AppState,
     paging: Query<Paging>,
@@ -159,21 +156,21 @@ async fn list_incidents(
     Ok(Gathered { body: paging.of(all.incidents, |one| one), missing: all.missing })
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct AuditQuery {
-    #[cfg_attr(feature = "openapi", param(inline))]
+    #[param(inline)]
     kind: Option<AuditKind>,
     user: Option<String>,
 }
 
 /// Lists the audit trail, newest first.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/audit",
     params(Paging, AuditQuery, Scope),
     responses((status = 200, body = Page<AuditEntry>))
-))]
+)]
 async fn list_audit(
     app: AppState,
     paging: Query<Paging>,
@@ -191,8 +188,7 @@ async fn list_audit(
 }
 
 /// Bytes written for a cause.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
     cause: String,
@@ -200,8 +196,7 @@ struct WriteCause {
 }
 
 /// Figures since the start. Those of several nodes are sums, and for times and wear the highest.
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct Store {
     /// Data directory of the first node.
     directory: String,
@@ -268,10 +263,7 @@ impl NodeRequest for GetStore {
 }
 
 /// Returns the figures of the stores.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))
-)]
+#[utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))]
 async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);

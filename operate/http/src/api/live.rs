@@ -26,7 +26,7 @@ use tokio::{
 use super::{
     gather::Scope,
     inspect::hide_payloads,
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -37,7 +37,7 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(live)]);
+    all.add(Role::Viewer, [routes!(live)]);
 }
 
 /// Maximum number of flows in a frame.
@@ -134,8 +134,8 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
     }
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Watch {
     /// `figures` (the default), `flows`, and last `trace:CLIENT`, with commas between.
     watch: Option<String>,
@@ -189,12 +189,12 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
 ///
 /// `figures` has an `Overview` without flows, `flows` a list of `Flow`, and `trace` the packets of a client, for
 /// operators. `ping` comes while nothing else does.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/live",
     params(Watch, Scope),
     responses((status = 200, content_type = "text/event-stream"))
-))]
+)]
 async fn live(
     app: AppState,
     frames: Extension<Arc<Frames>>,

@@ -25,7 +25,7 @@ use serde::Deserialize;
 
 use super::{
     page::{Page, Paging},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::AppState,
@@ -36,27 +36,32 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_logs), route!(get_log)]);
+    all.add(Role::Viewer, [routes!(list_logs), routes!(get_log)]);
     all.add(
         Role::Operator,
-        [route!(read_records), route!(read_last_records), route!(export_records), route!(trim_log)],
+        [routes!(read_records), routes!(read_last_records), routes!(export_records), routes!(trim_log)],
     );
     all.add(
         Role::Administrator,
-        [route!(create_log), route!(update_log), route!(delete_log), route!(reset_log_group), route!(delete_log_group)],
+        [
+            routes!(create_log),
+            routes!(update_log),
+            routes!(delete_log),
+            routes!(reset_log_group),
+            routes!(delete_log_group),
+        ],
     );
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewPosition {
     /// `earliest`, `latest`, an offset, a time as in RFC 3339, or an age such as `1h`.
     to: String,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Reading {
     /// `earliest`, an offset, a time as in RFC 3339, or an age such as `1h`.
     from: Option<String>,
@@ -72,8 +77,8 @@ struct Reading {
     payload_max: Option<usize>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct LastReading {
     /// Topic filter.
     topic: Option<String>,
@@ -85,8 +90,8 @@ struct LastReading {
     payload_max: Option<usize>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Export {
     /// `earliest`, `last` for the last record of each topic, an offset, a time as in RFC 3339, or an age such as `1h`.
     from: Option<String>,
@@ -96,25 +101,25 @@ struct Export {
     topic: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct GroupFilter {
     /// Topic filter of the group, if it has one.
     topic: Option<String>,
 }
 
 /// Creates a log.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/logs", request_body = CreateLog, responses((status = 201, body = LogInfo))
-))]
+)]
 async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<impl IntoResponse, ApiError> {
     Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Lists the logs by name.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<LogInfo>))
-))]
+)]
 async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>> {
     let Page { data: names, meta } = paging.of(app.console.node().log_infos(), |log| log.name);
     let mut data = Vec::new();
@@ -125,43 +130,40 @@ async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>
 }
 
 /// Returns a log.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo)))
-)]
+#[utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo)))]
 async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
     app.call(GetLog { name }).await
 }
 
 /// Changes the given fields of a definition.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put, path = "/api/v5/logs/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = LogInfo))
-))]
+)]
 async fn update_log(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<LogInfo> {
     app.call(UpdateLog { name, definition: body.0 }).await
 }
 
 /// Deletes a log with all records.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204)))]
 async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
     app.run(DeleteLog { name }).await
 }
 
 /// Removes the records before a position.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/logs/{name}/trim", request_body = NewPosition,
     responses((status = 200, body = LogInfo))
-))]
+)]
 async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewPosition>) -> Answer<LogInfo> {
     app.call(TrimLog { name, before: LogPosition::Text(body.to) }).await
 }
 
 /// Returns a page of records.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/logs/{name}/records", params(Reading),
     responses((status = 200, body = LogRecords))
-))]
+)]
 async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
     let Reading { from, to, topic, limit: max, last, payload_max } = query.0;
     let from = from.map(LogPosition::Text);
@@ -171,20 +173,20 @@ async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Read
 }
 
 /// Returns the last record of each topic, in the order of the topics.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/logs/{name}/last", params(LastReading),
     responses((status = 200, body = LastRecords))
-))]
+)]
 async fn read_last_records(app: AppState, Path(name): Path<String>, query: Query<LastReading>) -> Answer<LastRecords> {
     let LastReading { topic, after, limit: max, payload_max } = query.0;
     app.call(ReadLastRecords { name, topic, after, max, payload_max }).await
 }
 
 /// Returns records as CSV, with a column for each field of the JSON payloads.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/logs/{name}/csv", params(Export),
     responses((status = 200, body = String, content_type = "text/csv"))
-))]
+)]
 async fn export_records(
     app: AppState,
     name: Path<String>,
@@ -255,13 +257,13 @@ async fn next_record(reader: &mut Reader) -> Result<Option<Record>, LogError> {
 }
 
 /// Moves the position of a group, or creates the group.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put,
     path = "/api/v5/logs/{name}/groups/{group}",
     params(GroupFilter),
     request_body = NewPosition,
     responses((status = 200, body = LogInfo))
-))]
+)]
 async fn reset_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,
@@ -273,9 +275,9 @@ async fn reset_log_group(
 }
 
 /// Removes a group with its position.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     delete, path = "/api/v5/logs/{name}/groups/{group}", params(GroupFilter), responses((status = 204))
-))]
+)]
 async fn delete_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,

@@ -15,8 +15,7 @@ mod health;
 mod inspect;
 mod live;
 mod logs;
-#[cfg(feature = "openapi")]
-pub(crate) mod openapi;
+mod openapi;
 mod page;
 mod publish;
 mod queues;
@@ -31,13 +30,10 @@ mod workers;
 
 use std::sync::Arc;
 
-use axum::{Extension, Router, http::header::CONTENT_TYPE, middleware, routing::get};
+use axum::{Extension, Router, middleware, routing::get};
 
 use self::gather::ListRange;
 use crate::{app::App, guard, options::Role, web};
-
-/// The OpenAPI document. `cargo xtask slow openapi_json` brings the file up to date.
-const OPENAPI: &str = include_str!("../../openapi.json");
 
 fn all_routes() -> routes::Routes {
     let mut all = routes::Routes::default();
@@ -71,7 +67,7 @@ fn all_routes() -> routes::Routes {
 }
 
 pub(crate) fn router(app: &Arc<App>) -> Router {
-    let document = get(([(CONTENT_TYPE, "application/json")], OPENAPI));
+    let document = get(openapi::serve);
     all_routes()
         .into_router(app)
         .route("/api-docs", document.clone())

@@ -1,6 +1,11 @@
-//! Generation of `openapi.json`. The program serves that file, because the generating code takes over a megabyte.
+//! The OpenAPI document, which is made from the routes at the first request for it.
 
-use axum::http::StatusCode;
+use std::sync::LazyLock;
+
+use axum::{
+    http::{StatusCode, header::CONTENT_TYPE},
+    response::IntoResponse,
+};
 use serde_json::{Value, json};
 use utoipa::{
     OpenApi,
@@ -23,12 +28,15 @@ struct Document;
 /// Errors of any operation.
 const ERRORS: [&str; 10] = ["400", "401", "403", "404", "405", "413", "415", "421", "429", "503"];
 
-/// Returns the OpenAPI document of the present routes.
-#[must_use]
-pub fn openapi_document() -> Value {
+/// Answers with the document.
+pub(super) async fn serve() -> impl IntoResponse {
+    static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string());
+    ([(CONTENT_TYPE, "application/json")], TEXT.as_str())
+}
+
+fn document() -> Value {
     let mut router = OpenApiRouter::with_openapi(Document::openapi());
-    for (access, route) in super::all_routes().0 {
-        let (schemas, mut paths, handler) = (route.description)();
+    for (access, (schemas, mut paths, handler)) in super::all_routes().0 {
         add_role(access, &mut paths);
         router = router.routes((schemas, paths, handler));
     }

@@ -10,26 +10,24 @@ use crate::{
     limits::{NAME_BYTES_MAX, ROWS_MAX},
 };
 
-#[derive(Clone, Copy, Default, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Copy, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Paging {
     /// Number of the page, from 1.
-    #[cfg_attr(feature = "openapi", param(value_type = Option<u32>, minimum = 1))]
+    #[param(value_type = Option<u32>, minimum = 1)]
     page: Option<NonZeroU64>,
     /// Rows of a page: 100 by default. More than 1,000 counts as 1,000.
-    #[cfg_attr(feature = "openapi", param(value_type = Option<u32>, minimum = 1))]
+    #[param(value_type = Option<u32>, minimum = 1)]
     limit: Option<NonZeroU64>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 pub(super) struct Page<T> {
     pub(super) data: Vec<T>,
     pub(super) meta: Meta,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 pub(super) struct Meta {
     page: u64,
     limit: usize,

@@ -27,7 +27,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::{
     page::{check_bulk, cut},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -38,11 +38,10 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Publisher, [route!(publish), route!(publish_all)]);
+    all.add(Role::Publisher, [routes!(publish), routes!(publish_all)]);
 }
 
-#[derive(Default, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Default, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum PayloadEncoding {
     #[default]
@@ -50,15 +49,14 @@ enum PayloadEncoding {
     Base64,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 struct Publish {
     topic: String,
     payload: String,
     #[serde(default)]
     payload_encoding: PayloadEncoding,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
+    #[schema(maximum = 2)]
     qos: u8,
     #[serde(default)]
     retain: bool,
@@ -66,10 +64,9 @@ struct Publish {
     properties: Properties,
 }
 
-#[derive(Default, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Default, Deserialize, utoipa::ToSchema)]
 struct Properties {
-    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
+    #[schema(maximum = 1)]
     payload_format_indicator: Option<u8>,
     /// Seconds.
     message_expiry_interval: Option<u32>,
@@ -80,8 +77,7 @@ struct Properties {
     user_properties: BTreeMap<String, String>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 #[serde(untagged)]
 enum Published {
     Accepted {
@@ -230,12 +226,12 @@ async fn send(
 /// Publishes a message.
 ///
 /// 200 and 202 mean accepted; with 202 nobody subscribes. After 503, try again later.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/publish",
     request_body = Publish,
     responses((status = 200, body = Published), (status = 202, body = Published))
-))]
+)]
 async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result<impl IntoResponse, ApiError> {
     let has_reached =
         send(&app, &caller, body, |bytes| Ok(vec![parse::<Publish>(bytes)?.decode()?])).await?.remove(0)?;
@@ -245,12 +241,12 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
 /// Publishes up to 1,000 messages in order.
 ///
 /// After 202, read each outcome: a `reason_code` of 128 or more is a refusal.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/publish/bulk",
     request_body = Vec<Publish>,
     responses((status = 200, body = Vec<Published>), (status = 202, body = Vec<Published>))
-))]
+)]
 async fn publish_all(app: AppState, caller: Extension<Caller>, body: Body) -> Result<Response, ApiError> {
     let outcomes = send(&app, &caller, body, decode_all).await?;
     let status = if outcomes.iter().all(|one| matches!(one, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gather::{ClusterAnswer, Gathered, Scope},
     page::{Page, Paging},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{AppState, this_node},
@@ -30,22 +30,22 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_queues), route!(get_queue), route!(get_group)]);
+    all.add(Role::Viewer, [routes!(list_queues), routes!(get_queue), routes!(get_group)]);
     all.add(
         Role::Administrator,
-        [route!(create_queue), route!(update_queue), route!(delete_queue), route!(delete_group)],
+        [routes!(create_queue), routes!(update_queue), routes!(delete_queue), routes!(delete_group)],
     );
     all.add(
         Role::Operator,
-        [route!(purge_queue), route!(pause_queue), route!(resume_queue), route!(move_messages), route!(browse)],
+        [routes!(purge_queue), routes!(pause_queue), routes!(resume_queue), routes!(move_messages), routes!(browse)],
     );
 }
 
 /// Lists the queues by name.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/queues", params(Paging, Scope),
     responses((status = 200, body = Page<QueueDetails>))
-))]
+)]
 async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) -> ClusterAnswer<Page<QueueDetails>> {
     let Page { data: names, meta } = app
         .walk(move |console| paging.of(console.node().queues(None, usize::MAX), |queue| queue.name().to_owned()))
@@ -65,62 +65,61 @@ async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails>
 }
 
 /// Returns a queue.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/queues/{name}", params(Scope), responses((status = 200, body = QueueDetails))
-))]
+)]
 async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>) -> ClusterAnswer<QueueDetails> {
     let Json(body) = app.call(GetQueue { name, node: scope.0.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Creates a queue.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/queues", request_body = CreateQueue,
     responses((status = 201, body = QueueDetails))
-))]
+)]
 async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result<impl IntoResponse, ApiError> {
     Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Changes the given fields of a definition.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put, path = "/api/v5/queues/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = QueueDetails))
-))]
+)]
 async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<QueueDetails> {
     app.call(UpdateQueue { name, definition: body.0 }).await
 }
 
 /// Deletes a queue with all messages.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages))
-))]
+)]
 async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
     app.call(DeleteQueue { name }).await
 }
 
 /// Removes all messages.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages))
-))]
+)]
 async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
     app.call(PurgeQueue { name }).await
 }
 
 /// Pauses the deliveries.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204)))]
 async fn pause_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(PauseQueue { name }).await
 }
 
 /// Resumes the deliveries.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204)))]
 async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(ResumeQueue { name }).await
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Move {
     /// Target. Without a target, dead letters return to their queues.
@@ -129,18 +128,18 @@ struct Move {
 }
 
 /// Moves messages to another queue.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/queues/{name}/move", request_body = Move,
     responses((status = 200, body = MovedMessages))
-))]
+)]
 async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json<Move>) -> Answer<MovedMessages> {
     app.call(MoveMessages { from, to: body.to, max: body.max }).await
 }
 
 /// Returns a group.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup))
-))]
+)]
 async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
     let Json(queue) = with_local_counts(&app, name).await?;
     let found = queue.summary.groups.into_iter().find(|one| one.name == group);
@@ -148,16 +147,13 @@ async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -
 }
 
 /// Removes a group with its progress.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))
-)]
+#[utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))]
 async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
     app.run(RemoveGroup { name, group }).await
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Browse {
     /// `oldest` (the default), `newest`, a position, or `meta.cursor` of the page before.
     from: Option<String>,
@@ -171,15 +167,13 @@ struct Browse {
     payload_max: Option<usize>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct MessagePage {
     data: Vec<QueuedMessage>,
     meta: BrowseMeta,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct BrowseMeta {
     hasnext: bool,
     cursor: Option<String>,
@@ -188,12 +182,12 @@ struct BrowseMeta {
 }
 
 /// Lists messages without consuming them.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/queues/{name}/messages",
     params(Browse),
     responses((status = 200, body = MessagePage))
-))]
+)]
 async fn browse(app: AppState, Path(name): Path<String>, query: Query<Browse>) -> Answer<MessagePage> {
     let Browse { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
     // A cursor is JSON, and so is a position. The two words come without quotes.

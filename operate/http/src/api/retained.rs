@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     gather::NodeRequest,
     page::{Page, Paging, cut, time},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -24,8 +24,8 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_retained), route!(get_level)]);
-    all.add(Role::Operator, [route!(get_retained), route!(delete_retained)]);
+    all.add(Role::Viewer, [routes!(list_retained), routes!(get_level)]);
+    all.add(Role::Operator, [routes!(get_retained), routes!(delete_retained)]);
 }
 
 /// Bytes of a payload in the tree.
@@ -34,8 +34,7 @@ const PREVIEW_BYTES_MAX: usize = 256;
 /// Number of messages of an answer whose publishers are asked for at other nodes.
 const PUBLISHERS_MAX: usize = 100;
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Retained {
     topic: String,
     qos: u8,
@@ -95,8 +94,8 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
     }
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Filter {
     /// Topic filter: `#` by default.
     topic: Option<String>,
@@ -105,12 +104,12 @@ struct Filter {
 }
 
 /// Lists the retained messages, without payloads.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/mqtt/retainer/messages",
     params(Paging, Filter),
     responses((status = 200, body = Page<Retained>))
-))]
+)]
 async fn list_retained(
     app: AppState,
     caller: Extension<Caller>,
@@ -140,9 +139,9 @@ fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
 }
 
 /// Returns a retained message.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained))
-))]
+)]
 async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
     let mut message = Retained::of(&find(&app, &topic)?, Some(usize::MAX));
     add_publishers(&app, std::slice::from_mut(&mut message)).await;
@@ -150,18 +149,15 @@ async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
 }
 
 /// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))
-)]
+#[utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))]
 async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
     find(&app, &topic)?;
     app.console.delete_retained(&topic).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Below {
     /// Beginning of the topics, with the final `/`.
     prefix: Option<String>,
@@ -169,8 +165,7 @@ struct Below {
     from: Option<String>,
 }
 
-#[derive(Default, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Default, Serialize, utoipa::ToSchema)]
 struct Level {
     prefixes: Vec<String>,
     messages: Vec<Retained>,
@@ -178,9 +173,9 @@ struct Level {
 }
 
 /// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level))
-))]
+)]
 async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {
     let mut level = level_of(&app, &caller, &query);
     add_publishers(&app, &mut level.messages).await;

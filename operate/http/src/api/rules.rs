@@ -6,7 +6,6 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-#[cfg(feature = "openapi")]
 use primer_mapping::commands::{Applied, Difference, FunctionList};
 use primer_mapping::commands::{
     ApplyScript, GetHistory, GetScript, GetState, GetStats, ListFunctions, ListRules, RemoveScript, ResetState,
@@ -18,7 +17,7 @@ use serde_json::{Map, Value, json};
 use super::{
     gather::{ClusterAnswer, Gathered, Scope, missing_header},
     page::{Page, Paging},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState, this_node, with_path},
@@ -29,27 +28,26 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_rules), route!(get_rule), route!(get_rule_metrics), route!(list_functions)]);
+    all.add(Role::Viewer, [routes!(list_rules), routes!(get_rule), routes!(get_rule_metrics), routes!(list_functions)]);
     all.add(
         Role::Operator,
         [
-            route!(get_state),
-            route!(get_rule_history),
-            route!(trace_rule),
-            route!(list_scripts),
-            route!(get_script),
-            route!(list_versions),
+            routes!(get_state),
+            routes!(get_rule_history),
+            routes!(trace_rule),
+            routes!(list_scripts),
+            routes!(get_script),
+            routes!(list_versions),
         ],
     );
     all.add(
         Role::Administrator,
-        [route!(delete_state), route!(apply_script), route!(roll_back), route!(delete_script), route!(dry_run)],
+        [routes!(delete_state), routes!(apply_script), routes!(roll_back), routes!(delete_script), routes!(dry_run)],
     );
 }
 
 /// Rule, with the fields of EMQX.
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Rule {
     name: String,
     enable: bool,
@@ -73,9 +71,9 @@ fn unknown() -> ApiError {
 }
 
 /// Lists the active rules, with the counters of all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>))
-))]
+)]
 async fn list_rules(
     app: AppState,
     caller: Extension<Caller>,
@@ -87,10 +85,7 @@ async fn list_rules(
 }
 
 /// Returns a rule, with the counters of all nodes.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))
-)]
+#[utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))]
 async fn get_rule(
     app: AppState,
     caller: Extension<Caller>,
@@ -102,21 +97,17 @@ async fn get_rule(
     Ok(Gathered { body: Rule::of(row, &caller), missing: list.missing })
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct RuleMetrics {
     id: String,
-    #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, f64>))]
+    #[schema(value_type = BTreeMap<String, f64>)]
     metrics: Value,
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<Object>))]
+    #[schema(value_type = Vec<Object>)]
     node_metrics: Value,
 }
 
 /// Returns the counters of a rule at this node, under the names of EMQX.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))
-)]
+#[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
 async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
     let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
@@ -139,40 +130,37 @@ async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleM
 }
 
 /// Returns the state of a rule.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 200, body = StateEntries))
-))]
+)]
 async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> ClusterAnswer<StateEntries> {
     let Json(body) = app.call(GetState { rule: id.0, node: scope.0.node }).await?;
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
 /// Clears the state of a rule.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204)))
-)]
+#[utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204)))]
 async fn delete_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Result<impl IntoResponse, ApiError> {
     let cleared = app.call(ResetState { rule: id.0, node: scope.0.node }).await?;
     Ok((StatusCode::NO_CONTENT, missing_header(&cleared.missing), ()))
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Last {
     last: Option<usize>,
 }
 
 /// Returns the last messages of a rule.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory))
-))]
+)]
 async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<RuleHistory> {
     app.call(GetHistory { rule: id.0, last: query.last }).await
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Wanted {
     topic: Option<String>,
     calls: Option<usize>,
@@ -181,72 +169,68 @@ struct Wanted {
 }
 
 /// Waits for the next calls of a rule, and returns their steps.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls))
-))]
+)]
 async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<RuleCalls> {
     let Wanted { topic, calls, seconds } = query.0;
     app.call(TraceRules { rule: Some(id.0), topic, calls, seconds: Some(seconds.unwrap_or(5).min(25)) }).await
 }
 
 /// Lists the scripts.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>))
-))]
+)]
 async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Script>> {
     Ok(Json(paging.of(scripts(&app).await?, |script| script)))
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams, utoipa::ToSchema), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams, utoipa::ToSchema)]
+#[into_params(parameter_in = Query)]
 struct WhichVersion {
     version: Option<u32>,
 }
 
 /// Returns the text of a script.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/scripts/{name}",
     params(WhichVersion),
     responses((status = 200, body = ScriptText))
-))]
+)]
 async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion>) -> Answer<ScriptText> {
     app.call(GetScript { name: name.0, version: query.version }).await
 }
 
 /// Lists the versions of a script.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))
-)]
+#[utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))]
 async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
     script.map(Json).ok_or_else(|| ApiError::missing("there is no such script"))
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Check {
     /// Only checks the text, with any value but `false`.
     check: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewText {
     text: String,
 }
 
 /// Activates a text as the next version of a script.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put,
     path = "/api/v5/scripts/{name}",
     params(Check),
     request_body = NewText,
     responses((status = 200, body = Applied))
-))]
+)]
 async fn apply_script(
     app: AppState,
     name: Path<String>,
@@ -259,26 +243,26 @@ async fn apply_script(
 }
 
 /// Activates another version: the version before by default.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204))
-))]
+)]
 async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> Done {
     app.run(RollbackScript { name: name.0, version: body.version }).await
 }
 
 /// Removes a script and its rules.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204)))]
 async fn delete_script(app: AppState, name: Path<String>) -> Done {
     app.run(RemoveScript { name: name.0 }).await
 }
 
 /// Compares a text with the active version on the last real messages. Changes nothing.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/scripts/{name}/dry-run",
     request_body = TryScript,
     responses((status = 200, body = Difference))
-))]
+)]
 async fn dry_run(
     app: AppState,
     name: Path<String>,
@@ -289,11 +273,11 @@ async fn dry_run(
 }
 
 /// Lists the functions that scripts can call.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/script-functions",
     responses((status = 200, body = FunctionList))
-))]
+)]
 async fn list_functions(app: AppState) -> impl IntoResponse {
     app.call(ListFunctions {}).await
 }

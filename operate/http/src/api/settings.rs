@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
-#[cfg(feature = "openapi")]
 use crate::auth::commands::CreatedKey;
 use crate::{
     app::{App, AppState},
@@ -34,21 +33,21 @@ pub(super) fn add(all: &mut Routes) {
     all.add(
         Role::Administrator,
         [
-            route!(list_settings),
-            route!(reload),
-            route!(set_log_level),
-            route!(list_users),
-            route!(list_keys),
-            route!(create_key),
-            route!(delete_key),
+            routes!(list_settings),
+            routes!(reload),
+            routes!(set_log_level),
+            routes!(list_users),
+            routes!(list_keys),
+            routes!(create_key),
+            routes!(delete_key),
         ],
     );
-    all.add(Role::Viewer, [route!(get_log_level)]);
+    all.add(Role::Viewer, [routes!(get_log_level)]);
 }
 
 /// Node that a request about the configuration is for.
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct OneNode {
     /// Name of a node; by default the node that is asked.
     node: Option<String>,
@@ -91,9 +90,9 @@ impl NodeRequest for ReloadNode {
 }
 
 /// Lists the keys of a node's configuration with their origins, without secrets.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/config", params(OneNode), responses((status = 200, body = Vec<Setting>))
-))]
+)]
 async fn list_settings(app: AppState, Query(node): Query<OneNode>) -> Answer<Vec<Setting>> {
     node.ask(&app, ListSettings).await.map(Json)
 }
@@ -110,9 +109,9 @@ struct FailedReload {
 /// Makes a node read its configuration again, like SIGHUP.
 ///
 /// If only a part fails, the status is 400, and the error also has the fields of the usual answer.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/reload", params(OneNode), responses((status = 200, body = Reloaded))
-))]
+)]
 async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, ApiError> {
     let outcome = node.ask(&app, ReloadNode).await?.map_err(ApiError::bad)?;
     if outcome.failed.is_empty() {
@@ -123,19 +122,16 @@ async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, 
 }
 
 /// Returns the log levels of the nodes.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels)))
-)]
+#[utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels)))]
 async fn get_log_level(app: AppState, Query(Scope { node }): Query<Scope>) -> ClusterAnswer<LogLevels> {
     app.call(GetLevel { node }).await.map(gathered)
 }
 
 /// Sets the log level of the nodes for a while.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     put, path = "/api/v5/log", params(Scope), request_body = LogLevel,
     responses((status = 200, body = LogLevels))
-))]
+)]
 async fn set_log_level(app: AppState, Query(scope): Query<Scope>, Json(new): Json<LogLevel>) -> impl IntoResponse {
     let request = SetLevel { level: new.level.clone(), seconds: new.seconds, node: scope.node };
     (Extension(Audit::Detail(new.level)), app.call(request).await.map(gathered))
@@ -145,39 +141,35 @@ fn gathered(Json(body): Json<LogLevels>) -> Gathered<LogLevels> {
     Gathered { missing: body.missing.clone(), body }
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct User {
     username: String,
     role: Role,
 }
 
 /// Lists the users with a role.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>))))]
+#[utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>)))]
 async fn list_users(app: AppState) -> Json<Vec<User>> {
     Json(app.policy.read().users.clone().into_iter().map(|(username, role)| User { username, role }).collect())
 }
 
 /// Lists the API keys.
-#[cfg_attr(
-    feature = "openapi",
-    utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))
-)]
+#[utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))]
 async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
     let Json(list) = app.call(ListKeys {}).await?;
     Ok(Json(list.keys))
 }
 
 /// Creates an API key for all nodes.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/keys", request_body = CreateKey, responses((status = 200, body = CreatedKey))
-))]
+)]
 async fn create_key(app: AppState, Json(request): Json<CreateKey>) -> Result<impl IntoResponse, ApiError> {
     Ok((Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Deletes an API key.
-#[cfg_attr(feature = "openapi", utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204))))]
+#[utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204)))]
 async fn delete_key(app: AppState, Path(name): Path<String>) -> Done {
     app.run(DeleteKey { name }).await
 }

@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use super::{
     devices::call,
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -25,22 +25,22 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Role::Viewer, [route!(list_named_shadows)]);
-    all.add(Role::Operator, [route!(get_shadow), route!(update_shadow), route!(delete_shadow)]);
+    all.add(Role::Viewer, [routes!(list_named_shadows)]);
+    all.add(Role::Operator, [routes!(get_shadow), routes!(update_shadow), routes!(delete_shadow)]);
 }
 
 /// Status, headers and document of the shadow service, or a refusal before the service.
 type ShadowAnswer = Result<Response, ApiError>;
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 struct ShadowName {
     /// Name of a named shadow; by default the classic shadow.
     name: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 struct ShadowPaging {
     /// Value of `nextToken` in the previous page.
@@ -57,7 +57,7 @@ async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = 
 }
 
 /// Returns a shadow, as AWS's `GetThingShadow`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
         (status = 200, body = BTreeMap<String, Value>),
@@ -65,13 +65,13 @@ async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = 
         (status = 404, body = BTreeMap<String, Value>),
         (status = 500, body = BTreeMap<String, Value>)
     )
-))]
+)]
 async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
     answer(&app, query.name.clone(), GetTwin { id: thing, name: query.0.name }).await
 }
 
 /// Merges a document into a shadow, as AWS's `UpdateThingShadow`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/things/{thing}/shadow", params(ShadowName),
     request_body(content = BTreeMap<String, Value>, example = json!({"state": {"desired": {"on": true}}})),
     responses(
@@ -82,7 +82,7 @@ async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<Shado
         (status = 415, body = BTreeMap<String, Value>),
         (status = 500, body = BTreeMap<String, Value>)
     )
-))]
+)]
 async fn update_shadow(
     app: AppState,
     Path(thing): Path<String>,
@@ -94,7 +94,7 @@ async fn update_shadow(
 }
 
 /// Deletes a shadow, as AWS's `DeleteThingShadow`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     delete, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
         (status = 200, body = BTreeMap<String, Value>),
@@ -102,16 +102,16 @@ async fn update_shadow(
         (status = 404, body = BTreeMap<String, Value>),
         (status = 500, body = BTreeMap<String, Value>)
     )
-))]
+)]
 async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<ShadowName>) -> ShadowAnswer {
     answer(&app, query.name.clone(), DeleteTwin { id: thing, name: query.0.name }).await
 }
 
 /// Lists the names of a thing's named shadows, as AWS's `ListNamedShadowsForThing`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/things/shadow/ListNamedShadowsForThing/{thing}", params(ShadowPaging),
     responses((status = 200, body = BTreeMap<String, Value>), (status = 400, body = BTreeMap<String, Value>))
-))]
+)]
 async fn list_named_shadows(app: AppState, Path(thing): Path<String>, query: Query<ShadowPaging>) -> ShadowAnswer {
     answer(&app, None, ListTwins { id: thing, max: query.page_size, after: query.0.next_token }).await
 }

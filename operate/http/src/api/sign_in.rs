@@ -12,7 +12,7 @@ use primer_broker::console::Actor;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::routes::{Routes, route};
+use super::routes::{Routes, routes};
 use crate::{
     app::{App, AppState},
     auth::{
@@ -28,19 +28,17 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    all.add(Access::Open, [route!(login)]);
-    all.add(Role::Viewer, [route!(me), route!(logout)]);
+    all.add(Access::Open, [routes!(login)]);
+    all.add(Role::Viewer, [routes!(me), routes!(logout)]);
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 struct Login {
     username: String,
     password: String,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct SignedIn {
     /// Token for `Authorization: Bearer`. Ends after 12 hours without use, and at a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,9 +59,9 @@ fn role_of(app: &App, user: &Actor) -> Option<Role> {
 }
 
 /// Signs in a user of the broker who may give all commands, or has a role in `[http]`.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn))
-))]
+)]
 async fn login(
     app: AppState,
     peer: Extension<Arc<Peer>>,
@@ -91,13 +89,13 @@ async fn login(
 }
 
 /// Returns the caller.
-#[cfg_attr(feature = "openapi", utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn))))]
+#[utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn)))]
 async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
     signed_in(&caller.actor, caller.role, None)
 }
 
 /// Ends the session.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/logout", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
 async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
     if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
         app.sessions.take(token);

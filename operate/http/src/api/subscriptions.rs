@@ -21,7 +21,7 @@ use super::{
     gather::{ClusterAnswer, Gathered, Rows, Scope, SessionList},
     page::{Page, Paging, cut},
     publish::read_qos,
-    routes::{Routes, route},
+    routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -34,13 +34,12 @@ use crate::{
 pub(super) fn add(all: &mut Routes) {
     all.add(
         Role::Viewer,
-        [route!(list_subscriptions), route!(list_client_subscriptions), route!(list_topics), route!(get_topic)],
+        [routes!(list_subscriptions), routes!(list_client_subscriptions), routes!(list_topics), routes!(get_topic)],
     );
-    all.add(Role::Operator, [route!(subscribe), route!(unsubscribe)]);
+    all.add(Role::Operator, [routes!(subscribe), routes!(unsubscribe)]);
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct Subscription {
     node: String,
     clientid: String,
@@ -72,8 +71,8 @@ fn leader(console: &Console, client: &str) -> String {
     console.session(client).and_then(|session| session.leader).unwrap_or_else(|| console.node_name())
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
@@ -108,12 +107,12 @@ impl SessionList for Filter {
 }
 
 /// Lists the subscriptions, node by node.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/subscriptions",
     params(Paging, Filter, Scope),
     responses((status = 200, body = Page<Subscription>))
-))]
+)]
 async fn list_subscriptions(
     app: AppState,
     paging: Query<Paging>,
@@ -144,30 +143,29 @@ impl ClientRequest for ListSubscriptions {
 }
 
 /// Lists the first 1,000 subscriptions of a client of any node.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/subscriptions",
     responses((status = 200, body = Vec<Subscription>))
-))]
+)]
 async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
     at_its_node(&app, id.0, ListSubscriptions).await.map(Json)
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
 struct Subscribe {
     topic: String,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
+    #[schema(maximum = 2)]
     qos: u8,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
+    #[schema(maximum = 1)]
     nl: u8,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 1))]
+    #[schema(maximum = 1)]
     rap: u8,
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 2))]
+    #[schema(maximum = 2)]
     rh: u8,
 }
 
@@ -206,12 +204,12 @@ impl ClientRequest for SetSubscription {
 }
 
 /// Subscribes on behalf of a client, within the rights of the client.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/subscribe",
     request_body = Subscribe,
     responses((status = 200, body = Subscription))
-))]
+)]
 async fn subscribe(
     app: AppState,
     id: Path<String>,
@@ -221,19 +219,18 @@ async fn subscribe(
     Ok((Extension(Audit::Detail(body.topic)), Json(row)))
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 struct Unsubscribe {
     topic: String,
 }
 
 /// Unsubscribes on behalf of a client.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/unsubscribe",
     request_body = Unsubscribe,
     responses((status = 204))
-))]
+)]
 async fn unsubscribe(
     app: AppState,
     id: Path<String>,
@@ -244,15 +241,14 @@ async fn unsubscribe(
     Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
-#[derive(Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct Route {
     topic: String,
     node: String,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct Exact {
     topic: Option<String>,
 }
@@ -274,12 +270,12 @@ impl SessionList for Exact {
 }
 
 /// Lists the filters with subscribers, with a row for each node of these.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get,
     path = "/api/v5/topics",
     params(Paging, Exact, Scope),
     responses((status = 200, body = Page<Route>))
-))]
+)]
 async fn list_topics(
     app: AppState,
     paging: Query<Paging>,
@@ -290,9 +286,9 @@ async fn list_topics(
 }
 
 /// Looks up a filter.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
-))]
+)]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
     let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.0) }).await?;
     if body.data.is_empty() {

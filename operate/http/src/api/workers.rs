@@ -22,7 +22,7 @@ use primer_core::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::SemaphorePermit, time::timeout};
 
-use super::routes::{Routes, route};
+use super::routes::{Routes, routes};
 use crate::{
     app::{App, AppState},
     auth::caller::Caller,
@@ -32,12 +32,11 @@ use crate::{
 };
 
 pub(super) fn add(all: &mut Routes) {
-    let answers = [route!(ack), route!(nack), route!(reject), route!(extend)];
-    all.add(Role::Worker, [route!(pull_messages), route!(pull_records)].into_iter().chain(answers));
+    let answers = [routes!(ack), routes!(nack), routes!(reject), routes!(extend)];
+    all.add(Role::Worker, [routes!(pull_messages), routes!(pull_records)].into_iter().chain(answers));
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct PullRequest {
     /// Consumer group, which is created if needed: `default` by default.
@@ -50,16 +49,14 @@ struct PullRequest {
     topic: Option<String>,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Pulled {
     data: Vec<PulledMessage>,
     /// Time for each message, which begins when all earlier messages of the pull are answered.
     lease_ms: u64,
 }
 
-#[derive(Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Serialize, utoipa::ToSchema)]
 struct PulledMessage {
     /// Token for `/api/v5/leases/{token}/...`.
     token: String,
@@ -79,24 +76,21 @@ struct PulledMessage {
     headers: Vec<Vec<String>>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Nack {
     /// Time before the next delivery: the retry delay by default.
     delay_ms: Option<u64>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Rejection {
     /// Reason for the people who inspect the dead letter.
     reason: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct LeaseExtension {
     /// Time from now until the end of the lease: the usual lease by default.
@@ -173,10 +167,10 @@ impl PulledMessage {
 }
 
 /// Takes messages from a queue. Each comes again unless it is answered within its lease.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
-))]
+)]
 async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
     let request: PullRequest = parsed(&body)?;
     if request.topic.is_some() {
@@ -194,10 +188,10 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
 }
 
 /// Takes records of a log for a group. Each comes again unless it is answered within its lease.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
-))]
+)]
 async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
     let request: PullRequest = parsed(&body)?;
     let (wait, _place) = request.wait(&app)?;
@@ -255,35 +249,35 @@ fn lend(
 }
 
 /// Acknowledges a pulled message: it is handled.
-#[cfg_attr(feature = "openapi", utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204))))]
+#[utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204)))]
 async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
     answer(&app, &caller, &token, WorkerAnswer::Ack).await
 }
 
 /// Returns a pulled message for another attempt.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204))
-))]
+)]
 async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let delay = parsed::<Nack>(&body)?.delay_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Nack(delay)).await
 }
 
 /// Moves a pulled message to the dead letters.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
     responses((status = 204))
-))]
+)]
 async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let reason = parsed::<Rejection>(&body)?.reason.unwrap_or_default();
     answer(&app, &caller, &token, WorkerAnswer::Reject(reason)).await
 }
 
 /// Extends the lease of a pulled message.
-#[cfg_attr(feature = "openapi", utoipa::path(
+#[utoipa::path(
     post, path = "/api/v5/leases/{token}/extend", request_body = Option<LeaseExtension>,
     responses((status = 204))
-))]
+)]
 async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
     let lease = parsed::<LeaseExtension>(&body)?.lease_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Extend(lease)).await

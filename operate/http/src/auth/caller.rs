@@ -44,12 +44,12 @@ impl Caller {
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
                 Self::of_key(app, pair, peer, is_browser(headers)).await,
                 "BAD_API_KEY_OR_SECRET",
-                "wrong API key or secret: `primer key add` makes a key",
+                "wrong API key or secret: `primer key create` makes a key",
             ),
             _ => (
                 None,
                 "AUTHORIZATION_HEADER_ERROR",
-                "sign in, or send an API key by Basic authentication: `primer key add` makes a key",
+                "sign in, or send an API key by Basic authentication: `primer key create` makes a key",
             ),
         };
         // A proxy in front may use the header for a password of its own.

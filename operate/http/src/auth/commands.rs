@@ -34,8 +34,7 @@ pub struct Link {
 }
 
 /// Creates an API key for all nodes.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
     /// Name of 1 to 64 letters, digits, `-` and `_`.
@@ -45,8 +44,7 @@ pub struct CreateKey {
 }
 
 /// New API key.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct CreatedKey {
     /// Name and role.
     #[serde(flatten)]

@@ -20,8 +20,7 @@ pub(crate) struct Key {
 }
 
 /// API key.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct KeyRow {
     /// User name for Basic authentication.
     pub name: String,

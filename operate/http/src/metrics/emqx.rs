@@ -56,22 +56,22 @@ pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Na
 
 /// Returns the counters.
 pub(crate) fn metrics(now: &Snapshot) -> Named {
-    let attempts = now.connects + now.connects_refused;
+    let attempts = now.totals.logins.get() + now.connects_refused;
     let endings = now.disconnects.values().sum::<u64>();
     let [normal, closed] = ["normal", "tcp_closed"].map(|reason| now.disconnects.get(reason).copied().unwrap_or(0));
     let drops = |reasons: &[Reason]| reasons.iter().map(|reason| now.dropped_for(*reason)).sum();
     Named::from([
-        ("bytes.received", now.bytes_received),
-        ("bytes.sent", now.bytes_sent),
+        ("bytes.received", now.totals.received_bytes.get()),
+        ("bytes.sent", now.totals.sent_bytes.get()),
         ("client.connect", attempts),
         ("client.connack", attempts),
         ("client.authenticate", attempts),
-        ("client.authorize", now.publishes_received + now.subscribes),
-        ("client.auth.anonymous", now.connects_anonymous),
-        ("client.connected", now.connects),
+        ("client.authorize", now.publishes_received + now.totals.subscribes.get()),
+        ("client.auth.anonymous", now.totals.anonymous_logins.get()),
+        ("client.connected", now.totals.logins.get()),
         ("client.disconnected", endings),
-        ("client.subscribe", now.subscribes),
-        ("client.unsubscribe", now.unsubscribes),
+        ("client.subscribe", now.totals.subscribes.get()),
+        ("client.unsubscribe", now.totals.unsubscribes.get()),
         ("delivery.dropped.expired", drops(&[Reason::Expired])),
         ("delivery.dropped.queue_full", drops(&[Reason::QueueOverflow, Reason::SlowConsumer])),
         ("delivery.dropped.too_large", drops(&[Reason::TooLarge])),
@@ -86,8 +86,8 @@ pub(crate) fn metrics(now: &Snapshot) -> Named {
         ("messages.qos0.sent", now.sent_by_qos[0]),
         ("messages.qos1.sent", now.sent_by_qos[1]),
         ("messages.qos2.sent", now.sent_by_qos[2]),
-        ("packets.received", now.packets_received),
-        ("packets.sent", now.packets_sent),
+        ("packets.received", now.totals.packets_received.get()),
+        ("packets.sent", now.totals.packets_sent.get()),
         ("packets.connect.received", attempts),
         ("packets.connack.sent", attempts),
         ("packets.connack.error", now.connects_refused),
@@ -102,13 +102,13 @@ pub(crate) fn metrics(now: &Snapshot) -> Named {
             "packets.publish.dropped",
             drops(&[Reason::QueueFull, Reason::DiskFull, Reason::DiskFailed, Reason::Overloaded]),
         ),
-        ("packets.subscribe.received", now.subscribes),
-        ("packets.suback.sent", now.subscribes),
-        ("packets.subscribe.error", now.subscribes_refused),
-        ("packets.subscribe.auth_error", now.subscribes_denied),
-        ("packets.unsubscribe.received", now.unsubscribes),
+        ("packets.subscribe.received", now.totals.subscribes.get()),
+        ("packets.suback.sent", now.totals.subscribes.get()),
+        ("packets.subscribe.error", now.totals.subscribes_refused.get()),
+        ("packets.subscribe.auth_error", now.totals.subscribes_denied.get()),
+        ("packets.unsubscribe.received", now.totals.unsubscribes.get()),
         ("packets.unsubscribe.error", 0), // Primer refuses no UNSUBSCRIBE
-        ("session.takenover", now.taken_over),
+        ("session.takenover", now.totals.taken_over.get()),
     ])
 }
 

@@ -99,6 +99,9 @@ pub(crate) async fn scrape(app: &App) -> Scrape {
     health(&mut all, app, &now);
     clients(&mut all, app, &now);
     messages(&mut all, &now);
+    for (name, help, value) in now.totals.each() {
+        all.family(&format!("primer_{name}_total"), help).add(&[], value);
+    }
     table(&mut all, ["queue", "reason"], &QUEUES, &census.queues);
     table(&mut all, ["rule", "verdict"], &RULES, &census.rules);
     table(&mut all, ["log", ""], &LOGS, &census.logs);
@@ -162,14 +165,14 @@ fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {
         [(first.to_owned(), count)].into_iter().chain(rest.clone()).collect::<BTreeMap<_, _>>()
     };
     all.family("primer_connects_total", "CONNECT packets, by the answer.")
-        .by("reason", with("success", now.connects, &now.refusals));
+        .by("reason", with("success", now.totals.logins.get(), &now.refusals));
     all.family("primer_disconnects_total", "Ended connections.").by("reason", with("normal", 0, &now.disconnects));
     all.family("primer_denied_total", "Attempts without the right.").by(
         "action",
         [
             ("connect", super::emqx::connects_denied(now)),
             ("publish", now.dropped_for(Reason::NotAuthorized)),
-            ("subscribe", now.subscribes_denied),
+            ("subscribe", now.totals.subscribes_denied.get()),
         ],
     );
     plain(
@@ -177,9 +180,6 @@ fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {
         &[
             ("primer_session_messages", "Messages in sessions.", now.queued),
             ("primer_session_bytes", "Size of the messages in sessions.", now.queued_bytes),
-            ("primer_accepted_total", "Accepted sockets.", now.connections_accepted),
-            ("primer_shed_total", "Sockets closed at the connection limit.", now.connections_shed),
-            ("primer_sessions_expired_total", "Expired sessions.", now.sessions_expired),
         ],
     );
 }
@@ -195,12 +195,6 @@ fn messages(all: &mut Scrape, now: &Snapshot) {
     plain(
         all,
         &[
-            ("primer_packets_received_total", "Packets from clients.", now.packets_received),
-            ("primer_packets_sent_total", "Packets to clients.", now.packets_sent),
-            ("primer_received_bytes_total", "Bytes from clients.", now.bytes_received),
-            ("primer_sent_bytes_total", "Bytes to clients.", now.bytes_sent),
-            ("primer_payload_received_bytes_total", "Payloads from clients.", now.payload_bytes_received),
-            ("primer_payload_sent_bytes_total", "Payloads to clients.", now.payload_bytes_sent),
             ("primer_retained_messages", "Retained messages, with those of $SYS.", now.retained),
             ("primer_retained_bytes", "Size of the retained messages.", now.retained_bytes),
             ("primer_delayed_messages", "Messages that wait for their time.", now.delayed),

@@ -14,9 +14,9 @@ import {
 
 /** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
 
-/** @param {{ bytes: number, bytes_max?: number | null }} lane */
-const laneSize = ({ bytes: used, bytes_max }) =>
-  bytes_max ? [`${bytes(used)} of ${bytes(bytes_max)} `, tank(used / bytes_max)] : bytes(used);
+/** @param {{ bytes: number, max_bytes?: number | null }} lane */
+const laneSize = ({ bytes: used, max_bytes }) =>
+  max_bytes ? [`${bytes(used)} of ${bytes(max_bytes)} `, tank(used / max_bytes)] : bytes(used);
 
 /** Age up to which a message is on its way, and no backlog. */
 const UNDER_WAY_MS = 2_000;

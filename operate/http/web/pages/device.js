@@ -42,7 +42,7 @@ export const marks = ({ enrolment, banned }) =>
 export const approval = ({ id, enrolment }) =>
   enrolment === 'pending' && action('operator', 'Approve', () => request('post', '/devices/{id}/approve', { id }));
 
-/** Shows one secret alone, and several secrets as the lines of `primer device add`. */
+/** Shows one secret alone, and several secrets as the lines of `primer device create`. */
 export function showSecrets(show, devices) {
   const [{ id, secret }, isAlone] = [devices[0], devices.length === 1];
   const text = isAlone ? secret : devices.map((one) => `${one.id}\t${one.secret}`).join('\n');

@@ -50,7 +50,7 @@ function List({ query: { filter = '', group = '', state, after } }) {
   const { data, error } = useGet('/devices', values, true, SCAN_INTERVAL_MS);
   const empty = filter || group || state || after
     ? 'No device matches.'
-    : hint('Each client with an identifier of its own appears here. Register one:', 'primer device add pump-1');
+    : hint('Each client with an identifier of its own appears here. Register one:', 'primer device create pump-1');
   return html`
     <div class="row tools">
       <div role="search" key=${`${filter}/${group}`}>

@@ -60,7 +60,7 @@ function Log({ query }) {
   const { name } = query;
   const { data: log, error } = useGet('/logs/{name}', { name });
   if (!log) return html`<h1>${name}</h1>${pending(error)}`;
-  const { age_max_ms, bytes_max } = log.definition;
+  const { max_age, max_bytes } = log.definition;
   const remove = () => request('delete', '/logs/{name}', { name }).then(() => location.assign(href('logs')));
   const title = (group) => (group.topic ? `${group.name} (${group.topic})` : group.name);
   const place = (group) => ({ name, group: group.name, topic: group.topic });
@@ -79,8 +79,8 @@ function Log({ query }) {
     ${alarmList(frame().alarms.filter((one) => one.log === name), true)}
     ${figures([
       ['Records', count(log.messages), `from offset ${log.first_offset}`],
-      ['Size', bytes(log.bytes), `of ${bytes(bytes_max)}`],
-      ['Oldest', age(log.first_unix_ms), age_max_ms ? `of ${span(age_max_ms)}` : ''],
+      ['Size', bytes(log.bytes), `of ${bytes(max_bytes)}`],
+      ['Oldest', age(log.first_unix_ms), max_age === 'never' ? '' : `of ${max_age}`],
       ['Newest', age(log.last_unix_ms)],
     ])}
     <${History} kind="log" name=${name} />

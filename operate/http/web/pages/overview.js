@@ -1,11 +1,12 @@
-// Troubles first, then six figures, the history, and the busiest clients.
+// Troubles first, then six figures, the traffic, the busiest clients, and what has happened.
 
 import { url, useGet } from '../api.js';
 import { course, perSecond, timeline } from '../chart.js';
 import { about, bytes, count, plural, span, sum } from '../format.js';
 import { frame, past } from '../live.js';
 import { alarmList } from '../remedies.js';
-import { asCommand, figures, hint, html, incidents, link, switches, table } from '../ui.js';
+import { asCommand, figures, hint, html, link, switches, table } from '../ui.js';
+import { History } from './history.js';
 import { storeOf } from './store.js';
 
 /** Averages over some frames, because most devices publish less often than once a second. */
@@ -29,7 +30,6 @@ export function Overview({ query }) {
   const points = useGet('/monitor', { latest: query.range ? 86_400 : 3_600 }).data ?? [];
   const isOld = now.uptime_ms > 864e5;
   const day = useGet('/monitor', { latest: 86_400 }, isOld).data ?? [];
-  const lately = useGet('/incidents', { limit: 50 }).data?.data;
   const dropped = isOld ? sum(day.map((one) => one.dropped)) : now.dropped;
   const store = storeOf(now);
   const budget = store?.daily_budget_bytes;
@@ -51,16 +51,12 @@ export function Overview({ query }) {
       <h2>Messages a second</h2>
       ${timeline(points, TRAFFIC)}
     </div>
-    <div class="columns">
-      <section>
-        <h2>Busiest clients</h2>
-        ${table(busiest(past().slice(-30)), [
-          ['Client', (one) => link('clients', one.id)],
-          ['Publishes', (one) => `${about(one.in_rate)}/s`, 'right'],
-          ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right'],
-        ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello ') })}
-      </section>
-      <section><h2>Lately</h2>${incidents(lately, 5)}</section>
-    </div>
+    <h2>Busiest clients</h2>
+    ${table(busiest(past().slice(-30)), [
+      ['Client', (one) => link('clients', one.id)],
+      ['Publishes', (one) => `${about(one.in_rate)}/s`, 'right'],
+      ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right'],
+    ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello ') })}
+    <${History} query=${query} />
     ${asCommand(['primer', 'top'], url('/overview'))}`;
 }

@@ -112,7 +112,7 @@ function Queue({ query }) {
     ${heading(name, facts, actions(queue))}
     ${alarmList(frame().alarms.filter((one) => one.queue === name), true)}
     ${figures([
-      ['Messages', count(queue.messages), `${ofLimit(queue.definition.messages_max)}${bytes(queue.bytes)}`],
+      ['Messages', count(queue.messages), `${ofLimit(queue.definition.max_messages)}${bytes(queue.bytes)}`],
       ['Oldest', queue.oldest_unix_ms ? span(frame().unix_ms - queue.oldest_unix_ms) : '–'],
       ['In, out', row ? `${about(row.in_rate)}/s, ${about(row.out_rate)}/s` : '–'],
       ['Outlook', row ? outlook(row) : '–'],

@@ -46,7 +46,7 @@ function List() {
       ['Calls', (one) => count(one.stats.calls), 'right'],
       ['Outputs', (one) => count(one.stats.outputs), 'right'],
       ['Failed', (one) => count(failed(one)), 'right'],
-    ], { error, empty: hint('No rule is active. Rules filter, change and route:', 'primer rules apply FILE') })}
+    ], { error, empty: hint('No rule is active. Rules filter, change and route:', 'primer rule apply FILE') })}
     ${busiest && html`<${History} kind="rule" name=${busiest.id} isNamed />`}
     ${may('operator') && html`
       <h2>Scripts</h2>

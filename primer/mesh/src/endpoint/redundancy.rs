@@ -10,9 +10,9 @@ use crate::replica::intake::UnderReplicated;
 pub enum CopySync {
     /// In memory. The node writes the copy with its next commit.
     #[default]
-    Never,
+    Memory,
     /// On the disk.
-    Group,
+    Batch,
 }
 
 /// Copies that an acknowledgement stands for.
@@ -21,13 +21,13 @@ pub struct Redundancy {
     /// Number of nodes with the message, at least 1. Default: 2.
     pub copies: usize,
     /// Treatment of a message with fewer copies.
-    pub short: UnderReplicated,
+    pub under_replicated: UnderReplicated,
     /// Moment at which a copy counts.
     pub copy_sync: CopySync,
 }
 
 impl Default for Redundancy {
     fn default() -> Self {
-        Self { copies: 2, short: UnderReplicated::Accept, copy_sync: CopySync::Never }
+        Self { copies: 2, under_replicated: UnderReplicated::Accept, copy_sync: CopySync::Memory }
     }
 }

@@ -1,6 +1,6 @@
 //! Pace of the logs at one node: which turns of the driver look at the other nodes, and which ones write.
 //!
-//! With `sync = "never"`, a lone node answers appends before it writes them. Such records are *deferred*, until they
+//! With `sync = "background"`, a lone node answers appends before it writes them. Such records are *deferred*, until they
 //! are many, until a tick, or until any other input needs a write.
 
 use super::limits::{MOVE_BYTES, TICK_MS};

@@ -239,7 +239,7 @@ impl Arrival {
         self.is_first && self.supply.is_new()
     }
 
-    /// Returns the place in which the message can be kept. `short` is asked only if the disk is not sound.
+    /// Returns the place in which the message can be kept. `under_replicated` is asked only if the disk is not sound.
     pub fn storage(self, disk: DiskHealth, is_connected: bool, short: impl Fn() -> UnderReplicated) -> Storage {
         let why = match disk {
             DiskHealth::Refusing(why) => why,

@@ -62,9 +62,9 @@ enum Data {
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// use primer::{Definition, Full, Node};
-/// let small = Definition { messages_max: 1000, overflow: Full::DeadLetter, ..Definition::default() };
+/// let small = Definition { max_messages: 1000, overflow: Full::DeadLetter, ..Definition::default() };
 /// let node = Node::builder().memory_limit(64 << 20).queue("plant/+/alarms", small).start().await?;
-/// assert_eq!(node.queue("plant/7/alarms")?.definition().messages_max, 1000);
+/// assert_eq!(node.queue("plant/7/alarms")?.definition().max_messages, 1000);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Default)]

@@ -2,40 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+
+use crate::setting::Settings;
 
 /// Fields of a definition with their new values. The other fields stay as they are.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct DefinitionChanges(BTreeMap<String, Value>);
+pub struct DefinitionChanges(pub BTreeMap<String, Value>);
 
 impl DefinitionChanges {
-    /// Sets a field, if there is a value.
-    pub fn set(&mut self, field: &str, value: Option<impl Serialize>) {
-        self.0.extend(value.map(|value| (field.to_owned(), json!(value))));
-    }
-
-    /// Returns true if no field is set.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Returns the changed definition. Each field is also read alone, so that an error names the field.
-    pub(crate) fn apply<D: Serialize + DeserializeOwned>(self, base: &D) -> Result<D, String> {
-        let mut all = json!(base).as_object().cloned().unwrap_or_default();
-        for (field, value) in self.0 {
-            if !all.contains_key(&field) {
-                let known: Vec<&str> = all.keys().map(String::as_str).collect();
-                return Err(format!("a definition has no field `{field}`: it has {}", known.join(", ")));
-            }
-            let value = if field == "groups" { merged(all.get(&field), value) } else { value };
-            let alone = json!({ &field: value });
-            serde_json::from_value::<D>(alone).map_err(|error| format!("`definition.{field}`: {error}"))?;
-            all.insert(field, value);
+    /// Returns the changed definition. `null` returns a setting to its default.
+    pub(crate) fn apply<D: Settings>(self, base: &D) -> Result<D, String> {
+        let mut all = json!(base);
+        let defaults = json!(D::default());
+        for (name, value) in self.0 {
+            let value = match value {
+                Value::Null => defaults[&name].clone(),
+                _ if name == "groups" => merged(all.get(&name), value),
+                _ => value,
+            };
+            D::check_setting(&name, &value).map_err(|why| format!("`{name}`: {why}"))?;
+            all[name] = value;
         }
-        serde_json::from_value(Value::Object(all)).map_err(|error| format!("`definition`: {error}"))
+        D::deserialize(all).map_err(|error| format!("`definition`: {error}"))
     }
 }
 

@@ -123,9 +123,9 @@ impl Content {
             queue
         });
         if self.pending == 0 {
-            // With `Sync::Never`, nobody would learn of a failed commit. With `Sync::Each`, a draft without a move
+            // With `Sync::Background`, nobody would learn of a failed commit. With `Sync::Each`, a draft without a move
             // would take one commit for each row.
-            draft.asks_for(Some(StoreSync::Group));
+            draft.asks_for(Some(StoreSync::Batch));
             draft.when_durable(Move::Remove { queue, key: Box::default() });
         }
         self.pending += 1;

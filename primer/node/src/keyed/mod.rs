@@ -233,7 +233,7 @@ impl KeyedTable {
 /// Changed rows of a node's keyed tables on their way into one commit. A table takes part in one saving at a time.
 ///
 /// If the saving is dropped before [`durable`](Self::durable), the rows count as unsaved again. The commit is waited
-/// for even if the store's option is `Sync::Never`.
+/// for even if the store's option is `Sync::Background`.
 #[derive(Debug, Default)]
 pub struct Saving(Vec<(KeyedTable, Box<str>, Option<StoredMessage>)>);
 

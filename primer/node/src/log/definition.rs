@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use documented::DocumentedFields;
 use primer_core::queue::name;
 use primer_mesh::log::wire::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::{error::LogError, limits::NAME_BYTES_MAX};
-use crate::definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf, optional_millis};
+use crate::{
+    definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf},
+    setting,
+};
 
 /// Path of a record to the replicas. Both are equally safe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,62 +36,69 @@ pub enum WhenBlocked {
 }
 
 /// Settings of a log. The first limit of the retention that is reached counts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+///
+/// Its values are written like those of a [`Definition`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, DocumentedFields)]
+#[serde(default, deny_unknown_fields)]
 pub struct LogDefinition {
-    /// Age at which records are removed. Default: 7 days.
-    #[serde(rename = "age_max_ms", with = "optional_millis")]
-    pub age_max: Option<Duration>,
-    /// Maximum length of the compressed files in bytes, at least 4,096. Default: 1 GiB.
-    pub bytes_max: u64,
-    /// Number of records that are kept. Default: no limit.
-    pub messages_max: Option<u64>,
-    /// Number of replicas, 1 to 5, as far as there are nodes. Default: 2.
-    pub copies: u32,
-    /// Path of a record to the replicas.
-    pub replication: Replication,
-    /// [`Keeping::Never`] acknowledges before the disk has a record, at a node without a cluster.
-    pub sync: Keeping,
-    /// Filters of the topics whose publishes are appended.
+    /// Topic filters. A message that is published to a matching topic is appended.
     pub bind: Vec<String>,
-    /// Policy for such publishes while the log is out of reach.
+    /// Age at which records are removed, or `never`.
+    #[serde(with = "setting::time_or_never")]
+    pub max_age: Option<Duration>,
+    /// Maximum size of the compressed files, at least 4K.
+    #[serde(deserialize_with = "setting::size")]
+    pub max_bytes: u64,
+    /// Number of records that are kept. By default `unlimited`.
+    #[serde(deserialize_with = "setting::optional_count")]
+    pub max_messages: Option<u64>,
+    /// Number of replicas, 1 to 5, as far as there are nodes.
+    pub copies: u32,
+    /// Path of a record to the replicas: along the `chain`, or `parallel` from its head.
+    pub replication: Replication,
+    /// Moment at which a node without a cluster accepts a record: with `batch` once it is on the disk, with
+    /// `background` before that.
+    pub sync: Keeping,
+    /// Policy for bound publishes while the log is out of reach: `queue` them at the node, or `reject` them.
     pub when_blocked: WhenBlocked,
-    /// Key of records that have none of their own.
+    /// Key of records that set none: `nothing`, `topic`, `publisher`, or `property:NAME` for a header.
     pub key: KeyOf,
-    /// True if new groups get the records of each key one after another.
+    /// New groups get the records of each key in order, at one consumer.
     pub by_key: bool,
-    /// True if new groups get each record at most once.
+    /// New groups get each record at most once, and not at least once.
     pub at_most_once: bool,
     /// Number of failed deliveries to one group after which a record goes to the queue `$dead/$log/NAME`; 0 for no
-    /// limit. Default: 20.
-    pub deliveries_max: u32,
-    /// Time for which a consumer may work on a record before another consumer gets it. Default: as long as the
-    /// consumer exists.
-    #[serde(rename = "lease_ms", with = "optional_millis")]
+    /// limit.
+    pub max_deliveries: u32,
+    /// Time for which a consumer may work on a record before another consumer gets it. `auto` is as long as the
+    /// consumer exists, and a minute over HTTP.
+    #[serde(with = "setting::time_or_auto")]
     pub lease: Option<Duration>,
-    /// See [`Definition::prefetch`].
+    /// Number of unacknowledged records at each MQTT consumer. By default `auto`: about a second of its work, or one
+    /// record with `explicit_ack`.
+    #[serde(deserialize_with = "setting::count_or_auto")]
     pub prefetch: Option<u32>,
-    /// See [`Definition::explicit_ack`].
+    /// MQTT consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received".
     pub explicit_ack: bool,
-    /// Other values of `prefetch` and `explicit_ack` for some groups, by name. Default: none.
+    /// Other values of `prefetch` and `explicit_ack` for some consumer groups, by name.
     pub groups: BTreeMap<String, GroupDefinition>,
 }
 
 impl Default for LogDefinition {
     fn default() -> Self {
         Self {
-            age_max: Some(Duration::from_secs(7 * 24 * 3600)),
-            bytes_max: 1 << 30,
-            messages_max: None,
+            max_age: Some(Duration::from_secs(7 * 24 * 3600)),
+            max_bytes: 1 << 30,
+            max_messages: None,
             copies: 2,
             replication: Replication::Chain,
-            sync: Keeping::Group,
+            sync: Keeping::Batch,
             bind: Vec::new(),
             when_blocked: WhenBlocked::Queue,
             key: KeyOf::Nothing,
             by_key: false,
             at_most_once: false,
-            deliveries_max: 20,
+            max_deliveries: 20,
             lease: None,
             prefetch: None,
             explicit_ack: false,
@@ -99,8 +110,8 @@ impl Default for LogDefinition {
 impl LogDefinition {
     /// Sets the age at which records are removed.
     #[must_use]
-    pub const fn age_max(mut self, age: Duration) -> Self {
-        self.age_max = Some(age);
+    pub const fn max_age(mut self, age: Duration) -> Self {
+        self.max_age = Some(age);
         self
     }
 
@@ -117,15 +128,11 @@ impl LogDefinition {
                 "a name has at most 200 bytes, and does not begin with $",
             ),
             (name.split('/').skip(1).any(|level| level == "from"), "name", "`/from` is reserved for subscriptions"),
-            (
-                self.age_max.is_some_and(|age| age.as_millis() == 0),
-                "age_max_ms",
-                "records stay at least one millisecond",
-            ),
-            (self.bytes_max < 4_096, "bytes_max", "a log holds at least 4 KiB"),
-            (self.messages_max == Some(0), "messages_max", "a log holds at least one record"),
+            (self.max_age.is_some_and(|age| age.as_millis() == 0), "max_age", "records stay at least one millisecond"),
+            (self.max_bytes < 4_096, "max_bytes", "a log holds at least 4 KiB"),
+            (self.max_messages == Some(0), "max_messages", "a log holds at least one record"),
             (!(1..=5).contains(&self.copies), "copies", "a log has 1 to 5 copies"),
-            (self.sync == Keeping::Memory, "sync", "a log has `group` or `never`"),
+            (self.sync == Keeping::Memory, "sync", "a log has `batch` or `background`"),
             (self.bind.iter().any(|filter| filter.split('/').count() > 100), "bind", "a filter has at most 100 levels"),
         ];
         match faults.into_iter().find(|(is_so, ..)| *is_so) {
@@ -149,8 +156,8 @@ impl LogDefinition {
     /// Returns the definition in a layout. One that this version cannot read removes no records.
     pub(super) fn of(layout: &Layout) -> Self {
         serde_json::from_str(&layout.definition).unwrap_or_else(|_| Self {
-            age_max: None,
-            bytes_max: u64::MAX,
+            max_age: None,
+            max_bytes: u64::MAX,
             ..Self::default()
         })
     }

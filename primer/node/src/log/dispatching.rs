@@ -220,7 +220,7 @@ impl GroupTask {
         if !pull.verdicts.is_empty() {
             self.unfinished.get_or_insert_with(|| Arc::clone(&self.logs.unfinished));
         }
-        self.machine.handle_pull(self.logs.clock.now_ms(), pull, credit, definition.deliveries_max, asker);
+        self.machine.handle_pull(self.logs.clock.now_ms(), pull, credit, definition.max_deliveries, asker);
     }
 
     /// Dispatches, commits if that is due, and answers. Returns false if the commit has failed.

@@ -155,8 +155,8 @@ impl Driver {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = node.inner.journal()?.store().options().sync == Sync::Never
-            || self.shared.get(log)?.definition().sync == Keeping::Never;
+        let is_lazy = node.inner.journal()?.store().options().sync == Sync::Background
+            || self.shared.get(log)?.definition().sync == Keeping::Background;
         let may_wait = is_lazy
             && node.cluster().is_none()
             && !append.records.is_empty()

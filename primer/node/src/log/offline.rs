@@ -214,7 +214,7 @@ impl LogImport {
     pub fn write(&mut self, is_due: bool) -> io::Result<()> {
         let last = self.logs.last_mut().zip(self.directory.logs.last());
         let Some(((history, _), layout)) = last.filter(|_| is_due || self.rows.1 >= MOVE_BYTES) else { return Ok(()) };
-        let file_bytes = (LogDefinition::of(layout).bytes_max / RETENTION_STEPS).min(FILE_BYTES_MAX);
+        let file_bytes = (LogDefinition::of(layout).max_bytes / RETENTION_STEPS).min(FILE_BYTES_MAX);
         let pages = Page::gather(std::mem::take(&mut self.rows).0.into_iter(), BLOCK_BYTES.min(file_bytes as usize));
         history.append(&pages.map(|page| shared_log::block_of(&page)).collect::<Vec<_>>(), file_bytes)
     }

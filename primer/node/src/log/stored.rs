@@ -215,7 +215,7 @@ impl Places {
     /// Returns the draft for one attempt at a commit.
     pub(super) fn draft(&mut self, commit: &mut Commit) -> Draft {
         let mut draft = Draft::default();
-        draft.asks_for(Some(Sync::Group));
+        draft.asks_for(Some(Sync::Batch));
         draft.set_patience(Patience::Impatient); // records are gathered once, by their appender
         for change in &mut commit.changes {
             draft.change(change.clone());

@@ -117,7 +117,7 @@ fn store(node: &Node, key: &str, changed: Option<Vec<u8>>) {
 /// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
 fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrivals, steady_ms: u64) -> Option<Expiry> {
     let state = log.state.lock();
-    let age_ms = millis(log.definition().age_max?);
+    let age_ms = millis(log.definition().max_age?);
     let ends = Ends { restored: state.restored_end, present: state.committed.offset };
     let old_end = arrivals.old_end(steady_ms, log.id, ends, age_ms);
     Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
@@ -156,7 +156,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
         let mut state = log.state.lock();
         if state.handle_eviction(node.inner.clock.now_ms(), offset, is_alone) {
             tracing::warn!(
-                "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its bytes_max",
+                "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its max_bytes",
                 state.layout.name
             );
         }
@@ -166,7 +166,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
 /// Writes records to the files, except those that the files have or retention has removed.
 pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
     let first = log.state.lock().first;
-    let file_bytes = retention::file_bytes(log.definition().bytes_max, limit(node));
+    let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(node));
     // The files must not be ahead of the store.
     if !node.logs().sync().await {
         return Err(io::Error::other("the store cannot sync the newest records"));
@@ -258,7 +258,7 @@ impl Chores {
         let now_ms = node.inner.clock.now_ms();
         let (index, rows) = {
             let mut state = log.state.lock();
-            state.move_bytes = move_bytes.min(log.definition().bytes_max / RETENTION_STEPS) as usize;
+            state.move_bytes = move_bytes.min(log.definition().max_bytes / RETENTION_STEPS) as usize;
             if !self.mover.is_due(now_ms, &state) {
                 return Ok(());
             }
@@ -276,12 +276,12 @@ impl Chores {
         let retention = Retention::of(&log.state.lock());
         let status = &retention.status;
         let definition = log.definition();
-        let mut first = retention.first_by_count(definition.messages_max);
+        let mut first = retention.first_by_count(definition.max_messages);
         if let Some(Cutoff { unix_ms, offset_max }) = expiry.and_then(|expiry| retention.cutoff(first, expiry)) {
             first = first.max(log.seek(unix_ms).await?.unwrap_or(status.end).min(offset_max));
         }
-        if retention.is_too_large(log.state.lock().file_bytes, definition.bytes_max) {
-            first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.bytes_max))).await?);
+        if retention.is_too_large(log.state.lock().file_bytes, definition.max_bytes) {
+            first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.max_bytes))).await?);
         }
         if first > self.trimmed {
             log.trim(first).await?;

@@ -35,7 +35,7 @@ pub(crate) struct Membership {
 impl Membership {
     /// Returns the number of failures that make a dead letter; 0 for no limit.
     fn deliveries_max(&self) -> u32 {
-        if self.shared_queue.is_dead() { 0 } else { self.shared_queue.state.lock().definition.deliveries_max }
+        if self.shared_queue.is_dead() { 0 } else { self.shared_queue.state.lock().definition.max_deliveries }
     }
 
     /// Joins a group, given by identifier and name, because a new group may have the identifier of a removed one.
@@ -410,7 +410,7 @@ impl Delivery {
     }
 
     /// Returns true if the message goes to the dead-letter queue should this attempt fail
-    /// ([`Definition::deliveries_max`](crate::Definition::deliveries_max)). In an at-most-once group, every attempt is
+    /// ([`Definition::max_deliveries`](crate::Definition::max_deliveries)). In an at-most-once group, every attempt is
     /// the last.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {

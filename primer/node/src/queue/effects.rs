@@ -179,7 +179,7 @@ impl QueueState {
     /// Returns true if the number of a delivery is stored: from the second one on, because the limit applies across
     /// restarts. After a start, the first one is stored too: the message may have ended the process.
     fn stores_attempt(&self, position: Position, attempt: u32) -> bool {
-        attempt > 1 || self.definition.deliveries_max > 0 && self.is_restored(position)
+        attempt > 1 || self.definition.max_deliveries > 0 && self.is_restored(position)
     }
 
     fn note_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {

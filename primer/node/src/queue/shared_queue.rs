@@ -324,7 +324,7 @@ impl SharedQueue {
         if !is_duplicate {
             state.trimmed_bytes = state.trimmed_bytes.saturating_sub(cost);
         }
-        let is_at_once = state.definition.sync != Keeping::Group;
+        let is_at_once = state.definition.sync != Keeping::Batch;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
         let has_id = id.is_some();
         id.into_iter().for_each(|id| state.keep_id(inner, now_ms, &id, position));

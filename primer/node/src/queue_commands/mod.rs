@@ -91,7 +91,7 @@ async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Ou
 }
 
 async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Outcome<QueueDetails> {
-    if definition.is_empty() {
+    if definition.0.is_empty() {
         return Err("`definition` is missing: an object with what is to change".into());
     }
     let queue = existing(&node, &name)?;

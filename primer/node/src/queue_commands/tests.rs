@@ -46,16 +46,16 @@ fn one_wrong_command_leaves_the_others() {
 
 #[test]
 fn a_definition_is_changed_field_by_field() {
-    let base = Definition { messages_max: 7, ..Definition::default() };
+    let base = Definition { max_messages: 7, ..Definition::default() };
     let change = |changes: Value| serde_json::from_value::<DefinitionChanges>(changes).unwrap().apply(&base);
     let wanted = Definition { overflow: Full::DropOldest, key: KeyOf::Property("unit".to_owned()), ..base.clone() };
-    assert_eq!(change(json!({"overflow": "drop_oldest", "key": {"property": "unit"}})), Ok(wanted));
-    assert_eq!(change(json!({"ttl_ms": null})), Ok(base.clone()));
+    assert_eq!(change(json!({"overflow": "drop_oldest", "key": "property:unit"})), Ok(wanted));
+    assert_eq!(change(json!({"ttl": null})), Ok(base.clone()));
     for (changes, words) in [
         (json!({"overflw": 1}), ["overflw", "overflow"]),
-        (json!({"overflow": "drop"}), ["definition.overflow", "drop_oldest"]),
-        (json!({"messages_max": "many"}), ["definition.messages_max", "many"]),
-        (json!({"priority": 300}), ["definition.priority", "300"]),
+        (json!({"overflow": "drop"}), ["`overflow`", "drop_oldest"]),
+        (json!({"max_messages": "many"}), ["`max_messages`", "many"]),
+        (json!({"priority": 300}), ["`priority`", "300"]),
     ] {
         let why = change(changes).unwrap_err();
         assert!(words.iter().all(|word| why.contains(word)), "{why}");

@@ -23,7 +23,7 @@ struct Process {
 
 impl Process {
     async fn on(disk: SimDisk) -> Self {
-        Self::with(disk, Sync::Group).await
+        Self::with(disk, Sync::Batch).await
     }
 
     async fn with(disk: SimDisk, sync: Sync) -> Self {
@@ -114,12 +114,12 @@ async fn saved_rows_and_deletions_survive_a_restart() {
     assert_eq!(second.stored().await, rows(&[("a", "3"), ("b", "5"), ("empty", "")]));
 }
 
-/// With `Sync::Each`, the store would give each new row a commit of its own. With `Sync::Never`, a saving would count
+/// With `Sync::Each`, the store would give each new row a commit of its own. With `Sync::Background`, a saving would count
 /// as durable at once.
 #[tokio::test]
 #[ignore = "slow"]
 async fn a_crash_anywhere_leaves_one_whole_saving() {
-    for sync in [Sync::Never, Sync::Group, Sync::Each] {
+    for sync in [Sync::Background, Sync::Batch, Sync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
         let mut random = Random(seed(1));
         let mut states = vec![Rows::new()];
@@ -148,7 +148,7 @@ async fn a_crash_anywhere_leaves_one_whole_saving() {
 /// A commit whose sync has failed is in the file nevertheless. Its records must not outlive a later deletion.
 #[tokio::test]
 async fn a_failed_commit_keeps_the_old_record_and_is_saved_later() {
-    for (what, sync) in [(What::Write, Sync::Group), (What::Write, Sync::Never), (What::Sync, Sync::Group)] {
+    for (what, sync) in [(What::Write, Sync::Batch), (What::Write, Sync::Background), (What::Sync, Sync::Batch)] {
         let process = Process::with(SimDisk::new(), sync).await;
         process.set("a", "old");
         process.set("b", "old");
@@ -308,7 +308,7 @@ async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_definition_that_is_changed_before_the_join_stays() {
     let listeners = Listeners::default();
-    let definition = |deliveries_max| Definition { deliveries_max, ..Definition::default() };
+    let definition = |deliveries_max| Definition { max_deliveries: deliveries_max, ..Definition::default() };
     let first = Process::on(SimDisk::new()).await;
     join(&first.node, &listeners, 1);
     first.node.create_queue("jobs", definition(3)).unwrap();

@@ -97,7 +97,7 @@ async fn a_shutdown_hands_an_at_most_once_group_over() {
 /// Regression: the follower accepted the message, and the leader trimmed the whole queue to make room.
 #[tokio::test]
 async fn a_message_larger_than_its_queue_is_refused_at_every_node() {
-    for queue in pair(Definition { bytes_max: 1_000, overflow: Full::DropOldest, ..Definition::default() }).await {
+    for queue in pair(Definition { max_bytes: 1_000, overflow: Full::DropOldest, ..Definition::default() }).await {
         assert!(queue.push("x".repeat(2_000)).await.is_err());
     }
 }

@@ -186,7 +186,7 @@ fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
     }
 }
 
-/// Regression: a log acknowledged records with one copy, whatever `cluster.short` said.
+/// Regression: a log acknowledged records with one copy, whatever `cluster.under_replicated` said.
 #[test]
 #[ignore = "slow"]
 fn a_log_with_too_few_copies_obeys_short() {

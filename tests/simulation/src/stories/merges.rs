@@ -291,7 +291,7 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
 fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
     const DAY_S: u64 = 24 * 3600;
     let world = &mut World::start_with(0, 2, [Workload::Devices].into(), Observers::default());
-    let definition = json!({"group_expiry_ms": DAY_S * 1000});
+    let definition = json!({"group_expiry": DAY_S});
     world.command(0, "queue", &json!({"command": "createQueue", "name": "jobs", "definition": definition}));
     drop(world.connect(1, clean(""), &[("$share/idle/$queue/jobs", 1)]));
     let mut publisher = world.connect(0, clean(""), &[]);

@@ -173,7 +173,7 @@ fn a_node_without_the_messages_deletes_them_and_starts_a_group_behind_them() {
 
 #[test]
 fn a_full_queue_refuses_at_every_node() {
-    let world = &mut five_nodes(Definition { messages_max: 10, ..Definition::default() });
+    let world = &mut five_nodes(Definition { max_messages: 10, ..Definition::default() });
     let (_, others) = holders_and_others(world);
     push(world, others[0], 0..10);
     world.run(SECOND / 20);
@@ -297,7 +297,8 @@ fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
 #[test]
 #[ignore = "slow"]
 fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
-    let world = &mut five_nodes(Definition { short: Some(UnderReplicated::Reject), ..Definition::default() });
+    let world =
+        &mut five_nodes(Definition { under_replicated: Some(UnderReplicated::Reject), ..Definition::default() });
     let (holders, _) = holders_and_others(world);
     world.cut_power(holders[1]);
     world.run(5 * SECOND);

@@ -40,7 +40,7 @@ struct Outage {
 
 impl Outage {
     fn new(keep_results: fn(&mut World), bandwidth: usize) -> Self {
-        let mut world = cluster_with(0, 2, Definition { messages_max: 100, ..Definition::default() });
+        let mut world = cluster_with(0, 2, Definition { max_messages: 100, ..Definition::default() });
         keep_results(&mut world);
         push(&mut world, 0, 0..JOB_COUNT);
         world.run(SECOND);

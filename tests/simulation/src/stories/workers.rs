@@ -29,7 +29,7 @@ fn take_one_job(world: &mut World) -> String {
 #[test]
 fn a_job_that_two_leaving_workers_have_not_taken_is_no_dead_letter() {
     let mut world = World::start(0, 1);
-    let strict = Definition { deliveries_max: 1, ..Definition::default() };
+    let strict = Definition { max_deliveries: 1, ..Definition::default() };
     world.with(0, |node| node.create_queue("strict", strict).unwrap());
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     for pid in 1..=4 {

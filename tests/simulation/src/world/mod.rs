@@ -202,7 +202,7 @@ impl World {
                 is_wan: self.workloads.contains(&Workload::Wan),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
-                redundancy: cluster::Redundancy { short: machine.short, ..Default::default() },
+                redundancy: cluster::Redundancy { under_replicated: machine.short, ..Default::default() },
                 ..Default::default()
             },
             workloads: &self.workloads,

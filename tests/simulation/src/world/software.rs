@@ -107,7 +107,7 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
         options.sys_interval = Options::default().sys_interval; // `$SYS` is a part of the idle traffic
     }
     // A message comes again after each fault, and must not become a dead letter.
-    let patient = Definition { deliveries_max: 1_000, ..Definition::default() };
+    let patient = Definition { max_deliveries: 1_000, ..Definition::default() };
     let bind = vec![NUMBERED.to_owned()];
     if workloads.contains(&Workload::Queues) {
         let bound = Definition { bind: bind.clone(), ..patient.clone() };

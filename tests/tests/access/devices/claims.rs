@@ -89,7 +89,7 @@ fn a_stranger_gets_nothing_but_what_the_claim_allows() {
     assert_eq!(client.publish_retained("$delayed/0//provision/request", "litter", 1), NOT_AUTHORIZED);
     Client::open(broker.addr(), &taking.clone().will(Will::new("/provision/request", b"litter").retain())).abort();
     watch(&broker, "/provision/#").expect_no_publish(Duration::from_millis(200));
-    device(&broker, "add van --user m-van");
+    device(&broker, "create van --user m-van");
     assert_eq!(ask(&mut client, json!({"provisionDeviceSecret": "guess"}))["status"], "NOT_FOUND");
     for (request, words) in [
         (json!({"deviceName": "pump"}), "has to match m-*"),
@@ -104,7 +104,7 @@ fn a_stranger_gets_nothing_but_what_the_claim_allows() {
         assert_refused(&ask(&mut client, request), words);
     }
     assert_eq!(listed(&broker, ""), ["m-known", "van"]);
-    device(&broker, "ban --user provision");
+    ran::against(&broker, "ban create --user provision --json").json();
     assert_eq!((client.expect_closed(), code(&broker, &taking)), (Some(0x98), 0x8A));
     device(&broker, "claim rm k");
     assert_eq!(code(&broker, &taking), WRONG);

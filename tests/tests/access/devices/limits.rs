@@ -91,17 +91,17 @@ fn bans_act_at_once_outlive_a_crash_and_end() {
     let bans = ["a", "--user eve", "--address 127.0.0.9/30"];
     for ((host, way), ban) in ways.iter().zip(bans) {
         let mut client = from(*host, &broker, way).expect("no ban yet");
-        assert!(device(&broker, &format!("ban {ban}"))["until_unix_ms"].is_u64());
+        assert!(ran::against(&broker, &format!("ban create {ban} --json")).json()["until_unix_ms"].is_u64());
         assert_eq!(client.expect_closed(), Some(0x98));
     }
     broker.restart();
-    ran::against(&broker, "device bans").printed(0, &["127.0.0.8/30", "eve"]);
+    ran::against(&broker, "ban ls").printed(0, &["127.0.0.8/30", "eve"]);
     assert_eq!(device(&broker, "show a")["banned"], true);
     for ((host, way), ban) in ways.iter().zip(bans) {
         assert_eq!(from(*host, &broker, way).err(), BANNED);
-        device(&broker, &format!("unban {ban}"));
+        ran::against(&broker, &format!("ban rm {ban} --json")).json();
         assert_eq!(from(*host, &broker, way).err(), None);
     }
-    device(&broker, "ban a --for 1s");
+    ran::against(&broker, "ban create a --for 1s --json").json();
     eventually("the ban has ended", || from(2, &broker, &ways[0].1).is_ok());
 }

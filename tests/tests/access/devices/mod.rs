@@ -22,7 +22,7 @@ fn device(broker: &Broker, words: &str) -> Value {
 /// Adds a device and returns its secret.
 #[track_caller]
 fn add(broker: &Broker, words: &str) -> String {
-    device(broker, &format!("add {words}"))["devices"][0]["secret"].as_str().expect("a secret").to_owned()
+    device(broker, &format!("create {words}"))["devices"][0]["secret"].as_str().expect("a secret").to_owned()
 }
 
 /// Returns the identifiers that `primer device ls` lists.

@@ -162,7 +162,7 @@ fn the_queue_gets_each_number_once_over_crashes() {
 #[test]
 fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers() {
     let place = Place::new();
-    let broker = start(&place, "[sys]\ninterval = 1\n[queues.presence]\nmessages_max = 1");
+    let broker = start(&place, "[sys]\ninterval = 1\n[queues.presence]\nmax_messages = 1");
     let mut watcher = watch(&broker, "$device/#");
     Client::v5(broker.addr(), "a").disconnect();
     assert_eq!([next(&mut watcher), next(&mut watcher)], ["a true 1 connected", "a false 2 normal"]);
@@ -173,7 +173,7 @@ fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers()
 fn the_unregistered_clients_seen_last_are_remembered() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nremember = 3");
-    device(&broker, "add old --no-secret");
+    device(&broker, "create old --no-secret");
     let _online = Client::v5(broker.addr(), "first");
     for id in ["old", "z1", "y2", "x3", "w4", "v5"] {
         assert_eq!(code(&broker, &connect(Version::V5, id)), 0);

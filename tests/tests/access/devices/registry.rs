@@ -97,8 +97,8 @@ fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
 fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
     let place = place();
     let broker = start(&place, CONFIG);
-    device(&broker, "add v1 --no-secret --user van --group pumps");
-    device(&broker, "add eve --no-secret --group pumps");
+    device(&broker, "create v1 --no-secret --user van --group pumps");
+    device(&broker, "create eve --no-secret --group pumps");
     assert_eq!(may_write(&mut Client::open(broker.addr(), &login("v1", "van", "van")), ["pumps/v1"]), [true]);
     assert_eq!(code(&broker, &login("v1", "eve", "eve")), NOT_AUTHORIZED);
     assert_eq!(may_write(&mut Client::v5(broker.addr(), "eve"), ["pumps/eve"]), [false]);
@@ -114,8 +114,8 @@ fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their
     let broker = start(&place, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
     let secret = add(&broker, "p1 --group pumps");
     let token = |user| signer.token(&json!({"sub": user}));
-    device(&broker, "add t1 --no-secret --user tim --group pumps");
-    device(&broker, "add h1 --no-secret --user hal --group pumps");
+    device(&broker, "create t1 --no-secret --user tim --group pumps");
+    device(&broker, "create h1 --no-secret --user hal --group pumps");
     for (id, user, password) in [("p1", "p1", &*secret), ("t1", "tim", &token("tim")), ("h1", "hal", "any")] {
         let mut client = Client::open(broker.addr(), &login(id, user, password));
         assert_eq!(may_write(&mut client, [&format!("pumps/{id}"), "line"]), [true, false], "{id}");
@@ -162,7 +162,7 @@ fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
     assert_eq!((listed(&broker, ""), code(&broker, &resume(&secret))), (vec![], WRONG));
     assert!(!Client::open(broker.addr(), &resume(&add(&broker, "p1"))).session_present());
     ran::against(&broker, "device rm p9").failed(1, &["there is no device \"p9\""]);
-    ran::against(&broker, "device add p2 p1").failed(1, &["\"p1\" exists already"]);
+    ran::against(&broker, "device create p2 p1").failed(1, &["\"p1\" exists already"]);
     assert_eq!(listed(&broker, ""), ["p1"]);
 }
 
@@ -173,7 +173,7 @@ fn lists_select_and_page_over_registered_and_seen_devices() {
     let mut broker = start(&place, "");
     let ids: Vec<String> = (0..2_500).map(|number| format!("m{number:04}")).collect();
     write(&place, "ids", &ids.join("\n"));
-    device(&broker, &format!("add --no-secret --file {}", place.path("ids")));
+    device(&broker, &format!("create --no-secret --file {}", place.path("ids")));
     device(&broker, "update m2400 --group late --tag hall=north");
     broker.restart();
     let mut online = Client::v311(broker.addr(), "m1000x");

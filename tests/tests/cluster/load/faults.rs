@@ -190,6 +190,6 @@ fn check_reports(nodes: &[Broker], at: usize, before: [usize; 2]) {
         assert_eq!([side("this_side"), side("other_side")], [names(step == 0), names(step != 0)], "{report}");
         // Each side has acknowledged 20 messages or more in the cut, and a lone node has had no copies of them.
         assert!(report["is_complete"] == true && report["merged"].as_u64() >= Some(20), "{report}");
-        assert!(names(step == 0).len() > 1 || report["short"].as_u64() >= Some(20), "{report}");
+        assert!(names(step == 0).len() > 1 || report["under_replicated"].as_u64() >= Some(20), "{report}");
     }
 }

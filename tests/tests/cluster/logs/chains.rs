@@ -132,8 +132,8 @@ fn a_promoted_node_goes_on_and_the_old_voter_follows() {
     nodes[0].start_again();
     await_chain(&nodes[1], 2);
     assert!(records(&nodes[0]).into_iter().map(|(_, text)| text).eq((0..20).map(|number| number.to_string())));
-    assert!(log(&nodes[0], "info l")["next_offset"].as_u64() >= Some(1_000_000_000_000));
-    assert_eq!(log(&nodes[0], "info l")["messages"], 20);
+    assert!(log(&nodes[0], "show l")["next_offset"].as_u64() >= Some(1_000_000_000_000));
+    assert_eq!(log(&nodes[0], "show l")["messages"], 20);
 }
 
 /// Publishes 40 MB that no compression shrinks, as 400 records.
@@ -161,7 +161,7 @@ fn records_stay_for_as_long_as_any_replica_has_room() {
             let mut reader = worker(&head, "$log/l/from/0");
             (0..400).for_each(|offset| assert_eq!(header(&reader.recv(), "primer-offset"), Some(offset)));
         } else {
-            eventually("the log is trimmed", || log(&head, "info l")["messages"].as_u64() < Some(400));
+            eventually("the log is trimmed", || log(&head, "show l")["messages"].as_u64() < Some(400));
         }
     }
 }
@@ -193,7 +193,7 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
     }
     let invitation = invite(&first);
     json(&second, &["cluster", "join", &invitation]);
-    let witness = lone(2, &["--witness", "--join", &invitation]);
+    let witness = lone(2, &["--set", "cluster.witness=true", "--join", &invitation]);
     await_voters(&first, 3);
     assert_eq!(await_chain(&first, 2), [0, 1]);
     eventually("no log is lost", || log(&first, "ls")["logs"][2]["name"] == "own");
@@ -288,8 +288,8 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let head = create(&nodes, "")[0];
     let [left, right] = [1, 2].map(|step| (head + step) % 3);
-    log(&nodes[left], "reset l keyed --to earliest --by-key");
-    log(&nodes[left], "reset l once --to earliest --at-most-once");
+    log(&nodes[left], "group reset l keyed --to earliest --by-key");
+    log(&nodes[left], "group reset l once --to earliest --at-most-once");
     let join = |at: usize, group: &str, window| {
         let mut client = Client::v5_with(nodes[at].addr(), "", |connect| connect.props(&[prop::prefetch(window)]));
         client.manual_ack();
@@ -304,7 +304,7 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     let held = keyed.each_mut().map(Client::recv);
     assert_eq!(held.iter().map(|one| one.text()).collect::<BTreeSet<_>>(), ["a1", "b1"].map(str::to_owned).into());
     once.recv_publishes(3);
-    let group = &log(&nodes[right], "groups l")["groups"][0];
+    let group = &log(&nodes[right], "group ls l")["groups"][0];
     assert_eq!((&group["lag"], &group["consumers"]), (&3.into(), &2.into()));
 
     nodes[head].kill9();

@@ -16,7 +16,7 @@ fn commands_say_what_they_did_and_what_is_wrong() {
     assert_eq!(run(&["log", "append", "l", "-p", &broker.port().to_string()], b"a\nb\nc").text(), "0\n1\n2\n");
     assert_eq!(against(&broker, "log read l --from 1 --to 2 --raw").text(), "b\n");
     assert_eq!(against(&broker, "log follow l --from 1h -n 2 --raw").text(), "a\nb\n");
-    against(&broker, "log reset l g --to 1").printed(0, &["at least once"]);
+    against(&broker, "log group reset l g --to 1").printed(0, &["at least once"]);
     let http = Http::as_role(&broker, "operator");
     http.await_words("/metrics", &[r#"primer_log_lag{log="l"} 2"#, r#"primer_log_messages{log="l"} 3"#]);
     http.await_words("/api/v5/logs/l/records?last=true&limit=1", &[r#""payload":"Yw==""#]);
@@ -25,20 +25,20 @@ fn commands_say_what_they_did_and_what_is_wrong() {
         ("create a/from", "reserved"),
         ("update l --copies 9", "1 to 5 copies"),
         ("trim l --before 20261201", "ends at the offset 3"),
-        ("reset l g --to 4", "ends at the offset 3"),
+        ("group reset l g --to 4", "ends at the offset 3"),
         ("read none", "there is no log"),
         ("read l --from then", "an age such as"),
-        ("rm l --group none", "there is no group"),
+        ("group rm l none", "there is no group"),
         ("force-close l --accept-loss", "nothing is lost"),
     ] {
         against(&broker, &format!("log {words}")).failed(1, &[error]);
     }
     against(&broker, "log append l --producer p --seq 1 d").printed(0, &["3"]);
     assert_eq!(against(&broker, "log append l --producer p --seq 1 d e").text(), "duplicate\n4\n");
-    against(&broker, "log info").failed(2, &["<NAME>"]);
+    against(&broker, "log show").failed(2, &["<NAME>"]);
     let scratch = ScratchDir::new("logs");
     scratch.write("p.toml", "[logs.l]\nage = 1\ncopies = 0");
-    run(&["serve", "-c", &scratch.arg("p.toml")], b"").said(1, &["p.toml:2", "no such key", "p.toml:3", "1 to 5"]);
+    run(&["serve", "-c", &scratch.arg("p.toml")], b"").said(1, &["p.toml:2", "no such setting", "p.toml:3", "1 to 5"]);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn retention_removes_the_oldest_records_and_their_files() {
     let size = |broker: &Broker| files(broker).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum::<u64>();
     eventually("the files are at their limit", || (24 << 10..=32 << 10).contains(&size(&broker)));
     log(&broker, "update l --max-messages 100");
-    eventually("a hundred are left", || log(&broker, "info l")["messages"] == 100);
+    eventually("a hundred are left", || log(&broker, "show l")["messages"] == 100);
     assert_eq!(records(&broker), numbered(19_900..20_000));
     log(&broker, "update l --max-age 1s");
     eventually("all are too old", || files(&broker).is_empty());
@@ -162,14 +162,14 @@ fn a_dump_has_records_groups_producers_and_positions() {
     }
     subscribe_and_leave(&old, "reader", "$log/l");
     log(&old, "trim l --before 10");
-    log(&old, "reset l g --to 4998");
+    log(&old, "group reset l g --to 4998");
     produce(&old, 5_000);
     old.kill9();
     new.kill9();
     let [from, file, to] =
         [old.dir().join("data"), old.dir().join("dump"), new.dir().join("data")].map(|path| path.display().to_string());
     run(&["store", "check", "--data", &from], b"").text();
-    run(&["dump", "--data", &from, &file], b"").text();
+    run(&["backup", "--data", &from, &file], b"").text();
     run(&["restore", "--merge", "--data", &to, &file], b"").text();
     let before = files(&new);
     run(&["restore", "--merge", "--data", &to, &file], b"").failed(1, &["both have a log"]);

@@ -11,7 +11,7 @@ use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers,
 #[test]
 fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
     let scratch = ScratchDir::new("logs");
-    scratch.write("primer.toml", "[logs.l]\nbind = ['plant/+/t', 'plant/#']\nage_max = '30d'\nbytes_max = '10M'");
+    scratch.write("primer.toml", "[logs.l]\nbind = ['plant/+/t', 'plant/#']\nmax_age = '30d'\nmax_bytes = '10M'");
     let mut broker = Broker::with_args(&["-c", &scratch.arg("primer.toml")]);
     publish_numbers(&broker, "plant/1/t", 0..5);
     for (filter, first) in [
@@ -38,11 +38,11 @@ fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
     }
     future.expect_no_publish_before_ping();
 
-    scratch.write("primer.toml", "[logs.l]\nbind = ['other']\nage_max = 'never'");
+    scratch.write("primer.toml", "[logs.l]\nbind = ['other']\nmax_age = 'never'");
     broker.hang_up_and_wait("logs.l: it has a new definition");
     publish_numbers(&broker, "other", 6..7);
     expect_numbers(&mut latest, 6..7);
-    eventually("the definition has changed", || log(&broker, "info l")["definition"]["age_max_ms"].is_null());
+    eventually("the definition has changed", || log(&broker, "show l")["definition"]["max_age"] == "never");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn wrong_names_starts_and_rights_are_refused() {
 #[test]
 #[ignore = "slow"]
 fn a_session_keeps_its_position_and_no_messages() {
-    let mut broker = Broker::with_args(&["--data", "data", "--max-queued-messages", "10"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--set", "sessions.max_queued_messages=10"]);
     log(&broker, "create l");
     publish_numbers(&broker, "$log/l", 0..1);
     subscribe_and_leave(&broker, "reader", "$log/l");
@@ -128,7 +128,7 @@ fn retries_and_groups_outlive_the_process() {
     member.subscribe("$share/g/$log/l", 1);
     let two = member.recv_publishes(2);
     member.ack(&two[1]);
-    eventually("the acknowledgement is committed", || log(&broker, "groups l")["groups"][0]["lag"] == 1);
+    eventually("the acknowledgement is committed", || log(&broker, "group ls l")["groups"][0]["lag"] == 1);
     broker.kill9();
     broker.start_again();
     let mut member = worker(&broker, "$share/g/$log/l");
@@ -137,8 +137,8 @@ fn retries_and_groups_outlive_the_process() {
     assert_eq!([1, 2].map(|number| produce(&broker, number)), [DUPLICATE, 0]);
     expect_numbers(&mut member, 2..3);
     assert_eq!(records(&broker), numbered(0..3));
-    eventually("all is acknowledged", || log(&broker, "groups l")["groups"][0]["lag"] == 0);
-    log(&broker, "reset l g --to 1");
+    eventually("all is acknowledged", || log(&broker, "group ls l")["groups"][0]["lag"] == 0);
+    log(&broker, "group reset l g --to 1");
     expect_numbers(&mut member, 1..3);
 }
 
@@ -169,11 +169,11 @@ fn rules_append_and_consume() {
         rule("copy", "log raw", |msg| { if `${msg.position}` == msg.text { append("l", msg); } });
     "#;
     scratch.write("r.rhai", script);
-    crate::cluster::fixture::json(&broker, &["rules", "apply", &scratch.arg("r.rhai")]);
+    crate::cluster::fixture::json(&broker, &["rule", "apply", &scratch.arg("r.rhai")]);
     let producer = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", "1")];
     assert_eq!(Client::v5(broker.addr(), "").publish_with("t", "3000", 1, &producer), 0);
     expect_numbers(&mut worker(&broker, "$log/l/from/0"), 0..3_001);
-    assert_eq!(log(&broker, "info parts")["messages"], 2, "outputs with the number of one input are no retries");
+    assert_eq!(log(&broker, "show parts")["messages"], 2, "outputs with the number of one input are no retries");
 }
 
 /// Any client could once send the highest number in another's name, whose records were then dropped as retries.

@@ -133,9 +133,9 @@ fn one_name_with_two_filters_is_two_groups() {
     publish(&broker, &[("p/7", "a"), ("p/8", "b"), ("p/9", "c")]);
     assert_eq!([texts(&mut seven, 1), texts(&mut eight, 1)], [["a"], ["b"]]);
     let lags =
-        || log(&broker, "info l")["groups"].as_array().into_iter().flatten().filter(|one| one["lag"] == 0).count();
+        || log(&broker, "show l")["groups"].as_array().into_iter().flatten().filter(|one| one["lag"] == 0).count();
     eventually("both have passed all records", || lags() == 2);
-    let left = log(&broker, "rm l --group g --topic p/7");
+    let left = log(&broker, "group rm l g --topic p/7");
     assert_eq!((&left["groups"][0]["topic"], left["groups"].get(1)), (&"p/8".into(), None));
 }
 
@@ -161,8 +161,8 @@ fn records_that_a_group_gives_up_are_dead_letters_at_any_node() {
             _ => {}
         }
     }
-    eventually("the group is through", || log(first, "info l")["groups"][0]["lag"] == 0);
-    assert_eq!(log(second, "info l")["dead_letters"], 4);
+    eventually("the group is through", || log(first, "show l")["groups"][0]["lag"] == 0);
+    assert_eq!(log(second, "show l")["dead_letters"], 4);
     let mut letters: Vec<_> = worker(second, "$dead/$log/l/#").recv_publishes(4);
     letters.sort_by(|a, b| a.topic.cmp(&b.topic));
     let facts =

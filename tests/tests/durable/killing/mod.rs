@@ -82,7 +82,7 @@ fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9
     let rounds = number("PRIMER_KILL_ROUNDS").unwrap_or(60);
     run(&Plan {
         name: "group",
-        args: &["--sync", "group"],
+        args: &["--set", "storage.sync=batch"],
         rounds,
         incarnation: Duration::from_millis(400),
         term_each: 8,
@@ -94,8 +94,22 @@ fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9
 #[ignore = "slow"]
 fn the_same_with_a_commit_for_each_message_and_with_a_gather_window() {
     let incarnation = Duration::from_millis(300);
-    run(&Plan { name: "each", args: &["--sync", "each"], rounds: 10, incarnation, term_each: 5, messages_min: 5 });
-    run(&Plan { name: "gather", args: &["--gather", "20"], rounds: 10, incarnation, term_each: 5, messages_min: 5 });
+    run(&Plan {
+        name: "each",
+        args: &["--set", "storage.sync=each"],
+        rounds: 10,
+        incarnation,
+        term_each: 5,
+        messages_min: 5,
+    });
+    run(&Plan {
+        name: "gather",
+        args: &["--set", "storage.gather=20ms"],
+        rounds: 10,
+        incarnation,
+        term_each: 5,
+        messages_min: 5,
+    });
 }
 
 fn number(variable: &str) -> Option<u64> {

@@ -67,7 +67,7 @@ fn queues_keep_their_promises_over_kill_9() {
     println!("PRIMER_KILL_SEED={seed}");
     let begun = Instant::now();
     let mut random = Random::new(seed);
-    let mut broker = Broker::with_args(&["--data", "data", "--drain-timeout", "0"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     prepare(&broker);
     let addr = broker.addr();
     let course = Course::default();
@@ -134,7 +134,7 @@ fn prepare(broker: &Broker) {
         (false, "once", true, false),
     ] {
         let definition = json!({
-            "bind": ["bound/+", "shared/+"], "key": "publisher", "deliveries_max": 50, "at_most_once": at_most_once,
+            "bind": ["bound/+", "shared/+"], "key": "publisher", "max_deliveries": 50, "at_most_once": at_most_once,
             "by_key": by_key,
         });
         let name = if is_first { "createQueue" } else { "updateQueue" };

@@ -11,7 +11,7 @@ use super::{longest_stall_during, resident_bytes, resident_megabytes};
 
 #[test]
 fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
-    let broker = Broker::with_args(&["--max-connections", "3", "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_connections=3", "--set", "sys.interval=1"]);
     let mut clients: Vec<Client> = (0..3).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect();
     for _ in 0..10 {
         let mut extra = Raw::connect(broker.addr());
@@ -29,12 +29,12 @@ fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
         std::thread::sleep(Duration::from_millis(10));
     }
     clients.pop().expect("two clients").disconnect();
-    await_sys(&broker, "connections/shed", |count| count >= 10);
+    await_sys(&broker, "totals/shed", |count| count >= 10);
 }
 
 #[test]
 fn the_connection_rate_holds_and_nobody_is_refused() {
-    let broker = Broker::with_args(&["--max-connection-rate", "40"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_connection_rate=40"]);
     let begun = Instant::now();
     let (clients, stall) = longest_stall_during(&broker, "early", || {
         // The allowance of one second is served at once, then forty connections a second.
@@ -51,7 +51,7 @@ fn the_connection_rate_holds_and_nobody_is_refused() {
 
 #[test]
 fn a_connection_without_a_whole_connect_is_closed_in_time() {
-    let broker = Broker::with_args(&["--connect-timeout", "1"]);
+    let broker = Broker::with_args(&["--set", "mqtt.connect_timeout=1"]);
     let mut silent = Raw::connect(broker.addr());
     let mut halting = Raw::connect(broker.addr());
     let connect = wire::connect(Version::V5, "halting").build();
@@ -90,7 +90,7 @@ fn raise_open_files(wanted: u32) -> usize {
 fn two_thousand_idle_connections_are_held_at_once() {
     let count = 2_000.min(raise_open_files(8_192).saturating_sub(300));
     assert!(count >= 500, "this machine allows too few open files to say anything");
-    let broker = Broker::with_args(&["--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let mut clients: Vec<Client> = (0..count)
         .map(|n| {
             let mut client = Client::v5_with(broker.addr(), &format!("idle-{n}"), |connect| connect.keep_alive(0));
@@ -122,7 +122,7 @@ fn two_thousand_idle_connections_are_held_at_once() {
 fn a_connection_gives_its_memory_back_between_rare_messages() {
     const COUNT: usize = 3_000;
     assert!(raise_open_files(8_192) >= 2 * COUNT, "this machine allows too few open files to say anything");
-    let broker = Broker::with_args(&["--sys-interval", "0"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=0"]);
     let connect_and_use = |n| {
         let name = format!("sensor-{n}");
         let mut client = Client::v5_with(broker.addr(), &name, |connect| connect.keep_alive(0));

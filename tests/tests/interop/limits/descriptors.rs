@@ -16,8 +16,10 @@ fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
     let other = Broker::start();
     let exe = std::fs::read_link(format!("/proc/{}/exe", other.pid())).expect("the program of a running broker");
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    let script =
-        format!("ulimit {ulimit} && exec \"$0\" serve --bind 127.0.0.1 -p {} --connect-timeout 5", addr.port());
+    let script = format!(
+        "ulimit {ulimit} && exec \"$0\" serve --bind 127.0.0.1 -p {} --set mqtt.connect_timeout=5",
+        addr.port()
+    );
     let program = Program::start(Command::new("sh").args(["-c", &script]).arg(exe));
     let deadline = Instant::now() + primer_harness::TIMEOUT;
     while std::net::TcpStream::connect(addr).is_err() {

@@ -14,7 +14,8 @@ const MORE_THAN_FIT: usize = 1024;
 
 /// Starts a broker with 8 MiB, and creates a persistent session whose client is offline.
 fn broker_with_a_sleeper() -> Broker {
-    let broker = Broker::with_args(&["--memory-limit", "8M", "--sys-interval", "1", "--overflow", "reject"]);
+    let broker =
+        Broker::with_args(&["--memory-limit", "8M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = sleeper(&broker);
     sleeper.subscribe("work", 1);
     sleeper.disconnect();
@@ -154,7 +155,7 @@ fn packets_that_never_end_are_held_to_the_limit() {
 #[ignore = "slow"]
 fn what_a_consumer_has_read_is_given_back_before_it_has_read_all() {
     const CONSUMERS: usize = 6;
-    let broker = Broker::with_args(&["--max-outbox", "16M"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_outbox=16M"]);
     let packet = wire::publish(Version::V5, "flood", &PAYLOAD).build();
     let mut slow: Vec<Client> = (0..CONSUMERS).map(|n| Client::v5(broker.addr(), &format!("slow-{n}"))).collect();
     for client in &mut slow {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Launch};
 
-/// Time that a stop may take beyond `--drain-timeout`, for busy machines.
+/// Time that a stop may take beyond `node.drain_timeout`, for busy machines.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[test]
@@ -30,7 +30,7 @@ fn sigterm_waits_for_what_is_on_its_way() {
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("flood", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
-    // More than the kernel buffers, and less than `--max-outbox`.
+    // More than the kernel buffers, and less than `sessions.max_outbox`.
     for _ in 0..1024 {
         sender.publish("flood", [b'.'; 14 * 1024], 0);
     }
@@ -49,7 +49,7 @@ fn sigterm_delivers_the_queues_of_connected_clients() {
     let mut taker = Client::v5_with(broker.addr(), "taker", |connect| connect.session_expiry(3600));
     taker.subscribe("queue", 1);
     let mut sender = Client::v5(broker.addr(), "sender");
-    // The taker has acknowledged nothing: `--max-inflight` messages are in flight, the others wait in its queue.
+    // The taker has acknowledged nothing: `mqtt.max_inflight` messages are in flight, the others wait in its queue.
     for number in 0..2000 {
         assert_eq!(sender.publish("queue", number.to_string(), 1), 0);
     }
@@ -63,7 +63,7 @@ fn sigterm_delivers_the_queues_of_connected_clients() {
 
 #[test]
 fn a_client_that_does_not_read_cannot_hold_up_the_stop() {
-    let mut broker = Broker::with_args(&["--drain-timeout", "1"]);
+    let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1"]);
     let mut deaf = Client::v5(broker.addr(), "deaf");
     deaf.subscribe("flood", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
@@ -80,7 +80,7 @@ fn a_client_that_does_not_read_cannot_hold_up_the_stop() {
 
 #[test]
 fn a_client_that_does_not_acknowledge_cannot_hold_up_the_stop() {
-    let mut broker = Broker::with_args(&["--drain-timeout", "1"]);
+    let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1"]);
     let mut idle = Client::v5(broker.addr(), "idle");
     let mut silent = Client::v5_with(broker.addr(), "silent", |connect| connect.session_expiry(3600));
     silent.manual_ack();
@@ -130,15 +130,15 @@ fn a_bad_option_is_explained() {
     for (options, words) in [
         (&["--user", "nobody"][..], &["--user", "NAME:PASSWORD"][..]),
         (&["--user", ":secret"], &["--user", "NAME:PASSWORD"]),
-        (&["--max-packet-size", "1"], &["--max-packet-size", "16"]),
-        (&["--max-packet-size", "lots"], &["--max-packet-size", "lots"]),
+        (&["--set", "mqtt.max_packet_size=1"], &["mqtt.max_packet_size", "from 16"]),
+        (&["--set", "mqtt.max_packet_size=lots"], &["mqtt.max_packet_size", "`lots`"]),
         (&["--memory-limit=-1"], &["--memory-limit", "-1"]),
         (&["--memory-limit", "0"], &["--memory-limit"]),
-        (&["--max-connections", "0"], &["--max-connections"]),
-        (&["--receive-maximum", "0"], &["--receive-maximum"]),
-        (&["--max-qos", "3"], &["--max-qos"]),
+        (&["--set", "mqtt.max_connections=0"], &["mqtt.max_connections"]),
+        (&["--set", "mqtt.receive_maximum=0"], &["mqtt.receive_maximum"]),
+        (&["--set", "mqtt.max_qos=3"], &["mqtt.max_qos"]),
         (&["--node", "a/b"], &["--node", "a/b"]),
-        (&["--overflow", "explode"], &["--overflow", "drop-oldest"]),
+        (&["--set", "sessions.overflow=explode"], &["sessions.overflow", "drop_oldest"]),
         (&["--no-such-option"], &["--no-such-option"]),
         (&["--bind", "nowhere"], &["--bind", "nowhere"]),
     ] {

@@ -24,20 +24,20 @@ fn publish_under(options: &[&str], load: &Load) -> Duration {
 fn the_publish_rate_slows_and_loses_nothing() {
     // The allowance of one second passes at once, the rest takes two seconds.
     let load = Load { count: 1500, window: 50, ..Load::to("slowed") };
-    let took = publish_under(&["--max-publish-rate", "500"], &load);
+    let took = publish_under(&["--set", "mqtt.max_publish_rate=500"], &load);
     assert!((1_500..6_000).contains(&took.as_millis()), "1,500 messages at 500 a second took {took:?}");
 }
 
 #[test]
 fn the_byte_rate_slows_and_loses_nothing() {
     let load = Load { count: 300, window: 10, payload_bytes: 1000, ..Load::to("slowed") };
-    let took = publish_under(&["--max-byte-rate", "100K"], &load);
+    let took = publish_under(&["--set", "mqtt.max_byte_rate=100K"], &load);
     assert!((1_500..6_000).contains(&took.as_millis()), "300 kB at 100 K a second took {took:?}");
 }
 
 #[test]
 fn a_burst_at_once_is_slowed_and_not_lost() {
-    let broker = Broker::with_args(&["--max-publish-rate", "1000"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=1000"]);
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("burst", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
@@ -53,7 +53,7 @@ fn a_burst_at_once_is_slowed_and_not_lost() {
 
 #[test]
 fn a_packet_that_is_too_large_ends_its_connection_only() {
-    let broker = Broker::with_args(&["--max-packet-size", "1K"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1K"]);
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("#", 0);
     let mut sender = Client::v5(broker.addr(), "sender");

@@ -11,7 +11,7 @@ use primer_harness::{Broker, Client, Version};
 const PAYLOAD_BYTES: usize = 16 * 1024;
 const MESSAGES: u64 = 4096;
 
-const OPTIONS: [&str; 4] = ["--max-outbox", "64K", "--sys-interval", "1"];
+const OPTIONS: [&str; 4] = ["--set", "sessions.max_outbox=64K", "--set", "sys.interval=1"];
 
 /// Publishes all messages at QoS 0; returns the time until the broker has read them.
 fn publish_all(broker: &Broker) -> Duration {
@@ -28,7 +28,7 @@ fn publish_all(broker: &Broker) -> Duration {
 /// Floods a consumer that does not read until the flood is over. Returns how many messages the consumer got afterwards.
 #[track_caller]
 fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
-    let broker = Broker::with_args(&["--max-outbox", max_outbox, "--sys-interval", "1"]);
+    let broker = Broker::with_args(&["--set", &format!("sessions.max_outbox={max_outbox}"), "--set", "sys.interval=1"]);
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
     let took = publish_all(&broker);
@@ -59,7 +59,7 @@ fn what_a_slow_consumer_does_not_read_is_dropped_and_counted() {
 #[test]
 #[ignore = "slow"]
 fn a_slow_consumer_does_not_slow_another() {
-    let broker = Broker::with_args(&["--max-outbox", "1M"]);
+    let broker = Broker::with_args(&["--set", "sessions.max_outbox=1M"]);
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
     let mut quick = Client::v5(broker.addr(), "quick");
@@ -77,7 +77,7 @@ fn a_slow_consumer_does_not_slow_another() {
 
 #[test]
 fn a_slow_consumer_is_disconnected_where_that_is_asked_for() {
-    let broker = Broker::with_args(&[&OPTIONS[..], &["--disconnect-slow-consumers"]].concat());
+    let broker = Broker::with_args(&[&OPTIONS[..], &["--set", "sessions.disconnect_slow_consumers=true"]].concat());
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("wills", 0);
     let mut slow = Client::v5_with(broker.addr(), "slow", |connect| connect.will(Will::new("wills", b"too slow")));
@@ -94,7 +94,7 @@ fn a_slow_consumer_is_disconnected_where_that_is_asked_for() {
     // The client reads nothing, so only its will shows that the connection has ended.
     let will = watcher.recv_publish(Duration::from_secs(5));
     assert_eq!(will.map(|will| will.text()).as_deref(), Some("too slow"), "its connection ends though it never reads");
-    await_sys(&broker, "connections/slow_closed", |count| count == 1);
+    await_sys(&broker, "totals/slow_closed", |count| count == 1);
     slow.expect_closed();
 }
 
@@ -120,7 +120,7 @@ fn a_client_that_never_reads_its_answers_is_closed() {
         [(Version::V311, wire::pingreq()), (Version::V5, wire::subscribe(Version::V5, 1, &[("a", 0); 64]))]
     {
         // The broker tolerates an outbox plus one packet of the maximum size, which would be megabytes by default.
-        let broker = Broker::with_args(&["--max-outbox", "64K", "--max-packet-size", "64K"]);
+        let broker = Broker::with_args(&["--set", "sessions.max_outbox=64K", "--set", "mqtt.max_packet_size=64K"]);
         let mut other = Client::v5_with(broker.addr(), "other", |connect| connect.keep_alive(0));
         let mut deaf = Client::connect_with(broker.addr(), version, "deaf", |connect| connect);
         // The receive buffer keeps its size. Shrunk below the window that it has announced, it drops the broker's

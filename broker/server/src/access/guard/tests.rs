@@ -167,7 +167,7 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
         whole(&Guard::load(options).unwrap_err())
     };
     let error = load(Some(&passwords), None);
-    for word in ["the password file ", "/passwords: line 2: ", "`bob` is not hashed", "primer passwd -U"] {
+    for word in ["the password file ", "/passwords: line 2: ", "`bob` is not hashed", "primer user hash"] {
         assert!(error.contains(word), "no {word:?} in {error}");
     }
     let error = load(None, Some(&rules));

@@ -63,7 +63,7 @@ async fn keep(client: &mut Client, topics: &[String]) {
 #[tokio::test]
 async fn a_topic_that_waits_for_nothing_is_acknowledged_before_the_commit() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let rules = [("fast/slow", Sync::Group), ("fast/#", Sync::Never)];
+    let rules = [("fast/slow", Sync::Batch), ("fast/#", Sync::Background)];
     let kept = Kept::start("never", HOUR, &rules);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["fast/1".to_owned(), "fast/slow".to_owned()]).await;
@@ -99,7 +99,7 @@ async fn a_topic_can_ask_for_a_commit_for_each_message() {
 #[tokio::test]
 async fn a_queue_keeps_its_word() {
     let hour = Duration::from_secs(3600);
-    let kept = Kept::start("queue", hour, &[("#", Sync::Never), ("$queue/#", Sync::Never)]);
+    let kept = Kept::start("queue", hour, &[("#", Sync::Background), ("$queue/#", Sync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$queue/jobs".to_owned()]).await;
     assert_eq!(client.read().await, "PingResp");
@@ -110,7 +110,7 @@ async fn a_queue_keeps_its_word() {
 /// The durability of a delayed publish is that of the topic behind the delay prefix.
 #[tokio::test]
 async fn a_delayed_publish_waits_as_its_topic_says() {
-    let kept = Kept::start("delayed", Duration::from_secs(3600), &[("fast/#", Sync::Never)]);
+    let kept = Kept::start("delayed", Duration::from_secs(3600), &[("fast/#", Sync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$delayed/60/fast/1".to_owned(), "$delayed/60/slow/1".to_owned()]).await;
     assert_eq!(client.read().await, "PubAck 1");

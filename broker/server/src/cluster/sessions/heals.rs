@@ -97,7 +97,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
         other_side: side(true),
         duration_ms: *duration_ms,
         is_complete,
-        short,
+        under_replicated: short,
         merged: all_merged,
         merged_by_queue: merged.filter(|(_, count)| *count > 0).collect(),
         queues_adopted,

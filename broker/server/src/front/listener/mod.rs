@@ -120,10 +120,10 @@ where
 
 /// Counts a connection. Returns `None` at the connection limit.
 fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted> {
-    hub.counters.sockets.add(1);
+    hub.counters.totals.accepted.add(1);
     let counted = Counted::new(hub, listener);
     if counted.is_none() {
-        hub.counters.shed_connections.add(1); // the caller drops the stream, which closes it
+        hub.counters.totals.shed.add(1); // the caller drops the stream, which closes it
     }
     counted
 }
@@ -194,9 +194,9 @@ async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted
         Box::pin(connecting::await_predecessor(hub, &identity.client_id)).await;
     }
     let connection = Connection::new(Arc::clone(hub), stream, admitted, counted);
-    hub.counters.connects.add(1);
-    hub.counters.connects_anonymous.add(identity.proven().is_none().into());
-    hub.counters.packets_sent.add(1);
+    hub.counters.totals.logins.add(1);
+    hub.counters.totals.anonymous_logins.add(identity.proven().is_none().into());
+    hub.counters.totals.packets_sent.add(1);
     events::connected(hub, &session, &identity, &terms);
     connection
 }

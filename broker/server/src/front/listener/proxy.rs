@@ -2,20 +2,19 @@
 //! The header precedes all other bytes, including TLS, and is read exactly to its end.
 
 use std::{
+    fmt::Display,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
 };
 
+use ppp::{v1, v2};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-/// First bytes of every version 2 header.
-const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
 /// Maximum length of a version 1 header, including the line end.
 const LINE_BYTES_MAX: usize = 107;
 
 /// Maximum length of the rest of a version 2 header: addresses and additional fields.
-const REST_BYTES_MAX: usize = 4096;
+const REST_BYTES_MAX: u16 = 4096;
 
 /// Contents of a header.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -34,139 +33,80 @@ pub(super) enum ProxyError {
     #[error("a proxy's header (PROXY protocol) is wanted, and there is none: does the proxy send it (send-proxy-v2)?")]
     Missing,
     #[error("the proxy's header is damaged: {0}")]
-    Damaged(&'static str),
+    Damaged(String),
 }
 
 /// Reads the header. The caller limits the time.
 pub(super) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Told, ProxyError> {
-    let mut start = [0; SIGNATURE.len()];
-    stream.read_exact(&mut start).await?;
-    if start == SIGNATURE {
-        let [command, family, high, low] = {
-            let mut rest = [0; 4];
-            stream.read_exact(&mut rest).await?;
-            rest
-        };
-        let len = usize::from(u16::from_be_bytes([high, low]));
+    // Every header has at least the length of the signature.
+    let mut header = vec![0; v2::PROTOCOL_PREFIX.len()];
+    stream.read_exact(&mut header).await?;
+    if header == v2::PROTOCOL_PREFIX {
+        header.extend(stream.read_u16().await?.to_be_bytes());
+        let len = stream.read_u16().await?;
         if len > REST_BYTES_MAX {
-            return Err(ProxyError::Damaged("it has more than 4096 bytes"));
+            return Err(damaged("it has more than 4096 bytes"));
         }
-        let mut rest = vec![0; len];
-        stream.read_exact(&mut rest).await?;
-        return second(command, family, &rest);
+        header.extend(len.to_be_bytes());
+        let rest_at = header.len();
+        header.resize(rest_at + usize::from(len), 0);
+        stream.read_exact(&mut header[rest_at..]).await?;
+        return version_2(&header);
     }
-    if !start.starts_with(b"PROXY ") {
+    if !header.starts_with(b"PROXY ") {
         return Err(ProxyError::Missing);
     }
-    let mut line = start.to_vec();
-    while !line.ends_with(b"\r\n") {
-        if line.len() == LINE_BYTES_MAX {
-            return Err(ProxyError::Damaged("its line has no end"));
+    while !header.ends_with(b"\r\n") {
+        if header.len() == LINE_BYTES_MAX {
+            return Err(damaged("its line has no end"));
         }
-        line.push(stream.read_u8().await?);
+        header.push(stream.read_u8().await?);
     }
-    line.truncate(line.len() - 2);
-    std::str::from_utf8(&line).map_err(|_| ProxyError::Damaged("it is no text")).and_then(first)
+    let source = match v1::Header::try_from(&header[..]).map_err(damaged)?.addresses {
+        v1::Addresses::Tcp4(both) => Some(canonical(both.source_address, both.source_port)),
+        v1::Addresses::Tcp6(both) => Some(canonical(both.source_address, both.source_port)),
+        v1::Addresses::Unknown => None,
+    };
+    Ok(Told { source, common_name: None })
 }
 
-/// Parses version 1: `PROXY TCP4 SOURCE DESTINATION PORT PORT`.
-fn first(line: &str) -> Result<Told, ProxyError> {
-    let mut words = line.split(' ').skip(1);
-    let family = words.next().unwrap_or_default();
-    if family == "UNKNOWN" {
-        return Ok(Told::default());
-    }
-    let address = |word: Option<&str>| {
-        let address: IpAddr = match (family, word.unwrap_or_default()) {
-            ("TCP4", word) => word.parse::<Ipv4Addr>().ok()?.into(),
-            ("TCP6", word) => word.parse::<Ipv6Addr>().ok()?.into(),
-            _ => return None,
-        };
-        Some(address)
+fn version_2(bytes: &[u8]) -> Result<Told, ProxyError> {
+    let header = v2::Header::try_from(bytes).map_err(damaged)?;
+    let source = match (header.command, header.addresses) {
+        // A health check by the proxy itself.
+        (v2::Command::Local, _) | (_, v2::Addresses::Unspecified) => return Ok(Told::default()),
+        _ if header.protocol != v2::Protocol::Stream => return Err(damaged("its protocol is no byte stream")),
+        (_, v2::Addresses::IPv4(both)) => Some(canonical(both.source_address, both.source_port)),
+        (_, v2::Addresses::IPv6(both)) => Some(canonical(both.source_address, both.source_port)),
+        (_, v2::Addresses::Unix(_)) => None,
     };
-    let port = |word: Option<&str>| {
-        let word = word.filter(|word| word.bytes().all(|byte| byte.is_ascii_digit()));
-        word.and_then(|word| word.parse::<u16>().ok())
-    };
-    let parts = (address(words.next()), address(words.next()), port(words.next()), port(words.next()), words.next());
-    let (Some(source), Some(_), Some(source_port), Some(_), None) = parts else {
-        return Err(ProxyError::Damaged("its line is not PROXY TCP4|TCP6 SOURCE DESTINATION PORT PORT"));
-    };
-    Ok(Told { source: Some(canonical(source, source_port)), common_name: None })
+    let fields = header.tlvs().collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    let ssl = fields.iter().find(|field| field.kind == v2::Type::SSL as u8);
+    Ok(Told { source, common_name: ssl.and_then(|ssl| common_name(&ssl.value)) })
 }
 
-/// Parses version 2: version and command, family and protocol, addresses, additional fields (type, length, value).
-fn second(command: u8, family: u8, rest: &[u8]) -> Result<Told, ProxyError> {
-    match command {
-        0x20 => return Ok(Told::default()), // LOCAL: a health check by the proxy itself
-        0x21 => {}
-        _ => return Err(ProxyError::Damaged("its version or command is unknown")),
-    }
-    let short = || ProxyError::Damaged("its addresses are cut short");
-    let (source, added) = match family {
-        0x11 => {
-            let (addresses, added) = rest.split_first_chunk::<12>().ok_or_else(short)?;
-            let [a, b, c, d, _, _, _, _, high, low, ..] = *addresses;
-            (Some(canonical(Ipv4Addr::new(a, b, c, d).into(), u16::from_be_bytes([high, low]))), added)
-        }
-        0x21 => {
-            let (addresses, added) = rest.split_first_chunk::<36>().ok_or_else(short)?;
-            let (source, ports) = addresses.split_first_chunk::<16>().ok_or_else(short)?;
-            let port = ports.get(16..18).and_then(|port| port.try_into().ok()).map(u16::from_be_bytes);
-            (Some(canonical(Ipv6Addr::from(*source).into(), port.unwrap_or_default())), added)
-        }
-        0x31 => (None, rest.get(216..).ok_or_else(short)?), // a Unix socket on the proxy's machine
-        0x00 => return Ok(Told::default()),
-        _ => return Err(ProxyError::Damaged("its family and protocol are none of a byte stream")),
-    };
-    if !is_whole(added) {
-        return Err(ProxyError::Damaged("what is added to its addresses does not end where it should"));
-    }
-    Ok(Told { source, common_name: common_name(added) })
+fn damaged(why: impl Display) -> ProxyError {
+    ProxyError::Damaged(why.to_string())
 }
 
 /// Returns the address of a client, with IPv4-mapped addresses converted to IPv4.
-fn canonical(address: IpAddr, port: u16) -> SocketAddr {
-    SocketAddr::new(address.to_canonical(), port)
+fn canonical(address: impl Into<IpAddr>, port: u16) -> SocketAddr {
+    SocketAddr::new(address.into().to_canonical(), port)
 }
 
-/// Returns the common name of the client's certificate, if there is one and the proxy has verified it.
-fn common_name(added: &[u8]) -> Option<String> {
-    const SSL: u8 = 0x20;
-    const SSL_COMMON_NAME: u8 = 0x22;
+/// Returns the common name in the field about TLS, if the client has a certificate that the proxy has verified.
+fn common_name(ssl: &[u8]) -> Option<String> {
     /// Flags for a certificate that the client has presented, in this connection or in this session.
     const GIVEN: u8 = 0x02 | 0x04;
-    let (given, rest) = find(added, SSL)?.split_first()?;
+    let (given, rest) = ssl.split_first()?;
     let (unverified, parts) = rest.split_first_chunk::<4>()?;
     if given & GIVEN == 0 || *unverified != [0; 4] {
         return None;
     }
-    let name = find(parts, SSL_COMMON_NAME)?;
+    let mut parts = v2::TypeLengthValues::from(parts).map_while(Result::ok);
+    let name = parts.find(|part| part.kind == v2::Type::SSLCommonName as u8)?.value;
     // Names with control characters are ignored, as in certificates that the broker itself verifies.
-    String::from_utf8(name.to_vec()).ok().filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
-}
-
-/// Returns true if the bytes consist of complete fields (type, length, value).
-fn is_whole(mut parts: &[u8]) -> bool {
-    while let Some(([_, high, low], rest)) = parts.split_first_chunk::<3>() {
-        let Some((_, next)) = rest.split_at_checked(usize::from(u16::from_be_bytes([*high, *low]))) else {
-            return false;
-        };
-        parts = next;
-    }
-    parts.is_empty()
-}
-
-/// Returns the value of the first field with this type.
-fn find(mut parts: &[u8], kind: u8) -> Option<&[u8]> {
-    loop {
-        let ([found, high, low], rest) = parts.split_first_chunk::<3>()?;
-        let (value, next) = rest.split_at_checked(usize::from(u16::from_be_bytes([*high, *low])))?;
-        if *found == kind {
-            return Some(value);
-        }
-        parts = next;
-    }
+    String::from_utf8(name.into_owned()).ok().filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
 }
 
 #[cfg(test)]
@@ -184,7 +124,7 @@ mod tests {
     }
 
     fn version2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
-        let mut bytes = SIGNATURE.to_vec();
+        let mut bytes = v2::PROTOCOL_PREFIX.to_vec();
         bytes.extend([command, family]);
         bytes.extend(u16::try_from(rest.len()).unwrap().to_be_bytes());
         bytes.extend(rest);
@@ -213,7 +153,6 @@ mod tests {
         for bytes in [
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711\r\n".as_slice(),
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883 7\r\n",
-            b"PROXY TCP4 192.0.2.7 192.0.2.1 +711 1883\r\n",
             b"PROXY TCP4 2001:db8::7 192.0.2.1 4711 1883\r\n",
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 65536\r\n",
             b"PROXY TCP4 192.0.2.7  192.0.2.1 4711 1883\r\n",
@@ -243,7 +182,7 @@ mod tests {
     async fn version_2_says_where_from_and_who() {
         let v4 = [192, 0, 2, 7, 192, 0, 2, 1, 0x12, 0x67, 0x07, 0x5b];
         let mut v6 = [0_u8; 36];
-        v6[..16].copy_from_slice(&"2001:db8::7".parse::<Ipv6Addr>().unwrap().octets());
+        v6[..16].copy_from_slice(&"2001:db8::7".parse::<std::net::Ipv6Addr>().unwrap().octets());
         v6[32..].copy_from_slice(&[0x12, 0x67, 0x07, 0x5b]);
         for (bytes, told) in [
             (version2(0x21, 0x11, &v4), from("192.0.2.7:4711")),

@@ -92,7 +92,7 @@ impl SessionState {
             self.drop_unsent(hub, Reason::SlowConsumer, publication);
             if batch.options.disconnect_slow_consumers && self.attachment.close_reason().is_none() {
                 self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
-                hub.counters.slow_closed.add(1);
+                hub.counters.totals.slow_closed.add(1);
             }
             return;
         }

@@ -72,7 +72,7 @@ impl SessionState {
         self.send_ready(hub, now_ms, &mut tally);
         hub.counters.publishes_sent.add(tally.messages);
         self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages.iter().sum::<u64>() as u32);
-        hub.counters.publish_bytes_sent.add(tally.bytes);
+        hub.counters.totals.payload_sent_bytes.add(tally.bytes);
         self.count_dropped(hub);
     }
 

@@ -95,7 +95,7 @@ impl SessionState {
         match self.machine.send_at_most_once(&delivery, &mut self.outbox) {
             Sent::Written => {
                 hub.counters.publishes_sent.add([1, 0, 0]);
-                hub.counters.publish_bytes_sent.add(delivery.payload.len() as u64);
+                hub.counters.totals.payload_sent_bytes.add(delivery.payload.len() as u64);
             }
             Sent::TooLarge => hub.plane.drops.add(Reason::TooLarge, 1),
             Sent::Offline => return false,

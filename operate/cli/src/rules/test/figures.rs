@@ -95,7 +95,7 @@ mod tests {
         }
         let text = shown(&run);
         for line in [
-            "rule r: stage group, on a/+, f:1\n",
+            "rule r: stage queued, on a/+, f:1\n",
             "  messages    5 seen, 4 matched, 1 changed\n",
             "  verdicts    1 drop, 2 ok\n",
             "  failed      1 error; the first: 2:36: error: bad (a message of a/1)\n",

@@ -37,7 +37,7 @@ pub(super) fn feed(
     }
     control.end()?;
     if !is_asked {
-        bail!("the broker has none of these rules: `primer rules ls` lists its rules");
+        bail!("the broker has none of these rules: `primer rule ls` lists its rules");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `primer rules test`: the dry run. Calls the rules of scripts in this process, with messages from a broker, a dump or
+//! `primer rule test`: the dry run. Calls the rules of scripts in this process, with messages from a broker, a dump or
 //! standard input. Counts and shows their outputs, but publishes nothing. Messages are processed one by one, so memory
 //! holds only one message and the cases to show at the end.
 
@@ -32,7 +32,7 @@ use crate::{
     units,
 };
 
-/// Options of `primer rules test`.
+/// Options of `primer rule test`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 #[command(group(ArgGroup::new("source").required(true)))]
@@ -44,7 +44,7 @@ pub(crate) struct Test {
     #[arg(long, value_name = "N", group = "source", help_heading = "Messages",
         value_parser = clap::value_parser!(u64).range(1..))]
     last: Option<u64>,
-    /// Use the queued and retained messages of a dump by `primer dump`; standard input if it is `-`.
+    /// Use the queued and retained messages of a dump by `primer backup --data`; standard input if it is `-`.
     #[arg(long, value_name = "DUMP", group = "source", help_heading = "Messages")]
     dump: Option<PathBuf>,
     /// Use only messages of this queue in the dump.
@@ -66,7 +66,7 @@ pub(crate) struct Test {
     #[arg(long, value_name = "ID")]
     rule: Option<String>,
     /// Number of calls to show, starting with the first.
-    #[arg(short = 'n', long = "cases", value_name = "N", default_value_t = 10)]
+    #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10)]
     cases: u64,
     /// Show all calls, as they happen.
     #[arg(long, conflicts_with = "cases")]

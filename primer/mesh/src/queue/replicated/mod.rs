@@ -208,7 +208,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// # Errors
     /// Too few nodes answer for [`UnderReplicated::Reject`].
     pub fn next_message_id(&self, redundancy: Redundancy) -> Result<MessageId, Refused> {
-        let is_refused = redundancy.short == UnderReplicated::Reject && self.view.nodes.len() < redundancy.copies;
+        let is_refused =
+            redundancy.under_replicated == UnderReplicated::Reject && self.view.nodes.len() < redundancy.copies;
         if is_refused { Err(Refused::TooFewCopies) } else { Ok(self.replica.next_message_id()) }
     }
 
@@ -236,7 +237,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Returns the next waiter that gets its answer.
     pub fn next_settled(&mut self, now_ms: u64, redundancy: Redundancy) -> Option<(Waiter<W>, Copied)> {
-        let Redundancy { copies, short, .. } = redundancy;
+        let Redundancy { copies, under_replicated: short, .. } = redundancy;
         let (waiter, is_under_replicated) =
             self.replica.take_settled(now_ms, &self.view, copies, short == UnderReplicated::Wait)?;
         let copied = match short {

@@ -120,7 +120,9 @@ fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
 #[test]
 fn a_publish_is_refused_only_if_it_needs_more_copies_than_nodes_answer() {
     let (replicated, ..) = with_one_order();
-    let next = |copies, short| replicated.next_message_id(Redundancy { copies, short, ..Redundancy::default() }).err();
+    let next = |copies, short| {
+        replicated.next_message_id(Redundancy { copies, under_replicated: short, ..Redundancy::default() }).err()
+    };
     assert_eq!(next(3, UnderReplicated::Reject), Some(Refused::TooFewCopies));
     assert_eq!(
         [next(2, UnderReplicated::Reject), next(3, UnderReplicated::Wait), next(3, UnderReplicated::Accept)],

@@ -158,7 +158,7 @@ impl QueueState {
     #[cold]
     pub(crate) fn share_events(&mut self, now_ms: u64, events: &[Event<Shared>]) {
         if let Some(replicated) = &mut self.replicated {
-            replicated.handle_events(now_ms, &self.machine, events, self.definition.sync == Keeping::Group);
+            replicated.handle_events(now_ms, &self.machine, events, self.definition.sync == Keeping::Batch);
         }
     }
 

@@ -199,7 +199,7 @@ impl Task {
         }
         let holds = state.holds(inner);
         queue.drive(inner, state, now_ms, &mut wakers);
-        let may_lack_copies = state.redundancy(inner).short == UnderReplicated::Accept;
+        let may_lack_copies = state.redundancy(inner).under_replicated == UnderReplicated::Accept;
         let message_bytes = state.machine.bytes().checked_div(state.machine.len() as u64);
         let known = state.replicated.as_mut().map(|replicated| {
             replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
@@ -272,7 +272,7 @@ impl QueueState {
             // This commit also stands for the copies of earlier drafts.
             return inner.journal().map(|journal| journal.store().submit(std::mem::take(&mut self.draft)));
         }
-        let syncs_copies = !part.copies.is_empty() && self.redundancy(inner).copy_sync == CopySync::Group;
+        let syncs_copies = !part.copies.is_empty() && self.redundancy(inner).copy_sync == CopySync::Batch;
         syncs_copies.then(|| self.submit(inner))?
     }
 

@@ -1,6 +1,5 @@
-//! `primer pub`, `sub` and `rr`, whose options are parsed as in mosquitto and not by clap, and shell completions.
+//! Completions for shells, and manual pages.
 
-use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -8,7 +7,6 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Command};
 use clap_complete::Shell;
-use primer_client::TOOLS;
 
 /// Options of `primer completions`, for example in `source <(primer completions bash)`.
 #[derive(Debug, Args)]
@@ -16,19 +14,6 @@ pub(crate) struct Completions {
     /// Shell.
     #[arg(value_enum)]
     shell: Shell,
-}
-
-/// Runs a client if the command line names one.
-pub(crate) fn run() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    let first = words.next()?;
-    let tool = TOOLS.into_iter().find(|tool| first == tool.name())?;
-    Some(primer_client::run(tool, &words.collect::<Vec<OsString>>()))
-}
-
-/// Adds the clients to the program's command, for the help and the completions.
-pub(crate) fn with_clients(program: Command) -> Command {
-    program.subcommands(TOOLS.map(primer_client::command))
 }
 
 /// Writes `primer.1` and a page for each command.

@@ -1,10 +1,9 @@
-// Present and past alarms, incidents, and the audit trail.
+// The lower part of the overview: incidents, past alarms, and the audit trail.
 
-import { url, useGet } from '../api.js';
-import { clock, count, plural, span } from '../format.js';
-import { frame, may } from '../live.js';
-import { alarmList } from '../remedies.js';
-import { asCommand, here, html, incidents, switches, table } from '../ui.js';
+import { useGet } from '../api.js';
+import { clock, count, span } from '../format.js';
+import { may } from '../live.js';
+import { here, html, incidents, switches, table } from '../ui.js';
 
 const KINDS = { '': 'All', drop: 'Drops', refusal: 'Refusals', ending: 'Endings', change: 'Changes' };
 
@@ -24,13 +23,10 @@ function Audit({ kind, page }) {
     ${trail?.meta.hasnext && html`<p><a href=${here({ older: trail.meta.page + 1 })}>Older →</a></p>`}`;
 }
 
-export function Alarms({ query: { kind, page, audit, older } }) {
-  const { alarms } = frame();
+export function History({ query: { kind, page, audit, older } }) {
   const ended = useGet('/alarms', { activated: false, limit: 20 }).data?.data;
   const lately = useGet('/incidents', { kind, page }).data;
   return html`
-    <h1>${alarms.length ? plural(alarms.length, 'alarm') : 'No alarm'}</h1>
-    ${alarmList(alarms)}
     <div class="columns">
       <section>
         <h2>Incidents</h2>
@@ -47,6 +43,5 @@ export function Alarms({ query: { kind, page, audit, older } }) {
         ])}
         ${may('administrator') && html`<${Audit} kind=${audit} page=${older} />`}
       </section>
-    </div>
-    ${asCommand(['primer', 'top', '--once'], url('/alarms'))}`;
+    </div>`;
 }

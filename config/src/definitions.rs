@@ -1,0 +1,58 @@
+//! Tables that define queues and logs.
+
+use std::path::Path;
+
+use primer::frontend::Settings;
+use serde::{Deserialize, de::IntoDeserializer};
+use serde_json::{Map, Value};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue},
+};
+
+use crate::problem::{Origin, Problems, line_of};
+
+/// Table of a file, such as `[queues.jobs]`.
+pub(crate) struct Table<'t> {
+    pub(crate) file: &'t Path,
+    /// Text of the whole file.
+    pub(crate) text: &'t str,
+    /// Full name of the table.
+    pub(crate) name: String,
+    /// Offset of the name in the text.
+    pub(crate) at: usize,
+    pub(crate) settings: &'t DeTable<'t>,
+}
+
+impl Table<'_> {
+    /// Returns the definition from the sound settings, and reports each wrong one.
+    pub(crate) fn read<D: Settings>(&self, problems: &mut Problems) -> D {
+        let mut sound = Map::new();
+        for (name, value) in self.settings {
+            let name = name.get_ref().as_ref();
+            match json_of(value).and_then(|value| D::check_setting(name, &value).map(|()| value)) {
+                Ok(value) => drop(sound.insert(name.to_owned(), value)),
+                Err(why) => self.report(name, why, problems),
+            }
+        }
+        D::deserialize(Value::Object(sound)).unwrap_or_default()
+    }
+
+    /// Reports the fault of a setting at its line, or at that of the table if the setting is not given.
+    pub(crate) fn report(&self, setting: &str, why: String, problems: &mut Problems) {
+        let given = self.settings.keys().find(|key| **key.get_ref() == *setting);
+        let at = given.map_or(self.at, |key| key.span().start);
+        problems.fault(&Origin::file(self.file, line_of(self.text, at)), format!("{}.{setting}", self.name), why);
+    }
+}
+
+fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
+    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().to_owned())
+}
+
+/// Formats the settings of a definition as lines of TOML.
+pub(crate) fn lines(definition: &impl Settings) -> Vec<String> {
+    let settings = serde_json::json!(definition);
+    let as_toml = |(name, value): (&String, &Value)| Some(format!("{name} = {}", toml::Value::try_from(value).ok()?));
+    settings.as_object().into_iter().flatten().filter_map(as_toml).collect()
+}

@@ -1,0 +1,86 @@
+//! `primer ban`: clients, users and networks that a running broker refuses.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use primer_broker::bans::BanKind;
+use primer_registry::commands::{AddBan, EndBan, ListBans};
+
+use crate::{
+    control::{self, Target},
+    device::show,
+    units,
+};
+
+/// Commands of `primer ban`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BanCommand {
+    /// List the bans.
+    #[command(disable_help_flag = true)]
+    Ls(Target),
+    /// Disconnect and refuse a client identifier, a user or a network for a time.
+    Create(Ban),
+    /// End a ban.
+    Rm(Banned),
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Banned {
+    /// Client identifier, user name or network.
+    who: String,
+    /// WHO is a user name.
+    #[arg(long)]
+    user: bool,
+    /// WHO is an address, or a network such as 10.1.0.0/16.
+    #[arg(long, conflicts_with = "user")]
+    address: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Ban {
+    /// Duration of the ban, such as 10m or 7d.
+    #[arg(long = "for", value_name = "TIME", default_value = "1d", value_parser = units::time)]
+    duration: Duration,
+    /// Reason, for other operators.
+    #[arg(long)]
+    reason: Option<String>,
+    #[command(flatten)]
+    banned: Banned,
+}
+
+pub(crate) fn run(command: BanCommand) -> anyhow::Result<()> {
+    match command {
+        BanCommand::Create(Ban { duration, reason, banned }) => {
+            let (kind, subject) = banned.describe();
+            let request = AddBan { r#as: Some(kind), who: banned.who, reason, seconds: Some(duration.as_secs()) };
+            let span = units::span(units::millis(duration));
+            if kind == BanKind::ClientId && !banned.target.json {
+                eprintln!("primer: the client can return under another identifier; --user bans its login");
+            }
+            control::show(&banned.target, &request, |_| format!("{subject} is banned for {span}\n"))
+        }
+        BanCommand::Rm(banned) => {
+            let (kind, subject) = banned.describe();
+            let request = EndBan { r#as: Some(kind), who: banned.who };
+            control::show(&banned.target, &request, |_| format!("{subject} is not banned any more\n"))
+        }
+        BanCommand::Ls(target) => control::show(&target, &ListBans {}, |list| show::bans(&list.bans)),
+    }
+}
+
+impl Banned {
+    /// Returns the kind of the ban, and the subject of a sentence about it.
+    fn describe(&self) -> (BanKind, String) {
+        let (kind, noun) = match (self.user, self.address) {
+            (true, _) => (BanKind::Username, "user"),
+            (_, true) if self.who.contains('/') => (BanKind::Network, "network"),
+            (_, true) => (BanKind::PeerHost, "address"),
+            _ => (BanKind::ClientId, "client"),
+        };
+        (kind, format!("the {noun} {:?}", self.who))
+    }
+}

@@ -1,0 +1,67 @@
+//! `primer client`: the MQTT clients of a running broker, connected or with a waiting session.
+
+use clap::{Args, Subcommand};
+use primer_broker::{
+    access::COMMAND_LINE_PREFIX,
+    inspect::commands::{AskWhy, Disconnect, GetOverview},
+};
+use serde_json::json;
+
+use crate::{
+    control::{self, NodeScope, Target},
+    inspect::{pages, why},
+};
+
+/// Commands of `primer client`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClientCommand {
+    /// List the clients by name, with their rates and their waiting messages.
+    Ls(Ls),
+    /// Show the state of a client, and what keeps messages from it.
+    Show(Named),
+    /// Close the connection of a client. Its session stays.
+    Disconnect(Named),
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Ls {
+    /// Show only the clients with this text in their names.
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+    /// Maximum number of clients, 1 to 1000.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
+    count: usize,
+    #[command(flatten)]
+    scope: NodeScope,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Named {
+    /// Client identifier.
+    client: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) fn run(command: ClientCommand) -> anyhow::Result<()> {
+    match command {
+        ClientCommand::Ls(Ls { filter, count, scope: NodeScope { node, target } }) => {
+            let sort = Some(serde_json::from_value("name".into())?);
+            let mut all = control::call(&target, &GetOverview { sort, filter, limit: Some(count), node })?;
+            let more = if all.clients.len() == count { "\nthere may be more: see --count and --filter\n" } else { "" };
+            all.clients.retain(|client| !client.id.starts_with(COMMAND_LINE_PREFIX));
+            let text = format!("{}{more}{}", pages::clients(&all), control::missing_nodes(&all.missing));
+            control::print(&target, &json!({"clients": all.clients, "missing": all.missing}), |_| text)
+        }
+        ClientCommand::Show(Named { client, target }) => {
+            let request = AskWhy { client, topic: None };
+            control::show(&target, &request, |answer| why::text(&request.client, None, answer))
+        }
+        ClientCommand::Disconnect(Named { client, target }) => {
+            let request = Disconnect { client };
+            control::show(&target, &request, |_| format!("the client {:?} is disconnected\n", request.client))
+        }
+    }
+}

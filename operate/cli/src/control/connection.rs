@@ -1,0 +1,105 @@
+//! Options that name a broker and a login, on the command line and in a [context](crate::context).
+
+use std::{ops::Not, path::PathBuf};
+
+use clap::Args;
+use primer_dial::{Server, Tls};
+use serde::{Deserialize, Serialize};
+
+/// Address of a broker, and the login there.
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Connection {
+    /// Host name or address of the broker [default: that of the current context, or else this machine].
+    #[arg(short = 'h', long, env = "PRIMER_HOST", help_heading = "Broker")]
+    pub(crate) host: Option<String>,
+    /// Port of the broker [default: 1883, or 8883 with TLS].
+    #[arg(short, long, env = "PRIMER_PORT", help_heading = "Broker")]
+    pub(crate) port: Option<u16>,
+    /// Unix socket of the broker, instead of host and port.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["host", "port"], help_heading = "Broker")]
+    pub(crate) unix: Option<PathBuf>,
+    /// User name. Without one, a command that manages the broker at this machine uses the operators' socket.
+    #[arg(short, long, env = "PRIMER_USERNAME", help_heading = "Broker")]
+    pub(crate) username: Option<String>,
+    /// Password.
+    #[arg(short = 'P', long, env = "PRIMER_PASSWORD", hide_env_values = true, help_heading = "Broker")]
+    #[arg(allow_hyphen_values = true)]
+    pub(crate) password: Option<String>,
+    /// File with the certificates of the authorities to trust; turns TLS on.
+    #[arg(long, value_name = "FILE", env = "PRIMER_CAFILE", help_heading = "Broker")]
+    pub(crate) cafile: Option<PathBuf>,
+    /// Directory with certificate files of the authorities to trust; turns TLS on.
+    #[arg(long, value_name = "DIR", help_heading = "Broker")]
+    capath: Option<PathBuf>,
+    /// Trust the authorities of this system; turns TLS on.
+    #[arg(long, help_heading = "Broker")]
+    #[serde(skip_serializing_if = "Not::not")]
+    tls_use_os_certs: bool,
+    /// File with the client certificate.
+    #[arg(long, value_name = "FILE", requires = "cert_key", help_heading = "Broker")]
+    cert: Option<PathBuf>,
+    /// File with the private key of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Broker")]
+    cert_key: Option<PathBuf>,
+    /// Accept a certificate for another host name.
+    #[arg(long, help_heading = "Broker")]
+    #[serde(skip_serializing_if = "Not::not")]
+    insecure: bool,
+    /// True for the broker at this machine, which commands manage through its operators' socket if they may.
+    #[arg(skip)]
+    #[serde(skip_serializing_if = "Not::not")]
+    is_local: bool,
+}
+
+impl Connection {
+    /// Returns the connection to the broker that `primer init` has set up at this machine.
+    pub(crate) fn to_own_box(cafile: PathBuf, login: Option<(String, String)>) -> Self {
+        let (username, password) = login.unzip();
+        let host = Some("127.0.0.1".to_owned());
+        Self { host, cafile: Some(cafile), username, password, is_local: true, ..Self::default() }
+    }
+
+    /// Returns true if the options say where the broker is.
+    pub(crate) const fn has_address(&self) -> bool {
+        self.host.is_some() || self.port.is_some() || self.unix.is_some()
+    }
+
+    /// Returns true if a command should try the operators' socket first.
+    pub(crate) fn prefers_socket(&self) -> bool {
+        self.is_local
+            || self.host.is_none() && self.username.is_none() && self.unix.is_none() && !self.server().is_tls()
+    }
+
+    /// Returns these options, and those of `saved` where they are not given.
+    pub(crate) fn or(self, saved: &Self) -> Self {
+        let saved = saved.clone();
+        let has_address = self.has_address();
+        // The saved password belongs to the saved user.
+        let is_other_user = self.username.is_some() && self.username != saved.username;
+        Self {
+            is_local: saved.is_local && !has_address && self.username.is_none(),
+            host: self.host.or(saved.host.filter(|_| self.unix.is_none())),
+            port: self.port.or(saved.port),
+            unix: self.unix.or(saved.unix.filter(|_| !has_address)),
+            username: self.username.or(saved.username),
+            password: self.password.or(saved.password.filter(|_| !is_other_user)),
+            cafile: self.cafile.or(saved.cafile),
+            capath: self.capath.or(saved.capath),
+            tls_use_os_certs: self.tls_use_os_certs || saved.tls_use_os_certs,
+            cert: self.cert.or(saved.cert),
+            cert_key: self.cert_key.or(saved.cert_key),
+            insecure: self.insecure || saved.insecure,
+        }
+    }
+
+    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        [&mut self.unix, &mut self.cafile, &mut self.capath, &mut self.cert, &mut self.cert_key].into_iter().flatten()
+    }
+
+    pub(crate) fn server(&self) -> Server {
+        let Self { host, port, unix, cafile, capath, tls_use_os_certs, cert, cert_key, insecure, .. } = self.clone();
+        let tls = Tls { cafile, capath, os_certs: tls_use_os_certs, cert, key: cert_key, insecure, ..Tls::default() };
+        Server { host, port, unix, tls, ..Server::default() }
+    }
+}

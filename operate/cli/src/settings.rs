@@ -1,0 +1,110 @@
+//! Settings of a queue or a log on the command line. Options and their help come from the fields of the definition.
+
+use std::{collections::BTreeMap, marker::PhantomData};
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use primer::frontend::{DefinitionChanges, Setting, Settings};
+use serde_json::{Value, json};
+
+use crate::table::plain;
+
+/// Settings that a single consumer group can have too.
+const OF_GROUPS: [&str; 2] = ["prefetch", "explicit_ack"];
+
+const SYNTAX: &str = "A time is written as 500ms, 30s, 5m, 2h or 7d, and a size as 64K, 256M or 1G. The value `default` \
+                      returns a setting to its default.";
+
+/// Settings of the definition `D` that the command line gives.
+#[derive(Debug)]
+pub(crate) struct Given<D> {
+    pub(crate) changes: DefinitionChanges,
+    definition: PhantomData<D>,
+}
+
+impl<D: Settings> Args for Given<D> {
+    fn augment_args(command: Command) -> Command {
+        let group = Arg::new("group").long("group").value_name("NAME").help_heading("Settings");
+        let group = group.help("Apply --prefetch and --explicit-ack to this consumer group only");
+        command.args(D::describe().iter().map(option::<D>)).arg(group).after_help(SYNTAX)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<D: Settings> FromArgMatches for Given<D> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = |setting: Setting| {
+            let mut values = matches.get_many::<Value>(setting.name)?.cloned();
+            let elements = |list: Value| list.as_array().cloned().unwrap_or_default();
+            let value = if setting.default.is_array() { values.flat_map(elements).collect() } else { values.next()? };
+            Some((setting.name.to_owned(), value))
+        };
+        let mut changes = BTreeMap::from_iter(D::describe().into_iter().filter_map(given));
+        if let Some(group) = matches.get_one::<String>("group") {
+            let own = BTreeMap::from_iter(OF_GROUPS.iter().filter_map(|name| changes.remove_entry(*name)));
+            if own.is_empty() {
+                let kind = clap::error::ErrorKind::MissingRequiredArgument;
+                return Err(clap::Error::raw(kind, "--group needs --prefetch or --explicit-ack\n"));
+            }
+            changes.insert("groups".to_owned(), json!({ group: own }));
+        }
+        Ok(Self { changes: DefinitionChanges(changes), definition: PhantomData })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+fn option<D: Settings>(setting: &Setting) -> Arg {
+    let Setting { name, help, default } = setting.clone();
+    let help = match &default {
+        Value::Null | Value::Bool(false) | Value::Object(_) => help,
+        Value::Array(_) => format!("{help} May be repeated; '' leaves none."),
+        value => format!("{help} [default: {}]", shown(name, value)),
+    };
+    let option = Arg::new(name).long(name.replace('_', "-")).value_name("VALUE").help(help).help_heading("Settings");
+    let option = match default {
+        Value::Bool(_) => option.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
+        Value::Array(_) => option.action(ArgAction::Append),
+        Value::Object(_) => option.value_name("JSON"),
+        _ => option,
+    };
+    option.value_parser(move |text: &str| read::<D>(name, &default, text))
+}
+
+/// Returns the value of a setting as a file would have it.
+fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, String> {
+    let value = match (text, default) {
+        ("", Value::Array(_)) => json!([]),
+        (_, Value::Array(_)) => json!([text]),
+        ("default", _) => return Ok(Value::Null),
+        _ => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
+    };
+    // A group of `null` asks for its removal, which only the broker can judge.
+    if !value.is_object() {
+        D::check_setting(name, &value)?;
+    }
+    Ok(value)
+}
+
+/// Returns the settings that have a value, under their names, as the command line takes them.
+pub(crate) fn rows<D: Settings>(definition: &D) -> Vec<(&'static str, String)> {
+    let values = json!(definition);
+    let row = |setting: Setting| (setting.name, shown(setting.name, &values[setting.name]));
+    D::describe().into_iter().map(row).filter(|(_, value)| !value.is_empty()).collect()
+}
+
+fn shown(name: &str, value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => plain(text),
+        Value::Number(size) if name.ends_with("bytes") => primer_core::quantity::size_text(size.as_u64().unwrap_or(0)),
+        Value::Array(all) => Vec::from_iter(all.iter().map(|one| shown(name, one))).join("  "),
+        Value::Object(members) if members.is_empty() => String::new(),
+        other => plain(&other.to_string()),
+    }
+}

@@ -1,0 +1,80 @@
+//! Contexts, and the grammar that all commands share.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
+
+use primer_harness::{
+    Broker, Client, ScratchDir, program,
+    ran::{self, Ran, against},
+};
+use serde_json::{Value, json};
+
+/// Runs a command of a person whose directory of configurations is `home`.
+fn run(home: &ScratchDir, line: &str) -> Ran {
+    let mut command = program::command();
+    command.args(line.split(' ')).env("XDG_CONFIG_HOME", home.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    ran::end(command.spawn().expect("the program starts"))
+}
+
+#[test]
+fn every_command_uses_the_current_context_and_its_login_goes_to_no_other_broker() {
+    let home = ScratchDir::new("contexts");
+    let [van, hall] = ["van", "hall"].map(|name| Broker::with_args(&["--user", &format!("{name}:SEKRET")]));
+    for (name, broker) in [("van", &van), ("hall", &hall)] {
+        run(&home, &format!("context create {name} -h 127.0.0.1 -p {} -u {name} -P SEKRET", broker.port())).text();
+    }
+    run(&home, "pub room/lamp on -q 1 -r").text();
+    assert_eq!(run(&home, "sub room/# -n 1 --json").json()["payload"], "on");
+    run(&home, "sub room/# -W 0.3 --context hall").failed(27, &["timed out"]);
+    run(&home, &format!("pub a b -h 127.0.0.1 -p {}", van.port())).failed(5, &["not authorised"]);
+    run(&home, &format!("pub -L mqtt://127.0.0.1:{}/a -m b", van.port())).failed(5, &["not authorised"]);
+
+    run(&home, "context use hall").text();
+    run(&home, "queue put jobs one two").printed(0, &["2 messages"]);
+    assert_eq!(against(&hall, "queue show jobs --json").json()["messages"], 2);
+    run(&home, "context update hall -P wrong").text();
+    run(&home, "queue ls").failed(1, &["the context \"hall\""]);
+
+    let shown = ["context ls", "context ls --json", "context show van"].map(|line| run(&home, line).text().to_owned());
+    assert!(shown.iter().all(|text| text.contains("van") && !text.contains("SEKRET")), "{shown:?}");
+    let mode = fs::metadata(home.join("primer/contexts.toml")).expect("the file").permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    run(&home, "context rm hall").text();
+    run(&home, "context use hall").failed(1, &["there is no context \"hall\""]);
+}
+
+#[test]
+fn with_json_each_kind_of_error_is_json() {
+    let broker = Broker::start();
+    for (line, exit_code, code) in [
+        ("queue show nothing", 1, "NOT_FOUND"),
+        ("queue create jobs --ttl soon", 2, "USAGE"),
+        ("queue info jobs", 2, "USAGE"),
+        ("rule apply /no/such.rhai", 1, "FAILED"),
+    ] {
+        let ran = against(&broker, &format!("{line} --json"));
+        let error: Value = serde_json::from_str(&ran.stderr).unwrap_or_else(|_| panic!("{ran:?}"));
+        assert_eq!(
+            (ran.code, &error["code"], error["error"].is_string()),
+            (Some(exit_code), &json!(code), true),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn clients_are_listed_shown_and_disconnected() {
+    let broker = Broker::start();
+    let mut pump = Client::v5(broker.addr(), "pump");
+    assert_eq!(against(&broker, "client ls --json").json()["clients"][0]["id"], "pump");
+    against(&broker, "client show pump").printed(0, &["connected"]);
+    against(&broker, "client disconnect pump").text();
+    pump.expect_closed();
+}
+
+#[test]
+fn a_publish_that_the_broker_refuses_is_a_failure() {
+    let broker = Broker::start();
+    against(&broker, "queue create small --max-messages 1").text();
+    against(&broker, "pub $queue/small one -q 1 -V 5").text();
+    against(&broker, "pub $queue/small two -q 1 -V 5").failed(1, &["refused 1 of the messages"]);
+}
