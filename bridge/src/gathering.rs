@@ -24,21 +24,19 @@ pub(crate) struct AskBridges {
 
 impl Call for AskBridges {
     const CHANNEL: &'static str = "$cluster/bridges/figures";
+    type State = Registry;
     type Reply = BridgeList;
+
+    async fn answer(self, registry: &Arc<Registry>) -> Option<Self::Reply> {
+        // The caller may just have changed a definition, and takes the answer as proof that it is in effect.
+        registry.tick(&mut registry.state.lock());
+        Some(self.at_this_node(registry).await)
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(registry: &Arc<Registry>) {
-    let weak = Arc::downgrade(registry);
-    registry.node().backend().channels().serve_call(move |question: AskBridges| {
-        let registry = weak.upgrade();
-        async move {
-            let registry = registry?;
-            // The caller may just have changed a definition, and takes the answer as proof that it is in effect.
-            registry.tick(&mut registry.state.lock());
-            Some(question.at_this_node(&registry).await)
-        }
-    });
+    registry.node().backend().channels().serve_call::<AskBridges>(registry);
 }
 
 impl AskBridges {
@@ -51,9 +49,12 @@ impl AskBridges {
     }
 
     /// Returns the figures of all nodes, or of the node `only`.
-    pub(crate) async fn in_cluster(&self, registry: &Registry, only: Option<&str>) -> Result<BridgeList, CommandError> {
-        let own = self.at_this_node(registry);
-        let Replies { by_node, missing } = registry.node().backend().call_all(self, only, own).await?;
+    pub(crate) async fn in_cluster(
+        self,
+        registry: &Arc<Registry>,
+        only: Option<&str>,
+    ) -> Result<BridgeList, CommandError> {
+        let Replies { by_node, missing } = registry.node().backend().gather(self, registry, only).await?;
         let mut repeats = BTreeMap::new();
         let mut statuses = Vec::new();
         for (node, part) in by_node {

@@ -1,16 +1,20 @@
 //! Effective configuration: for each key the value of the strongest layer, with its origin.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use confique::{Config, Layer};
+use serde::Deserialize;
+use toml::Value;
 
 use crate::{
+    address::Address,
     bridges::BridgeRule,
     layers::{Layers, Shortcuts},
     limits::LISTENERS_MAX,
     logs::LogRule,
     problem::{Origin, Problems},
     queues::QueueRule,
-    schema::{self, Key, Transport, named_keys},
-    value::{Address, Value},
+    schema::{self, Checked, Key, Transport, listeners, named_keys, tables::Tables},
 };
 
 /// Listener that `-p` and `--bind` configure.
@@ -21,10 +25,45 @@ const DEFAULT_LISTENER: (Transport, &str) = (Transport::Tcp, "default");
 pub struct Entry {
     /// Definition of the key.
     pub key: &'static Key,
-    /// Effective value; `None` if the key has no value.
-    pub value: Option<Value>,
     /// Origin of the value.
     pub origin: Origin,
+    pub(crate) value: Option<Checked>,
+}
+
+impl Entry {
+    /// Returns the value as TOML, without secrets; `None` if the key has no value.
+    #[must_use]
+    pub fn to_toml(&self) -> Option<String> {
+        self.value.as_ref().map(|value| value.shown.to_string())
+    }
+
+    /// Returns true if both values mean the same, however they are spelled.
+    pub(crate) fn has_value(&self, other: Option<&Checked>) -> bool {
+        let [one, other] = [self.value.as_ref(), other]
+            .map(|value| value.map(|value| if self.key.is_secret() { &value.exact } else { &value.shown }));
+        one == other
+    }
+}
+
+/// Enabled listener.
+pub(crate) struct Listener {
+    pub(crate) transport: Transport,
+    pub(crate) name: String,
+    /// Place that mentions the listener first.
+    pub(crate) origin: Origin,
+    pub(crate) keys: listeners::Listener,
+}
+
+impl Listener {
+    /// Returns the full name of a key of the listener.
+    pub(crate) fn key(&self, name: &str) -> String {
+        format!("{}.{name}", table_of(self.transport, &self.name))
+    }
+
+    /// Returns the addresses to listen on; none for a Unix socket.
+    pub(crate) fn addresses(&self) -> &[Address] {
+        self.keys.network.bind.as_deref().map_or(&[], Vec::as_slice)
+    }
 }
 
 /// Effective values of all keys, with all listeners and queues.
@@ -76,12 +115,9 @@ impl Effective {
         self.entries.get(name)
     }
 
-    /// Returns all entries with their full names: first in the order of the table of keys, then the keys of listeners.
+    /// Returns all entries with their full names: first in the order of the tables, then the keys of listeners.
     pub fn entries(&self) -> impl Iterator<Item = (String, &Entry)> {
-        let of_listeners = self.listeners.keys().flat_map(|(transport, name)| {
-            let table = table_of(*transport, name);
-            transport.keys().map(move |key| format!("{table}.{}", key.name))
-        });
+        let of_listeners = self.listeners().flat_map(|(transport, name)| listener_keys(transport, name));
         let named = named_keys().map(|(name, _)| name);
         named.chain(of_listeners).filter_map(|name| self.entries.get(&name).map(|entry| (name, entry)))
     }
@@ -102,51 +138,35 @@ impl Effective {
         self.bridges.get(bridge).map(|rule| rule.places.get(key).unwrap_or(&rule.origin).clone()).unwrap_or_default()
     }
 
-    /// Returns the origin of a key's value.
+    /// Returns the origin of a key's value, for a message about the key.
     pub(crate) fn origin(&self, name: &str) -> Origin {
+        debug_assert!(schema::find(name).is_some(), "there is no key {name}");
         self.get(name).map_or(Origin::Default, |entry| entry.origin.clone())
     }
 
-    /// Returns the place that mentions a listener first.
-    pub(crate) fn listener_origin(&self, transport: Transport, name: &str) -> Origin {
-        self.listeners.get(&(transport, name.to_owned())).cloned().unwrap_or_default()
+    pub(crate) fn tables(&self) -> Tables {
+        self.load(named_keys().map(|(name, _)| name))
     }
 
-    pub(crate) fn value(&self, name: &str) -> Option<&Value> {
-        self.get(name).and_then(|entry| entry.value.as_ref())
+    pub(crate) fn enabled_listeners(&self) -> Vec<Listener> {
+        let all = self.listeners().map(|(transport, name)| self.listener(transport, name));
+        all.filter(|listener| listener.keys.common.enabled).collect()
     }
 
-    pub(crate) fn boolean(&self, name: &str) -> Option<bool> {
-        if let Some(Value::Boolean(is)) = self.value(name) { Some(*is) } else { None }
+    fn listener(&self, transport: Transport, name: &str) -> Listener {
+        let origin = self.listeners.get(&(transport, name.to_owned())).cloned().unwrap_or_default();
+        Listener { transport, name: name.to_owned(), origin, keys: self.load(listener_keys(transport, name)) }
     }
 
-    pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        if let Some(Value::Integer(number) | Value::Size(number)) = self.value(name) { Some(*number) } else { None }
-    }
-
-    pub(crate) fn time(&self, name: &str) -> Option<Duration> {
-        if let Some(Value::Time(time)) = self.value(name) { Some(*time) } else { None }
-    }
-
-    /// Returns the value of a key with a text or a choice of words.
-    pub(crate) fn text(&self, name: &str) -> Option<&str> {
-        match self.value(name)? {
-            Value::Text(text) => Some(text),
-            Value::Choice(word) => Some(word),
-            _ => None,
+    /// Fills a struct with the values of its keys.
+    fn load<C: Config>(&self, names: impl Iterator<Item = String>) -> C {
+        let mut merged = C::Layer::default_values();
+        for entry in names.filter_map(|name| self.get(&name)) {
+            let Some(value) = &entry.value else { continue };
+            let layer = C::Layer::deserialize(entry.key.layer(value.exact.clone()));
+            merged = layer.expect("the same type has checked the value").with_fallback(merged);
         }
-    }
-
-    pub(crate) fn path(&self, name: &str) -> Option<PathBuf> {
-        if let Some(Value::Path(path)) = self.value(name) { Some(path.clone()) } else { None }
-    }
-
-    pub(crate) fn texts(&self, name: &str) -> &[String] {
-        if let Some(Value::Texts(texts)) = self.value(name) { texts } else { &[] }
-    }
-
-    pub(crate) fn addresses(&self, name: &str) -> &[Address] {
-        if let Some(Value::Addresses(addresses)) = self.value(name) { addresses } else { &[] }
+        C::from_layer(merged).expect("each key is optional or has a default")
     }
 
     fn add(&mut self, name: String, key: &'static Key) {
@@ -160,9 +180,8 @@ impl Effective {
             return;
         }
         self.listeners.insert(listener, origin.clone());
-        let table = table_of(transport, name);
-        for key in transport.keys() {
-            self.add(format!("{table}.{}", key.name), key);
+        for (full_name, key) in listener_keys(transport, name).zip(transport.keys()) {
+            self.add(full_name, key);
         }
     }
 
@@ -175,22 +194,25 @@ impl Effective {
             self.add_listener(transport, name, told.unwrap_or(&Origin::Default));
         }
         let Some(origin) = told else { return };
-        let table = table_of(transport, name);
-        let bind = format!("{table}.bind");
-        let before = self.addresses(&bind).to_vec();
+        let listener = self.listener(transport, name);
+        let before = listener.addresses();
         let port = shortcuts.port.as_ref().map(|(port, _)| *port);
-        let addresses: Vec<Address> = match &shortcuts.bind {
-            Some((addresses, _)) => {
-                let port = port.or(before.first().map(|address| address.port())).unwrap_or_default();
-                addresses.iter().map(|address| Address::Socket(SocketAddr::new(*address, port))).collect()
-            }
-            None => before.iter().map(|address| address.with_port(port.unwrap_or_default())).collect(),
+        let port = port.or(before.first().map(|address| address.port())).unwrap_or_default();
+        let addresses: Vec<String> = match &shortcuts.bind {
+            Some((addresses, _)) => addresses.iter().map(|ip| SocketAddr::new(*ip, port).to_string()).collect(),
+            None => before.iter().map(|address| address.with_port(port).to_string()).collect(),
         };
-        for (name, value) in [(bind, Value::Addresses(addresses)), (format!("{table}.enabled"), Value::Boolean(true))] {
-            if let Some(entry) = self.entries.get_mut(&name).filter(|entry| entry.value.as_ref() != Some(&value)) {
-                entry.value = Some(value);
-                entry.origin = origin.clone();
-            }
+        self.change(&listener.key("bind"), addresses.into(), origin);
+        self.change(&listener.key("enabled"), true.into(), origin);
+    }
+
+    /// Sets a key, unless it has the value already.
+    fn change(&mut self, name: &str, value: Value, origin: &Origin) {
+        let Some(entry) = self.entries.get_mut(name) else { return };
+        let value = entry.key.check(value).ok();
+        if !entry.has_value(value.as_ref()) {
+            entry.value = value;
+            entry.origin = origin.clone();
         }
     }
 }
@@ -198,6 +220,12 @@ impl Effective {
 /// Returns the name of a listener's table.
 pub(crate) fn table_of(transport: Transport, name: &str) -> String {
     format!("listeners.{}.{name}", transport.name())
+}
+
+/// Returns the full names of a listener's keys.
+pub(crate) fn listener_keys(transport: Transport, name: &str) -> impl Iterator<Item = String> + use<> {
+    let table = table_of(transport, name);
+    transport.keys().map(move |key| format!("{table}.{}", key.name))
 }
 
 /// Returns the listener to which a key belongs.

@@ -10,8 +10,7 @@ use crate::{
     nearest::nearest,
     problem::Origin,
     queues::{key_of, table_key},
-    schema::{Default, LISTENER_KEYS, Takes, variable_of},
-    value::Value,
+    schema::{Default, Takes, Transport, variable_of},
 };
 
 /// Returns the description of one key; `None` if no key or table has this name.
@@ -57,9 +56,9 @@ pub fn unknown(settings: &Settings, name: &str) -> String {
     if let Some(why) = mosquitto::why_none(name) {
         return format!("it is mosquitto's, and there is no such key: {why}");
     }
-    if let Some(listener) = LISTENER_KEYS.iter().find(|it| it.key.name == name) {
-        let kinds: Vec<String> =
-            listener.of.iter().map(|kind| format!("listeners.{}.NAME.{name}", kind.name())).collect();
+    let having = Transport::ALL.iter().filter(|transport| transport.keys().any(|key| key.name == name));
+    let kinds = Vec::from_iter(having.map(|transport| format!("listeners.{}.NAME.{name}", transport.name())));
+    if !kinds.is_empty() {
         return format!("it is a key of listeners, and there is none that has it: {}", kinds.join(", "));
     }
     let last = name.rsplit('.').next().unwrap_or(name);
@@ -88,8 +87,8 @@ pub fn show(settings: &Settings) -> String {
             let _ = writeln!(text, "{gap}[{table}]");
             table.clone_into(&mut last);
         }
-        let _ = match (&entry.value, &entry.key.default) {
-            (Some(value), _) => writeln!(text, "{key} = {}", value.to_toml()),
+        let _ = match (entry.to_toml(), &entry.key.default) {
+            (Some(value), _) => writeln!(text, "{key} = {value}"),
             (None, Default::Nothing { means, .. }) => writeln!(text, "# {key} is not set: {means}"),
             (None, Default::Value(_)) => Ok(()),
         };
@@ -124,7 +123,7 @@ fn bridge_keys(settings: &Settings) -> Vec<(String, String, Origin)> {
 
 fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> String {
     let keys = settings.effective.entries().map(|(name, entry)| {
-        let value = entry.value.as_ref().map_or_else(|| "-".to_owned(), Value::to_toml);
+        let value = entry.to_toml().unwrap_or_else(|| "-".to_owned());
         (name, value, entry.origin.clone())
     });
     let logs = settings.effective.logs.iter().map(|(name, rule)| {
@@ -152,8 +151,8 @@ fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> Stri
 fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     let key = entry.key;
     let mut text = String::new();
-    let _ = match &entry.value {
-        Some(value) => writeln!(text, "{name} = {}", value.to_toml()),
+    let _ = match entry.to_toml() {
+        Some(value) => writeln!(text, "{name} = {value}"),
         None => writeln!(text, "{name} is not set{}", in_force(settings, name)),
     };
     let mut line = |what: &str, says: &str| {
@@ -162,12 +161,12 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     line("from", &entry.origin.to_string());
     line(
         "default",
-        &match key.default {
-            Default::Nothing { means, .. } => means.to_owned(),
-            Default::Value(_) => key.default_value().map_or_else(String::new, |value| value.to_toml()),
+        &match &key.default {
+            Default::Nothing { means, .. } => (*means).to_owned(),
+            Default::Value(value) => value.to_string(),
         },
     );
-    line("allowed", &key.kind.allowed());
+    line("allowed", &key.allowed);
     if let Some(flag) = key.flag {
         line(
             "option",

@@ -1,16 +1,16 @@
 //! Turns configuration files, environment variables and command-line options into the options of the crates.
 //!
-//! [`schema`] is the single table of keys. [`load`] reads the layers, weakest first: defaults, file, environment,
+//! [`schema`] declares the keys as fields of serde structs. [`load`] reads the layers, weakest first: defaults, file, environment,
 //! command line. Each value records its origin, and all faults are reported together, each with its place. The crate
 //! does no I/O: the caller provides the variables and a [`Machine`], which reads files and checks paths.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
+mod address;
 pub mod bridges;
 mod definitions;
 mod effective;
 pub mod explain;
-mod kind;
 mod layers;
 pub mod limits;
 mod logs;
@@ -22,7 +22,7 @@ mod queues;
 mod sample_tests;
 pub mod schema;
 mod settings;
-mod value;
+mod values;
 
 use std::{
     io,
@@ -31,12 +31,10 @@ use std::{
 
 pub use self::{
     effective::{Effective, Entry},
-    kind::{Given, Kind, Wanted},
     layers::{Flags, ip_address},
     problem::{Faults, Origin, Problem},
     queues::QueueRule,
     settings::{Access, Difference, Log, RuleLimits, Settings, devices::Devices, disk_bytes, http::Http, load},
-    value::{Address, Value},
 };
 
 /// Kind of file that a path leads to.

@@ -10,7 +10,7 @@ use crate::limits::FAULTS_SHOWN_MAX;
 /// Origin of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Origin {
-    /// Default in the table of keys.
+    /// Default of the key.
     #[default]
     Default,
     /// Line of a file.

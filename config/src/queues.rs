@@ -8,7 +8,7 @@ use toml::{Spanned, de::DeValue};
 use crate::{
     definitions::Table,
     problem::{Origin, Problems, line_of},
-    value::quoted,
+    values::quoted,
 };
 
 /// Definition for the queues whose names match a pattern.

@@ -1,20 +1,14 @@
-//! Generates config/primer.toml from the table of keys: purpose, allowed values and default of each key.
+//! Generates config/primer.toml from the structs: purpose, allowed values and default of each key.
 
-use std::{collections::BTreeSet, fmt::Write, fs, path::Path, time::Duration};
-
-use primer_core::quantity::{count_text, size_text, time_text};
+use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
 use crate::{
     Flags, Origin, explain,
-    kind::{Given, Kind},
-    schema::{Default, Key, LISTENER_KEYS, SECTIONS, Transport},
+    schema::{Default, Form, Key, Transport, sections},
     testing::Imagined,
 };
 
 const LINE_CHARS_MAX: usize = 118;
-
-/// Largest bound of a time that is shown, in milliseconds. Larger bounds come from the protocol and help no reader.
-const TIME_MS_SHOWN_MAX: u64 = 366 * 86_400_000;
 
 const HEAD: &str = "\
 # The configuration of a Primer broker: primer serve --config primer.toml
@@ -61,9 +55,9 @@ const QUEUES: &str = "
 /// Returns the text of the file.
 fn text() -> String {
     let mut text = HEAD.to_owned();
-    for section in SECTIONS {
+    for section in sections() {
         let _ = writeln!(text, "\n# {}\n[{}]", section.doc, section.name);
-        for key in section.keys {
+        for key in &section.keys {
             write_key(&mut text, key);
         }
     }
@@ -79,10 +73,10 @@ fn text() -> String {
         };
         let name = transport.name();
         let _ = writeln!(text, "\n# {what}\n#[listeners.{name}.default]");
-        for it in LISTENER_KEYS.iter().filter(|it| it.of.contains(transport)) {
+        for key in transport.keys() {
             // A key is described once for all kinds of listener. Only `bind` of a Unix socket has another meaning.
-            let is_said = !said.insert((it.key.name, *transport == Transport::Unix && it.key.name == "bind"));
-            if is_said { write_line(&mut text, &it.key) } else { write_key(&mut text, &it.key) }
+            let is_said = !said.insert((key.name, *transport == Transport::Unix && key.name == "bind"));
+            if is_said { write_line(&mut text, key) } else { write_key(&mut text, key) }
         }
     }
     text.push_str(QUEUES);
@@ -91,7 +85,7 @@ fn text() -> String {
 
 fn write_key(text: &mut String, key: &Key) {
     let mark = if key.is_live { "" } else { " (restart)" };
-    let bounds = bounds(&key.kind).map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
+    let bounds = bounds(key).map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
     let absent = match key.default {
         Default::Nothing { means, .. } => format!(" Not set: {means}."),
         Default::Value(_) => String::new(),
@@ -103,11 +97,9 @@ fn write_key(text: &mut String, key: &Key) {
 }
 
 fn write_line(text: &mut String, key: &Key) {
-    let value = match key.default {
-        Default::Nothing { example, .. } => example.to_owned(),
-        Default::Value(word) => {
-            key.kind.read(Given::Word(word), "".as_ref()).map_or_else(|_| String::new(), |value| value.to_toml())
-        }
+    let value = match &key.default {
+        Default::Nothing { example, .. } => (*example).to_owned(),
+        Default::Value(value) => value.to_string(),
     };
     let _ = writeln!(text, "#{} = {value}", key.name);
 }
@@ -126,31 +118,20 @@ fn wrapped(text: &str) -> Vec<String> {
     lines
 }
 
-/// Returns the allowed values in a few words, for a file that already has examples.
-fn bounds(kind: &Kind) -> Option<String> {
-    match kind {
-        Kind::Integer(min, u64::MAX) => Some(format!("{} or more", count_text(*min))),
-        Kind::Integer(min, max) => Some(format!("{} to {}", count_text(*min), count_text(*max))),
-        Kind::Size(0, _) => None,
-        Kind::Size(min, u64::MAX) => Some(format!("{} or more", size_text(*min))),
-        Kind::Size(min, max) => Some(format!("{} to {} bytes", count_text(*min), count_text(*max))),
-        Kind::Time(min, max, _) if *max <= TIME_MS_SHOWN_MAX => {
-            let [min, max] = [min, max].map(|ms| time_text(Duration::from_millis(*ms)));
-            Some(format!("{min} to {max}"))
-        }
-        Kind::Choice(_) => Some(kind.allowed()),
-        _ => None,
-    }
+/// Returns the words or the range that a key allows, without examples: the file has its own.
+fn bounds(key: &Key) -> Option<&str> {
+    let allowed = key.allowed.split(": ").next()?;
+    if key.form == Form::Word { Some(allowed) } else { allowed.find("from ").map(|at| &allowed[at..]) }
 }
 
 #[test]
-fn the_file_in_the_repository_is_the_one_of_the_table() {
+fn the_file_in_the_repository_is_the_one_of_the_structs() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("primer.toml");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, text()).unwrap();
     }
     let there = fs::read_to_string(&path).unwrap_or_default();
-    assert!(there == text(), "config/primer.toml is not what the table says: UPDATE=1 cargo test -p primer-config");
+    assert!(there == text(), "config/primer.toml is not what the structs say: UPDATE=1 cargo test -p primer-config");
     assert!(text().lines().all(|line| line.chars().count() <= 120));
 }
 

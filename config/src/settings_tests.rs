@@ -377,7 +377,7 @@ fn each_fault_is_a_line_with_its_place_and_what_is_allowed() {
         ("[listeners.ws.a]\ncertfile = 'x'", "it is for TLS, [listeners.wss.a]"),
         ("[listeners.tcp.a]\norigins = []", "it is for WebSocket, [listeners.ws.a]"),
         ("[listeners.tcp.a]\nbnid = ':1'", "did you mean `listeners.tcp.a.bind`?"),
-        ("[listeners.tcp.a]\nport = 1", "there is no such key; [listeners.tcp.a] has enabled, bind"),
+        ("[listeners.tcp.a]\nport = 1", "there is no such key; [listeners.tcp.a] has bind, proxies, enabled"),
     ]);
 }
 

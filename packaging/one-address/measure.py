@@ -167,6 +167,7 @@ def publish_for(seconds, all_devices):
 
 def measure(cleanup, program, event):
     work = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+    os.environ["XDG_CONFIG_HOME"] = str(work)  # `primer init` saves a context
     for line in ["link add lan up address 02:00:00:00:00:01 type bridge", "address add 10.0.0.1/24 dev lan", "link set lo up"]:
         run("ip", *line.split())
     first = Box(cleanup, work, program, 5)

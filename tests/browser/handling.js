@@ -42,7 +42,7 @@ play({
     await tab.press('New log', 'link');
     await tab.fill({ Name: 'plant/all', 'Topic filters': 'plant/#\nhall/#', 'Maximum age': 'soon' });
     await tab.press('Create');
-    await tab.shows(/✕ Maximum age: soon is no time/);
+    await tab.shows(/✕ max_age: soon is not a time/);
     await tab.audit('new log');
     await tab.submit({ 'Maximum age': '1h30m', 'Maximum size': '64M' });
     await tab.shows(/^plant\/all.* of 64 MiB.* of 90 min/, 'main');

@@ -120,7 +120,10 @@ play({
     await tab.page.getByLabel('Topic', { exact: true }).fill('plant/9/temp');
     await tab.page.getByLabel('Payload', { exact: true }).fill('{"celsius": "76.5"}');
     await tab.press('Try this message');
-    await tab.shows(/→ \$queue\/alarms \{"celsius": "76.5"\}/);
+    await tab.shows(/failed: .* convert it with to_number/);
+    await tab.page.getByLabel('Payload', { exact: true }).fill('{"celsius": 76.5}');
+    await tab.press('Try this message');
+    await tab.shows(/→ \$queue\/alarms \{"celsius": 76.5\}/);
     await tab.page.getByText('Functions', { exact: true }).click();
     await tab.page.getByLabel('Find a function').fill('zone');
     await tab.shows(/format_time\(time_ms, format, zone\)/);

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use documented::DocumentedFields;
 use primer_core::topic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -19,7 +20,7 @@ pub use self::values::{Addresses, MqttVersion, Size, Time};
 pub(crate) const HIDDEN: &str = "***";
 
 /// Settings of a bridge. Only `address` has no default. docs/reference/bridges.md explains each key.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Serialize, Deserialize, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct BridgeDefinition {
     /// URLs of the remote: `mqtt`, `mqtts`, `ws`, `wss`, `http`, `https`, `postgres`, `kafka` or `kafkas`. The first is

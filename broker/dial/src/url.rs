@@ -1,4 +1,9 @@
-//! URLs of servers, for `-L` and `--proxy`.
+//! URLs of servers, for `-L`, `--proxy` and bridges.
+//!
+//! The crate `http` reads host and port. The login and the path are cut off as they stand: people write topics and
+//! passwords without escapes, and a parser of RFC 3986 would take the `#` of a filter for a fragment.
+
+use hyper::http::uri::Authority;
 
 /// Parts of a URL. Nothing is percent-decoded: `%` and `:` in a password stand for themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,24 +43,16 @@ pub fn parse(text: &str) -> Result<Url, String> {
         Some(Err(name)) => (Some(name.to_owned()), None),
         None => (None, None),
     };
-    let (host, port) = match place.strip_prefix('[').map(|rest| rest.split_once(']')) {
-        Some(Some((host, port))) => (host, port.strip_prefix(':')),
-        Some(None) => return Err("the bracket of its address is not closed".to_owned()),
-        None => match place.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (place, None),
-        },
-    };
+    let authority: Authority = place.parse().map_err(|_| "it has no valid HOST, HOST:PORT or [IPV6]:PORT")?;
+    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     if host.is_empty() {
         return Err("it names no host".to_owned());
     }
-    let port = match port {
-        None => None,
-        Some(port) => match port.parse() {
-            Ok(port @ 1..) => Some(port),
-            _ => return Err(format!("its port {port:?} is no number from 1 to 65535")),
-        },
-    };
+    let port = authority.port_u16().filter(|port| *port > 0);
+    let has_port = place != authority.host();
+    if has_port && port.is_none() {
+        return Err("its port is no number from 1 to 65535".to_owned());
+    }
     Ok(Url { scheme: scheme.to_ascii_lowercase(), username, password, host: host.to_owned(), port, path })
 }
 
@@ -77,13 +74,20 @@ mod tests {
     }
 
     #[test]
+    fn a_topic_and_a_password_stay_as_they_are_written() {
+        let url = parse("mqtt://me:12#?@broker/hall 2/../ä?/#").expect("a URL");
+        assert_eq!((url.password.as_deref(), url.path.as_deref()), (Some("12#?"), Some("hall 2/../ä?/#")));
+    }
+
+    #[test]
     fn a_wrong_url_is_refused_with_a_reason() {
         for (text, words) in [
             ("broker/a", "no scheme"),
-            ("mqtt:///a", "names no host"),
-            ("mqtt://h:0/a", "\"0\" is no number"),
-            ("mqtt://h:99999/a", "\"99999\" is no number"),
-            ("mqtt://[::1/a", "not closed"),
+            ("mqtt:///a", "no valid HOST"),
+            ("mqtt://:1/a", "names no host"),
+            ("mqtt://h:0/a", "no number"),
+            ("mqtt://h:99999/a", "no number"),
+            ("mqtt://[::1/a", "[IPV6]"),
         ] {
             let why = parse(text).expect_err(text);
             assert!(why.contains(words), "{text}: {why}");

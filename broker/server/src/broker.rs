@@ -101,7 +101,7 @@ pub struct Broker {
     /// Listener of the streams that the host program brings.
     program_listener: Arc<Listener>,
     tasks: Vec<JoinHandle<()>>,
-    inspector: Inspector,
+    inspector: Arc<Inspector>,
 }
 
 impl Broker {

@@ -9,9 +9,8 @@ use std::{
 use super::{Setting, Shortcuts, setting, text_of, unknown};
 use crate::{
     Machine,
-    kind::Given,
     problem::{Origin, Problems},
-    schema::{self, Key, VARIABLE_PREFIX, named_keys, variable_of},
+    schema::{self, Given, Key, VARIABLE_PREFIX, named_keys, variable_of},
 };
 
 /// Suffix of variables whose value is the path of a file with the secret.

@@ -13,12 +13,11 @@ use toml::{
 use super::{Setting, setting, unknown};
 use crate::{
     bridges::{self, BridgeRule},
-    kind::Given,
     logs::{self, LogRule},
     mosquitto,
     problem::{Origin, Problems, line_of},
     queues::{self, QueueRule},
-    schema::{self, Transport},
+    schema::{self, Given, Transport},
 };
 
 /// Values of one file.

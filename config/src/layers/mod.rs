@@ -15,13 +15,11 @@ use std::{
 use crate::{
     Machine,
     bridges::BridgeRule,
-    kind::{Given, Wanted},
     limits::{FILE_BYTES_MAX, INCLUDED_FILES_MAX},
     logs::LogRule,
     problem::{Origin, Problems},
     queues::QueueRule,
-    schema::{Key, Takes, Transport},
-    value::Value,
+    schema::{Checked, Given, Key, Takes, Transport},
 };
 
 pub use self::environment::ip_address;
@@ -37,7 +35,7 @@ pub struct Flags {
     pub bind: Vec<IpAddr>,
     /// `--queues`: a file that contains only queues.
     pub queues: Option<PathBuf>,
-    /// Options from the table of keys: the full name of the key, and the value of each occurrence of the option.
+    /// Options that stand for a key: the full name of the key, and the value of each occurrence of the option.
     pub keys: Vec<(String, Vec<String>)>,
     /// `--set`: the full name of any key, and its value.
     pub set: Vec<(String, String)>,
@@ -48,7 +46,7 @@ pub struct Flags {
 pub(crate) struct Setting {
     pub(crate) name: String,
     pub(crate) key: &'static Key,
-    pub(crate) value: Value,
+    pub(crate) value: Checked,
     pub(crate) origin: Origin,
 }
 
@@ -168,7 +166,7 @@ fn text_of(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut P
     text.map_err(|error| problems.fault(origin, "", format!("cannot read {}: {error}", file.display()))).ok()
 }
 
-/// Reads the command-line options that the table of keys defines.
+/// Reads the command-line options that stand for keys.
 fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
     let mut settings = Vec::new();
     for (name, texts) in &flags.keys {
@@ -200,52 +198,11 @@ fn setting(
     origin: Origin,
     problems: &mut Problems,
 ) -> Option<Setting> {
-    match key.kind.read(given, folder) {
+    match key.read(given, folder) {
         Ok(value) => Some(Setting { name: name.to_owned(), key, value, origin }),
         Err(says) => {
             problems.fault(&origin, name, says);
             None
         }
     }
-}
-
-/// Reports paths that do not exist or lead to the wrong type of file.
-pub(crate) fn check_paths<'a>(
-    values: impl Iterator<Item = (&'a str, &'static Key, &'a Value, &'a Origin)>,
-    machine: &dyn Machine,
-    problems: &mut Problems,
-) {
-    for (name, key, value, origin) in values {
-        match (key.kind, value) {
-            (crate::kind::Kind::Path(wanted), Value::Path(path)) => {
-                check_path(path, wanted, name, origin, machine, problems);
-            }
-            (_, Value::Certificates(pairs)) => {
-                for path in pairs.iter().flat_map(|(certificate, key)| [certificate, key]) {
-                    check_path(path, Wanted::File, name, origin, machine, problems);
-                }
-            }
-            _ => {}
-        }
-    }
-}
-
-fn check_path(
-    path: &Path,
-    wanted: Wanted,
-    name: &str,
-    origin: &Origin,
-    machine: &dyn Machine,
-    problems: &mut Problems,
-) {
-    use crate::Thing::{File, Folder};
-    let shown = path.display();
-    let says = match (wanted, machine.look(path)) {
-        (Wanted::Nothing, _) | (Wanted::File, Some(File)) | (Wanted::Folder, Some(Folder)) => return,
-        (Wanted::File, None) => format!("{shown}: there is no such file"),
-        (Wanted::File, Some(Folder)) => format!("{shown} is a folder, not a file"),
-        (Wanted::Folder, None) => format!("{shown}: there is no such directory"),
-        (Wanted::Folder, Some(File)) => format!("{shown} is a file, not a folder"),
-    };
-    problems.fault(origin, name, says);
 }

@@ -5,13 +5,13 @@ use primer_core::renamed;
 use crate::{
     mosquitto,
     nearest::nearest,
-    schema::{SECTIONS, Transport, named_keys, section, variable_of},
+    schema::{Transport, named_keys, section, sections, variable_of},
 };
 
 /// Returns the message for an unknown table.
 pub(super) fn table(name: &str) -> String {
     let known =
-        SECTIONS.iter().map(|section| section.name).chain(["listeners", "queues", "logs", "bridges", "include"]);
+        sections().iter().map(|section| section.name).chain(["listeners", "queues", "logs", "bridges", "include"]);
     let of_another = named_keys().find(|(whole, _)| whole.ends_with(&format!(".{name}")));
     match (nearest(name, known), of_another) {
         (Some(meant), _) => format!("there is no such table; did you mean `{meant}`?"),
@@ -21,7 +21,7 @@ pub(super) fn table(name: &str) -> String {
             if let Some([first, ..]) = mosquitto::keys_of(name) {
                 return format!("there is no such key here; did you mean `{first}`?");
             }
-            let names: Vec<&str> = SECTIONS.iter().map(|section| section.name).collect();
+            let names: Vec<&str> = sections().iter().map(|section| section.name).collect();
             format!("there is no such table; there are {}, bridges, logs, listeners and queues", names.join(", "))
         }
     }
@@ -32,7 +32,7 @@ pub(super) fn key(table: &str, name: &str) -> String {
     if let Some(new) = renamed::setting(name) {
         return format!("this key is now called `{new}`");
     }
-    let own = section(table).map_or(&[][..], |section| section.keys);
+    let own = section(table).map_or(&[][..], |section| &section.keys);
     if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
         return format!("there is no such key; did you mean `{table}.{meant}`?");
     }

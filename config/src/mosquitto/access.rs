@@ -15,7 +15,7 @@ use super::{
     report::Report,
     written::Written,
 };
-use crate::{Machine, value::quoted};
+use crate::{Machine, values::quoted};
 
 const NOBODY: &str = "mosquitto 2 lets nobody in here, because there are no users and allow_anonymous is not true; \
                       mosquitto 1 let everybody in. The listener is off: add users, or allow_anonymous = true, and \

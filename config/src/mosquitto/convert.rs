@@ -15,7 +15,7 @@ use super::{
     words,
     written::Written,
 };
-use crate::{Machine, value::quoted};
+use crate::{Machine, values::quoted};
 
 /// Allowance for packet contents other than the payload; `message_size_limit` bounds only the payload.
 const BESIDE_PAYLOAD_BYTES: u64 = 64 << 10;

@@ -13,7 +13,7 @@ use super::{
     words,
     written::Written,
 };
-use crate::{Origin, schema::Transport, value::quoted};
+use crate::{Origin, schema::Transport, values::quoted};
 
 /// Options that make the listener of `port` explicit even if neither `port` nor `bind_address` is set.
 const OF_SAFETY: &[&str] = &[

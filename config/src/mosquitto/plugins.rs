@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{access::Security, reader::Line, report::Report, words, written::Written};
-use crate::{Machine, value::quoted};
+use crate::{Machine, values::quoted};
 
 const UNKNOWN: &str = "Primer cannot load this plugin, which may keep clients out: its listeners are off. Give them a \
                        password_file and an acl_file, or a [hook], and remove `enabled`";

@@ -6,7 +6,7 @@ use super::{
     report::{Report, ReportSection::Other},
     written::Written,
 };
-use crate::{schema::Transport, value::quoted};
+use crate::{schema::Transport, values::quoted};
 
 /// Keys of listeners that name a file.
 const OF_LISTENERS: [&str; 7] =

@@ -7,7 +7,10 @@ use std::{
 };
 
 use super::report::Report;
-use crate::{Flags, Kind, Machine, Origin, Thing, schema};
+use crate::{
+    Flags, Machine, Origin, Thing,
+    schema::{self, Form},
+};
 
 const NAME: &str = "primer.toml";
 
@@ -21,7 +24,8 @@ struct WithResult<'w> {
 pub(super) fn note_faults(text: &str, machine: &dyn Machine, report: &mut Report) {
     let flags = Flags { config: Some(NAME.into()), ..Flags::default() };
     let Err(faults) = crate::load(&flags, &BTreeMap::new(), &WithResult { text, machine }) else { return };
-    let is_of_file = |key: &str| schema::find(key).is_some_and(|key| matches!(key.kind, Kind::Path(_)));
+    let is_of_file =
+        |key: &str| schema::find(key).is_some_and(|key| matches!(key.form, Form::File | Form::Folder | Form::NewPath));
     for fault in faults.0.into_iter().filter(|fault| !is_of_file(&fault.key)) {
         report.different(&Origin::Default, fault.key, format!("Primer does not start yet: {}", fault.says));
     }

@@ -12,10 +12,9 @@ use toml::de::DeValue;
 use super::{reader::Line, report::Report};
 use crate::{
     bridges,
-    kind::Given,
     problem::Origin,
-    schema::{self, SECTIONS, Transport},
-    value::quoted,
+    schema::{self, Given, Transport},
+    values::quoted,
 };
 
 /// A primer.toml under construction.
@@ -108,7 +107,7 @@ impl Written {
 
     pub(super) fn to_toml(&self) -> String {
         let mut text = String::new();
-        for section in SECTIONS {
+        for section in schema::sections() {
             let keys: Vec<_> = section
                 .keys
                 .iter()
@@ -138,8 +137,8 @@ impl Written {
 fn is_allowed(name: &str, value: &str, word: &str, origin: &Origin, report: &mut Report) -> bool {
     let Some(key) = schema::find(name) else { return false };
     let read = match DeValue::parse(value) {
-        Ok(value) => key.kind.read(Given::Toml(value.get_ref()), Path::new("")).map(drop),
-        Err(_) => Err(format!("`{value}` is not {}", key.kind.allowed())),
+        Ok(value) => key.read(Given::Toml(value.get_ref()), Path::new("")).map(drop),
+        Err(_) => Err(format!("`{value}` is not {}", key.allowed)),
     };
     read.map_err(|says| report.fault(origin, word, says)).is_ok()
 }

@@ -1,20 +1,81 @@
-//! Table of keys: the name, the allowed values and the default of each key.
+//! Keys of the configuration. The structs in `tables` and `listeners` declare them.
 //!
-//! The table determines everything else: the values accepted, the options of `primer serve`, the names of variables,
-//! `primer config explain`, and config/primer.toml.
+//! Everything else is derived from those structs: the values accepted, the help of `primer serve`, the names of
+//! variables, `primer config explain`, the reference in the book, and config/primer.toml.
 
-mod devices;
-mod http;
+mod flags;
 mod key;
-mod keys;
-mod listeners;
-mod login;
+pub(crate) mod listeners;
+mod probe;
+pub(crate) mod tables;
 
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use confique::{Config, meta::FieldKind};
+use serde::Serialize;
+
+pub(crate) use self::probe::Form;
 pub use self::{
-    key::{Default, Flag, Key, Section, Takes},
-    keys::SECTIONS,
-    listeners::{LISTENER_KEYS, ListenerKey, Transport},
+    flags::{Flag, Takes},
+    key::{Checked, Default, Given, Key},
+    listeners::Transport,
 };
+use crate::address::Address;
+
+/// Table of the configuration file.
+#[derive(Debug)]
+pub struct Section {
+    /// Name of the table.
+    pub name: &'static str,
+    /// Subject of the table.
+    pub doc: String,
+    /// Keys of the table.
+    pub keys: Vec<Key>,
+}
+
+static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(sections_of::<tables::Tables>);
+
+static LISTENER_KEYS: LazyLock<BTreeMap<Transport, Vec<Key>>> =
+    LazyLock::new(|| Transport::ALL.iter().map(|transport| (*transport, keys_of(*transport))).collect());
+
+/// Returns all tables except those of listeners, queues, logs and bridges, in the order in which they are shown.
+#[must_use]
+pub fn sections() -> &'static [Section] {
+    &SECTIONS
+}
+
+/// Returns the keys of listeners, in groups that the same transports have.
+#[must_use]
+pub fn listener_sections() -> Vec<Section> {
+    sections_of::<listeners::Listener>()
+}
+
+fn sections_of<C: Config<Layer: Serialize>>() -> Vec<Section> {
+    let sections = C::META.fields.iter().filter_map(|table| {
+        let FieldKind::Nested { meta } = table.kind else { return None };
+        let describe = |field| Key::of::<C>(table.name, field).expect("a key is optional or has a default");
+        let keys = meta.fields.iter().map(describe).collect();
+        Some(Section { name: table.name, doc: key::first_paragraph(meta.doc), keys })
+    });
+    sections.collect()
+}
+
+fn keys_of(transport: Transport) -> Vec<Key> {
+    let parts = listener_sections().into_iter().filter(|part| transport.has(part.name));
+    let mut keys = Vec::from_iter(parts.flat_map(|part| part.keys));
+    let bind = keys.iter_mut().find(|key| key.name == "bind");
+    if let Some((bind, port)) = bind.zip(transport.default_port()) {
+        bind.default = Default::Value(Address::Local(port).to_string().into());
+    }
+    keys
+}
+
+impl Transport {
+    /// Returns the keys of listeners with this transport.
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'static Key> {
+        LISTENER_KEYS.get(&self).into_iter().flatten()
+    }
+}
 
 /// Prefix of all environment variables.
 pub(crate) const VARIABLE_PREFIX: &str = "PRIMER_";
@@ -58,19 +119,17 @@ pub(crate) fn is_listener_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kind::Given;
 
     #[test]
     fn each_default_and_each_example_is_allowed() {
-        let listeners = LISTENER_KEYS.iter().map(|it| (format!("listeners.x.{}", it.key.name), &it.key));
+        let listeners = LISTENER_KEYS.values().flatten().map(|key| (format!("listeners.x.{}", key.name), key));
         for (name, key) in named_keys().chain(listeners) {
             match key.default {
-                Default::Value(text) => {
-                    key.kind.read(Given::Word(text), "".as_ref()).unwrap_or_else(|why| panic!("{name}: {why}"));
-                }
-                Default::Nothing { example, .. } => {
+                Default::Value(_) => assert!(key.default_value().is_some(), "{name}"),
+                Default::Nothing { example, means } => {
+                    assert!(!means.is_empty(), "the comment of {name} lacks `- Not set: `");
                     let value = toml::de::DeValue::parse(example).unwrap_or_else(|why| panic!("{name}: {why}"));
-                    let read = key.kind.read(Given::Toml(value.get_ref()), "".as_ref());
+                    let read = key.read(Given::Toml(value.get_ref()), "".as_ref());
                     if matches!(&*name, "cluster.join" | "cluster.secret") {
                         assert!(read.unwrap_err().contains("published example"), "{name}");
                     } else {
@@ -98,6 +157,7 @@ mod tests {
         let mut flags: Vec<_> = named_keys().filter_map(|(_, key)| key.flag.map(|flag| flag.long)).collect();
         let mut variables: Vec<_> = named_keys().map(|(name, _)| variable_of(&name)).collect();
         variables.extend(named_keys().filter_map(|(_, key)| key.variable.map(str::to_owned)));
+        assert_eq!(flags.len(), flags::FLAGS.len(), "each option has its key");
         let count = (flags.len(), variables.len());
         flags.sort_unstable();
         flags.dedup();

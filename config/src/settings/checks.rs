@@ -1,123 +1,128 @@
 //! Checks beyond single keys: values that contradict each other, and files that do not exist.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::Path};
 
-use super::{
-    listeners::{self, is_enabled},
-    login,
-};
+use toml::Value;
+
+use super::{Loaded, allows_anonymous, has_logins, listeners::own_files};
 use crate::{
-    Machine,
-    effective::{Effective, table_of},
-    layers::check_paths,
+    Machine, Thing,
+    effective::{Entry, Listener, listener_keys},
     problem::{Origin, Problems},
-    schema::Transport,
-    value::{Address, Value},
+    schema::{Form, Transport, named_keys},
 };
 
-pub(super) fn run(effective: &Effective, machine: &dyn Machine, problems: &mut Problems) {
-    let enabled: Vec<(Transport, String)> = effective
-        .listeners()
-        .filter(|(transport, name)| is_enabled(effective, *transport, name))
-        .map(|(transport, name)| (transport, name.to_owned()))
-        .collect();
-    let all: Vec<_> = effective.entries().collect();
-    let is_off = |name: &str| {
-        name.starts_with("listeners.")
-            && !enabled.iter().any(|(transport, listener)| {
-                name.strip_prefix(&table_of(*transport, listener)).is_some_and(|rest| rest.starts_with('.'))
-            })
-    };
-    let values = all
-        .iter()
-        .filter(|(name, _)| !is_off(name))
-        .filter_map(|(name, entry)| entry.value.as_ref().map(|value| (name.as_str(), entry.key, value, &entry.origin)));
-    check_paths(values, machine, problems);
-    for (transport, name) in &enabled {
-        check_listener(effective, *transport, name, problems);
+pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Problems) {
+    let of_listeners = loaded.listeners.iter().flat_map(|listener| listener_keys(listener.transport, &listener.name));
+    for name in named_keys().map(|(name, _)| name).chain(of_listeners) {
+        let faults = loaded.effective.get(&name).map(|entry| missing_files(entry, machine));
+        for says in faults.into_iter().flatten() {
+            loaded.fault(problems, &name, says);
+        }
     }
-    if enabled.is_empty() && !problems.has("listeners") {
+    for listener in loaded.listeners {
+        check_listener(loaded, listener, problems);
+    }
+    if loaded.listeners.is_empty() && !problems.has("listeners") {
         let says = "no listener is enabled, so no client could connect; remove `enabled` from one of them";
         problems.fault(&Origin::Default, "listeners", says);
     }
-    check_addresses(effective, &enabled, problems);
-    check_access(effective, &enabled, problems);
-    check_cluster(effective, problems);
-    let limit = effective.origin("storage.disk_limit");
-    if limit != Origin::Default && effective.path("storage.directory").is_none() && !problems.has("storage") {
+    check_addresses(loaded, problems);
+    check_access(loaded, problems);
+    check_cluster(loaded, problems);
+    let storage = &loaded.tables.storage;
+    if storage.disk_limit.is_some() && storage.directory.is_none() && !problems.has("storage") {
         let says = "it says how much the data directory may take: set that with storage.directory, or --data DIR";
-        problems.fault(&limit, "storage.disk_limit", says);
+        loaded.fault(problems, "storage.disk_limit", says);
+    }
+}
+
+/// Returns a message for each path of a key that does not exist, or leads to the wrong type of file.
+fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
+    let wanted = match entry.key.form {
+        Form::File | Form::Files => Thing::File,
+        Form::Folder => Thing::Folder,
+        _ => return Vec::new(),
+    };
+    let fault = |path: &str| match (wanted, machine.look(Path::new(path))) {
+        (Thing::File, None) => Some(format!("{path}: there is no such file")),
+        (Thing::File, Some(Thing::Folder)) => Some(format!("{path} is a folder, not a file")),
+        (Thing::Folder, None) => Some(format!("{path}: there is no such directory")),
+        (Thing::Folder, Some(Thing::File)) => Some(format!("{path} is a file, not a folder")),
+        _ => None,
+    };
+    entry.value.iter().flat_map(|value| texts_in(&value.exact)).filter_map(fault).collect()
+}
+
+fn texts_in(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Array(items) => items.iter().flat_map(texts_in).collect(),
+        Value::Table(table) => table.values().flat_map(texts_in).collect(),
+        _ => Vec::from_iter(value.as_str()),
     }
 }
 
 /// Reports a cluster that is given twice, or whose secret is missing.
-fn check_cluster(effective: &Effective, problems: &mut Problems) {
-    let is_set = |key: &str| match effective.value(key) {
-        Some(Value::Texts(texts)) => !texts.is_empty(),
-        value => value.is_some(),
-    };
-    let [join, secret, seeds] = ["cluster.join", "cluster.secret", "cluster.seeds"];
-    if is_set(join) && (is_set(secret) || is_set(seeds)) {
+fn check_cluster(loaded: Loaded<'_>, problems: &mut Problems) {
+    let cluster = &loaded.tables.cluster;
+    let has_seeds = !cluster.seeds.is_empty();
+    if cluster.join.is_some() && (cluster.secret.is_some() || has_seeds) {
         let says = "it has the secret and the addresses, so cluster.secret and cluster.seeds have no effect";
-        problems.warn(&effective.origin(join), join, says);
+        loaded.warn(problems, "cluster.join", says);
     }
-    if is_set(seeds) && !is_set(secret) && !is_set(join) && !problems.has("cluster") {
+    if has_seeds && cluster.secret.is_none() && cluster.join.is_none() && !problems.has("cluster") {
         let says = "a cluster needs a secret as well: `primer cluster create` makes one for cluster.secret";
-        problems.fault(&effective.origin(seeds), seeds, says);
+        loaded.fault(problems, "cluster.seeds", says);
     }
 }
 
-fn check_listener(effective: &Effective, transport: Transport, name: &str, problems: &mut Problems) {
-    let table = table_of(transport, name);
-    let key = |name: &str| format!("{table}.{name}");
-    let is_set = |name: &str| effective.value(&key(name)).is_some();
-    let is_true = |name: &str| effective.boolean(&key(name)) == Some(true);
-    let place = effective.listener_origin(transport, name);
-    let mut needs = |wanting: Option<&str>, wanted: &str, says: &str| {
-        let place = wanting.map_or_else(|| place.clone(), |wanting| effective.origin(&key(wanting)));
-        if !is_set(wanted) && !problems.has(&key(wanted)) {
-            problems.fault(&place, key(wanting.unwrap_or(wanted)), says);
+fn check_listener(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+    let tls = &listener.keys.tls;
+    let mut require = |key: &str, is_set: bool, says: &str| {
+        if !is_set && !problems.has(&listener.key(key)) {
+            problems.fault(&listener.origin, listener.key(key), format!("it is missing: {says}"));
         }
     };
-    if transport == Transport::Unix {
-        needs(None, "bind", "it is missing: the path of the socket");
+    if listener.transport == Transport::Unix {
+        require("bind", listener.keys.unix.bind.is_some(), "the path of the socket");
     }
-    if !transport.is_encrypted() {
+    if !listener.transport.is_encrypted() {
         return;
     }
-    needs(None, "certfile", "it is missing: TLS requires a certificate, certfile = \"FILE\"");
-    needs(None, "keyfile", "it is missing: TLS requires the certificate's private key, keyfile = \"FILE\"");
-    for wanting in ["require_certificate", "use_identity_as_username", "use_subject_as_username"] {
-        if is_true(wanting) {
-            let says = "it needs the authorities (CA) of the client certificates: cafile = \"FILE\"";
-            needs(Some(wanting), "cafile", says);
+    require("certfile", tls.certfile.is_some(), "TLS requires a certificate, certfile = \"FILE\"");
+    require("keyfile", tls.keyfile.is_some(), "TLS requires the certificate's private key, keyfile = \"FILE\"");
+    if tls.cafile.is_none() && !problems.has(&listener.key("cafile")) {
+        let needing = [
+            ("require_certificate", tls.require_certificate, "of the client certificates"),
+            ("use_identity_as_username", tls.use_identity_as_username, "of the client certificates"),
+            ("use_subject_as_username", tls.use_subject_as_username, "of the client certificates"),
+            ("crlfile", tls.crlfile.is_some(), "that issued the list"),
+        ];
+        for (key, _, which) in needing.into_iter().filter(|(_, is_set, _)| *is_set) {
+            let says = format!("it needs the authorities (CA) {which}: cafile = \"FILE\"");
+            loaded.fault(problems, &listener.key(key), says);
         }
     }
-    if is_set("crlfile") {
-        needs(Some("crlfile"), "cafile", "it needs the authorities (CA) that issued the list: cafile = \"FILE\"");
-    }
-    if is_true("use_identity_as_username") && is_true("use_subject_as_username") {
+    if tls.use_identity_as_username && tls.use_subject_as_username {
         let says = "a client has one user name: leave out this one, or use_identity_as_username";
-        problems.fault(&effective.origin(&key("use_subject_as_username")), key("use_subject_as_username"), says);
+        loaded.fault(problems, &listener.key("use_subject_as_username"), says);
     }
 }
 
 /// Reports listeners that share an address. The system would refuse the second listener.
-fn check_addresses(effective: &Effective, enabled: &[(Transport, String)], problems: &mut Problems) {
+fn check_addresses(loaded: Loaded<'_>, problems: &mut Problems) {
     let mut taken: Vec<(SocketAddr, String)> = Vec::new();
     let mut paths = Vec::new();
-    for (transport, name) in enabled {
-        let key = format!("{}.bind", table_of(*transport, name));
-        let origin = effective.origin(&key);
-        let sockets = effective.addresses(&key).iter().flat_map(|address| address.sockets());
+    for listener in loaded.listeners {
+        let key = listener.key("bind");
         let mut clashes = Vec::new();
-        for socket in sockets {
+        for socket in listener.addresses().iter().flat_map(|address| address.sockets()) {
             if let Some((other, whose)) = taken.iter().find(|(other, _)| is_same(*other, socket)) {
                 clashes.push(format!("{socket} is taken by {whose}, which listens on {other}: choose another port"));
             }
             taken.push((socket, key.clone()));
         }
-        if let Some(path) = effective.path(&key) {
+        if let Some(path) = listener.keys.unix.bind.as_deref() {
             if let Some((_, whose)) = paths.iter().find(|(other, _)| *other == path) {
                 clashes.push(format!("{} is taken by {whose}: choose another path", path.display()));
             }
@@ -125,7 +130,7 @@ fn check_addresses(effective: &Effective, enabled: &[(Transport, String)], probl
         }
         // One clash is enough: `localhost` would clash twice.
         if let Some(says) = clashes.into_iter().next() {
-            problems.fault(&origin, &key, says);
+            loaded.fault(problems, &key, says);
         }
     }
 }
@@ -139,56 +144,54 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 /// Reports listeners that refuse all clients, and warns of reachable listeners that need no password.
-fn check_access(effective: &Effective, enabled: &[(Transport, String)], problems: &mut Problems) {
+fn check_access(loaded: Loaded<'_>, problems: &mut Problems) {
     if ["access", "jwt", "hook"].into_iter().any(|table| problems.has(table)) {
         return;
     }
-    let has_users = matches!(effective.value("access.users"), Some(Value::Users(users)) if !users.is_empty());
-    let has_logins = has_users || listeners::files(effective, "access").has_users() || login::is_on(effective);
-    let own_files =
-        |(transport, name): &(Transport, String)| listeners::own_files(effective, &table_of(*transport, name));
-    // The users of `primer user` are in the data directory, or at other nodes.
-    let may_have_accounts =
-        ["storage.directory", "cluster.join", "cluster.secret"].iter().any(|key| effective.value(key).is_some());
-    let knows_users = |it| own_files(it).map_or(has_logins || may_have_accounts, |files| files.has_users());
-    let by_default = effective.boolean("access.allow_anonymous").unwrap_or(!has_logins);
-    let of = |(transport, name): &(Transport, String), key: &str| {
-        effective.boolean(&format!("{}.{key}", table_of(*transport, name)))
-    };
-    let lets_anonymous = |it: &(Transport, String)| {
-        let by_files = own_files(it).map(|files| files.allows_anonymous(by_default));
-        of(it, "allow_anonymous").or(by_files).unwrap_or(by_default)
-    };
-    let names_by_certificate = |it: &(Transport, String)| {
-        of(it, "use_identity_as_username") == Some(true) || of(it, "use_subject_as_username") == Some(true)
-    };
-    // An operator can add devices, which then have their secrets.
-    let has_devices = effective.boolean("devices.registry") == Some(true)
-        && enabled.iter().any(|it| of(it, "operators") == Some(true));
-    for it in
-        enabled.iter().filter(|it| !knows_users(it) && !has_devices && !lets_anonymous(it) && !names_by_certificate(it))
-    {
-        let own = format!("{}.allow_anonymous", table_of(it.0, &it.1));
-        let key = if of(it, "allow_anonymous").is_some() { own.as_str() } else { "access.allow_anonymous" };
-        let says = match own_files(it) {
-            Some(_) => {
-                "nobody could connect: a listener with own access has only its own users; give it a password_file"
-            }
-            None => "nobody could connect: there are no users; set access.password_file or access.users",
-        };
-        if !problems.has(key) {
-            problems.fault(&effective.origin(key), key, says);
+    let by_default = allows_anonymous(loaded.tables);
+    for listener in loaded.listeners {
+        let by_files = own_files(listener).map(|files| files.allows_anonymous(by_default));
+        if listener.keys.common.allow_anonymous.or(by_files).unwrap_or(by_default) {
+            warn_if_open(loaded, listener, problems);
+        } else if !can_know_users(loaded, listener) {
+            refuse_closed(loaded, listener, problems);
         }
     }
-    for it in enabled.iter().filter(|it| lets_anonymous(it) && of(it, "require_certificate") != Some(true)) {
-        let key = format!("{}.bind", table_of(it.0, &it.1));
-        if effective.addresses(&key).iter().any(|address: &Address| address.is_reachable()) {
-            let file = if own_files(it).is_some() { "its own password_file" } else { "access.password_file" };
-            let says = format!(
-                "everybody who reaches it is let in, without a password; to prevent this, set {file}, or \
-                 allow_anonymous = false"
-            );
-            problems.warn(&effective.origin(&key), &key, says);
-        }
+}
+
+fn can_know_users(Loaded { tables, listeners, .. }: Loaded<'_>, listener: &Listener) -> bool {
+    // The users of `primer user` are in the data directory, or at other nodes.
+    let may_have_accounts =
+        tables.storage.directory.is_some() || tables.cluster.join.is_some() || tables.cluster.secret.is_some();
+    let has_users = own_files(listener).map_or(has_logins(tables) || may_have_accounts, |files| files.has_users());
+    // An operator can add devices, which then have their secrets.
+    let may_have_devices = tables.devices.registry && listeners.iter().any(|other| other.keys.unix.operators);
+    let tls = &listener.keys.tls;
+    has_users || may_have_devices || tls.use_identity_as_username || tls.use_subject_as_username
+}
+
+fn refuse_closed(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+    let key = match listener.keys.common.allow_anonymous {
+        Some(_) => listener.key("allow_anonymous"),
+        None => "access.allow_anonymous".to_owned(),
+    };
+    let says = match own_files(listener) {
+        Some(_) => "nobody could connect: a listener with own access has only its own users; give it a password_file",
+        None => "nobody could connect: there are no users; set access.password_file or access.users",
+    };
+    if !problems.has(&key) {
+        loaded.fault(problems, &key, says);
+    }
+}
+
+fn warn_if_open(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+    let is_reachable = listener.addresses().iter().any(|address| address.is_reachable());
+    if is_reachable && !listener.keys.tls.require_certificate {
+        let file = if own_files(listener).is_some() { "its own password_file" } else { "access.password_file" };
+        let says = format!(
+            "everybody who reaches it is let in, without a password; to prevent this, set {file}, or \
+             allow_anonymous = false"
+        );
+        loaded.warn(problems, &listener.key("bind"), says);
     }
 }

@@ -4,13 +4,11 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use primer_broker::options::TlsOptions;
 
+use super::{Loaded, access_files};
 use crate::{
-    effective::Effective,
     problem::{Origin, Problems},
+    values::optional,
 };
-
-const BIND: &str = "http.bind";
-const ROLES: [&str; 3] = ["http.viewers", "http.operators", "http.administrators"];
 
 /// Options of the HTTP server.
 #[derive(Debug, Clone)]
@@ -31,52 +29,40 @@ pub struct Http {
     pub open_metrics: Option<bool>,
 }
 
-pub(super) fn options(effective: &Effective) -> Http {
+pub(super) fn options(loaded: Loaded<'_>) -> Http {
+    let http = &loaded.tables.http;
+    let files = optional(&http.certfile).zip(optional(&http.keyfile));
     Http {
-        bind: effective
-            .addresses(BIND)
-            .iter()
-            .flat_map(|address| address.sockets())
-            .next()
-            .filter(|_| effective.boolean("http.enabled") == Some(true)),
-        has_default_address: effective.origin(BIND) == Origin::Default,
-        tls: effective
-            .path("http.certfile")
-            .zip(effective.path("http.keyfile"))
-            .map(|(certificates, key)| TlsOptions { certificates, key, ..TlsOptions::default() }),
-        users: ROLES.map(|key| effective.texts(key).to_vec()),
-        keys_file: effective.path("http.keys_file"),
-        hosts: effective.texts("http.hosts").to_vec(),
-        open_metrics: effective.boolean("http.open_metrics"),
+        bind: http.bind.iter().flat_map(|address| address.sockets()).next().filter(|_| http.enabled),
+        has_default_address: loaded.effective.origin("http.bind") == Origin::Default,
+        tls: files.map(|(certificates, key)| TlsOptions { certificates, key, ..TlsOptions::default() }),
+        users: [http.viewers.clone(), http.operators.clone(), http.administrators.clone()],
+        keys_file: optional(&http.keys_file),
+        hosts: http.hosts.clone(),
+        open_metrics: http.open_metrics,
     }
 }
 
-pub(super) fn check(effective: &Effective, problems: &mut Problems) {
-    let http = options(effective);
+pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
+    let tables = loaded.tables;
+    let http = options(loaded);
     let Some(bind) = http.bind.filter(|_| !problems.has("http")) else { return };
-    if effective.addresses(BIND).len() > 1 {
-        problems.fault(&effective.origin(BIND), BIND, "give one address, or \":18083\" for all addresses");
+    if tables.http.bind.len() > 1 {
+        loaded.fault(problems, "http.bind", "give one address, or \":18083\" for all addresses");
     }
-    if let Some(key) =
-        ["http.certfile", "http.keyfile"].into_iter().find(|key| http.tls.is_none() && effective.value(key).is_some())
-    {
-        problems.fault(&effective.origin(key), key, "HTTPS needs both http.certfile and http.keyfile");
+    if tables.http.certfile.is_some() != tables.http.keyfile.is_some() {
+        let given = if tables.http.certfile.is_some() { "http.certfile" } else { "http.keyfile" };
+        loaded.fault(problems, given, "HTTPS needs both http.certfile and http.keyfile");
     }
     if !bind.ip().is_loopback() && http.tls.is_none() {
-        problems.warn(
-            &effective.origin(BIND),
-            BIND,
-            "passwords and keys cross the network unencrypted; set http.certfile and http.keyfile",
-        );
+        let says = "passwords and keys cross the network unencrypted; set http.certfile and http.keyfile";
+        loaded.warn(problems, "http.bind", says);
     }
-    let has_users = ["access.users", "access.password_file", "access.dynamic_security_file", "storage.directory"]
-        .iter()
-        .any(|key| effective.origin(key) != Origin::Default);
-    if let Some(key) = ROLES.into_iter().find(|key| !has_users && !effective.texts(key).is_empty()) {
-        problems.warn(
-            &effective.origin(key),
-            key,
-            "these users cannot sign in without passwords: set access.password_file",
-        );
+    // The users of `primer user` are in the data directory.
+    let may_have_users =
+        !tables.access.users.is_empty() || access_files(tables).has_users() || tables.storage.directory.is_some();
+    let mut roles = ["http.viewers", "http.operators", "http.administrators"].into_iter().zip(&http.users);
+    if let Some((key, _)) = roles.find(|(_, users)| !may_have_users && !users.is_empty()) {
+        loaded.warn(problems, key, "these users cannot sign in without passwords: set access.password_file");
     }
 }

@@ -1,6 +1,6 @@
 //! Builds the broker's options for listeners. The broker has a separate listener for each address.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
 
 use primer_broker::{
     access::AccessFiles,
@@ -8,75 +8,42 @@ use primer_broker::{
 };
 
 use super::to_usize;
-use crate::{
-    effective::{Effective, table_of},
-    schema::Transport,
-    value::{Address, Value},
-};
+use crate::{address::Address, effective::Listener, schema::listeners::TlsVersion, values::optional};
 
-/// Returns the options of all enabled listeners.
-pub(super) fn options(effective: &Effective) -> Vec<ListenerOptions> {
-    let enabled = effective.listeners().filter(|(transport, name)| is_enabled(effective, *transport, name));
-    enabled.flat_map(|(transport, name)| of(effective, transport, name)).collect()
-}
-
-pub(super) fn is_enabled(effective: &Effective, transport: Transport, name: &str) -> bool {
-    effective.boolean(&format!("{}.enabled", table_of(transport, name))).unwrap_or_default()
-}
-
-/// Returns the files of the enabled listeners that have their own access settings, by the broker's names for them.
-pub(super) fn realms(effective: &Effective) -> BTreeMap<String, AccessFiles> {
-    let enabled = effective.listeners().filter(|(transport, name)| is_enabled(effective, *transport, name));
-    let named = |(transport, name)| Some((name_of(transport, name), own_files(effective, &table_of(transport, name))?));
-    enabled.filter_map(named).collect()
-}
-
-/// Returns the files that a table names: `access`, or that of a listener.
-pub(super) fn files(effective: &Effective, table: &str) -> AccessFiles {
-    let path = |name: &str| effective.path(&format!("{table}.{name}"));
-    AccessFiles {
-        password_file: path("password_file"),
-        acl_file: path("acl_file"),
-        dynamic_security_file: path("dynamic_security_file"),
-    }
+/// Returns the files of the listeners that have their own access settings, by the broker's names for them.
+pub(super) fn realms(listeners: &[Listener]) -> BTreeMap<String, AccessFiles> {
+    listeners.iter().filter_map(|listener| Some((name_of(listener), own_files(listener)?))).collect()
 }
 
 /// Returns the files of a listener; `None` if the settings of the whole broker apply to it.
-pub(super) fn own_files(effective: &Effective, table: &str) -> Option<AccessFiles> {
-    let files = files(effective, table);
-    let is_own = files != AccessFiles::default() || effective.boolean(&format!("{table}.own_access")) == Some(true);
+pub(super) fn own_files(listener: &Listener) -> Option<AccessFiles> {
+    let common = &listener.keys.common;
+    let files = AccessFiles {
+        password_file: optional(&common.password_file),
+        acl_file: optional(&common.acl_file),
+        dynamic_security_file: optional(&common.dynamic_security_file),
+    };
+    let is_own = files != AccessFiles::default() || common.own_access == Some(true);
     is_own.then_some(files)
 }
 
-fn name_of(transport: Transport, name: &str) -> String {
-    format!("{}:{name}", transport.name())
-}
-
-fn of(effective: &Effective, transport: Transport, name: &str) -> Vec<ListenerOptions> {
-    let table = table_of(transport, name);
-    let key = |name: &str| format!("{table}.{name}");
-    let is = |name: &str| effective.boolean(&key(name)).unwrap_or_default();
-    let tls = transport.is_encrypted().then(|| TlsOptions {
-        certificates: effective.path(&key("certfile")).unwrap_or_default(),
-        key: effective.path(&key("keyfile")).unwrap_or_default(),
-        others: others(effective, &key("certificates")),
-        client_authorities: effective.path(&key("cafile")),
-        revoked: effective.path(&key("crlfile")),
-        requires_certificate: is("require_certificate"),
-        only_tls13: effective.text(&key("tls_version")) == Some("1.3"),
+/// Returns the options for each address of a listener.
+pub(super) fn options(listener: &Listener) -> Vec<ListenerOptions> {
+    let keys = &listener.keys;
+    let tls = listener.transport.is_encrypted().then(|| TlsOptions {
+        certificates: optional(&keys.tls.certfile).unwrap_or_default(),
+        key: optional(&keys.tls.keyfile).unwrap_or_default(),
+        others: optional(&keys.tls.certificates).unwrap_or_default(),
+        client_authorities: optional(&keys.tls.cafile),
+        revoked: optional(&keys.tls.crlfile),
+        requires_certificate: keys.tls.require_certificate,
+        only_tls13: keys.tls.tls_version == TlsVersion::Tls13,
     });
-    let websocket = effective.text(&key("path")).map(|path| WebSocketOptions {
-        path: path.to_owned(),
-        origins: match effective.value(&key("origins")) {
-            Some(Value::Texts(origins)) => origins.clone(),
-            _ => Vec::new(),
-        },
-    });
-    let proxies = match effective.value(&key("proxies")) {
-        Some(Value::Networks(networks)) => networks.clone(),
-        _ => Vec::new(),
-    };
-    let certificate_name = match (is("use_identity_as_username"), is("use_subject_as_username")) {
+    let websocket = listener
+        .transport
+        .is_websocket()
+        .then(|| WebSocketOptions { path: keys.websocket.path.clone(), origins: keys.websocket.origins.clone() });
+    let certificate_name = match (keys.tls.use_identity_as_username, keys.tls.use_subject_as_username) {
         (true, _) => CertificateName::Common,
         (_, true) => CertificateName::Subject,
         _ => CertificateName::Unused,
@@ -84,33 +51,26 @@ fn of(effective: &Effective, transport: Transport, name: &str) -> Vec<ListenerOp
     let one = |bind: Bind| ListenerOptions {
         tls: tls.clone(),
         websocket: websocket.clone(),
-        proxies: proxies.clone(),
+        proxies: keys.network.proxies.clone(),
         certificate_name,
-        names_clients_by_user: is("use_username_as_clientid"),
-        allow_anonymous: effective.boolean(&key("allow_anonymous")),
-        trusts_operators: is("operators"),
-        connections_max: effective.number(&key("max_connections")).map_or(usize::MAX, to_usize),
-        ..ListenerOptions::on(name_of(transport, name), bind)
+        names_clients_by_user: keys.common.use_username_as_clientid,
+        allow_anonymous: keys.common.allow_anonymous,
+        trusts_operators: keys.unix.operators,
+        connections_max: optional(&keys.common.max_connections).map_or(usize::MAX, to_usize),
+        ..ListenerOptions::on(name_of(listener), bind)
     };
-    binds(effective, transport, &key("bind"), &key("mode")).into_iter().map(one).collect()
+    let socket = optional(&keys.unix.bind).map(|path| Bind::Unix { path, mode: *keys.unix.mode });
+    listener.addresses().iter().flat_map(|address| binds(*address)).chain(socket).map(one).collect()
 }
 
-fn binds(effective: &Effective, transport: Transport, bind: &str, mode: &str) -> Vec<Bind> {
-    if transport == Transport::Unix {
-        let mode = if let Some(Value::Mode(mode)) = effective.value(mode) { *mode } else { 0 };
-        return effective.path(bind).map(|path| Bind::Unix { path, mode }).into_iter().collect();
-    }
-    let of = |address: &Address| match address {
+fn name_of(listener: &Listener) -> String {
+    format!("{}:{}", listener.transport.name(), listener.name)
+}
+
+fn binds(address: Address) -> Vec<Bind> {
+    match (address, address.sockets().as_slice()) {
         // A machine without IPv6 has only one of the two loopback addresses.
-        Address::Local(_) => match address.sockets().as_slice() {
-            [v4, v6] => vec![Bind::Tcp(*v4), Bind::IfPresent(*v6)],
-            sockets => sockets.iter().copied().map(Bind::Tcp).collect(),
-        },
-        _ => address.sockets().into_iter().map(Bind::Tcp).collect(),
-    };
-    effective.addresses(bind).iter().flat_map(of).collect()
-}
-
-fn others(effective: &Effective, key: &str) -> Vec<(PathBuf, PathBuf)> {
-    if let Some(Value::Certificates(pairs)) = effective.value(key) { pairs.clone() } else { Vec::new() }
+        (Address::Local(_), [v4, v6]) => vec![Bind::Tcp(*v4), Bind::IfPresent(*v6)],
+        (_, sockets) => sockets.iter().copied().map(Bind::Tcp).collect(),
+    }
 }

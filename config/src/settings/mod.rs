@@ -12,12 +12,12 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{ClusterOptions as NodeOptions, CopySync, Redundancy, UnderReplicated};
+use primer::cluster::{ClusterOptions as NodeOptions, Redundancy, UnderReplicated};
 use primer_bridge::BridgeDefinition;
 use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
-    cluster::{ClusterOptions, Invitation, Secret},
+    cluster::{ClusterOptions, Invitation},
     journal::{self, Sync},
     options::{Dialect, Overlap, ShareStrategy},
 };
@@ -27,11 +27,14 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     Machine, bridges,
-    effective::{Effective, table_of},
+    effective::{Effective, Entry, Listener, table_of},
     layers::{self, Flags},
     problem::{Faults, Origin, Problem, Problems},
-    schema::Transport,
-    value::Value,
+    schema::{
+        Transport,
+        tables::{DeniedPublish, Links, LogFormat, Overflow, Share, SyncPoint, Tables},
+    },
+    values::{Filters, optional},
 };
 
 /// Default limit of the disk in bytes, unless half of the free space is less.
@@ -131,6 +134,25 @@ pub struct Difference {
     pub says: String,
 }
 
+/// Values of all layers, before the checks that combine keys.
+#[derive(Clone, Copy)]
+struct Loaded<'a> {
+    tables: &'a Tables,
+    listeners: &'a [Listener],
+    /// Origins, for messages, and the definitions of queues, logs and bridges.
+    effective: &'a Effective,
+}
+
+impl Loaded<'_> {
+    fn fault(self, problems: &mut Problems, key: &str, says: impl Into<String>) {
+        problems.fault(&self.effective.origin(key), key, says);
+    }
+
+    fn warn(self, problems: &mut Problems, key: &str, says: impl Into<String>) {
+        problems.warn(&self.effective.origin(key), key, says);
+    }
+}
+
 /// Loads the configuration: the defaults, the file with its included files, the environment, the command line.
 ///
 /// # Errors
@@ -139,30 +161,30 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     let mut problems = Problems::default();
     let layers = layers::read(flags, environment, machine, &mut problems);
     let effective = Effective::new(layers, &mut problems);
-    checks::run(&effective, machine, &mut problems);
-    http::check(&effective, &mut problems);
-    login::check(&effective, &mut problems);
-    devices::check(&effective, &mut problems);
+    let tables = effective.tables();
+    let listeners = effective.enabled_listeners();
+    let loaded = Loaded { tables: &tables, listeners: &listeners, effective: &effective };
+    checks::run(loaded, machine, &mut problems);
+    http::check(loaded, &mut problems);
+    login::check(loaded, &mut problems);
+    devices::check(loaded, &mut problems);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
     Ok(Settings {
-        broker: broker(&effective, machine),
-        access: access(&effective),
+        broker: broker(loaded, machine),
+        access: access(loaded),
         bridges: effective.bridges.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
-        devices: devices::options(&effective),
-        rules: effective.path("rules.directory"),
+        devices: devices::options(&tables.devices),
+        rules: optional(&tables.rules.directory),
         rule_limits: RuleLimits {
-            timeout: effective.time("rules.timeout").unwrap_or_default(),
-            ingress_timeout: effective.time("rules.ingress_timeout").unwrap_or_default(),
-            memory_bytes: effective.number("rules.memory_limit").unwrap_or_default() as usize,
+            timeout: *tables.rules.timeout,
+            ingress_timeout: *tables.rules.ingress_timeout,
+            memory_bytes: to_usize(*tables.rules.memory_limit),
         },
-        drain_timeout: effective.time("node.drain_timeout").unwrap_or_default(),
-        log: Log {
-            level: effective.text("log.level").unwrap_or_default().to_owned(),
-            is_json: effective.text("log.format") == Some("json"),
-        },
-        http: http::options(&effective),
+        drain_timeout: *tables.node.drain_timeout,
+        log: Log { level: tables.log.level.name().to_owned(), is_json: tables.log.format == LogFormat::Json },
+        http: http::options(loaded),
         warnings: problems.warnings,
         effective,
     })
@@ -179,7 +201,8 @@ impl Settings {
     /// Returns true if a password file, users or an authority are configured.
     #[must_use]
     pub fn asks_for_passwords(&self) -> bool {
-        self.access.files.has_users() || !self.access.users.is_empty() || login::is_on(&self.effective)
+        let access = &self.access;
+        access.files.has_users() || !access.users.is_empty() || access.jwt.is_some() || access.hook.is_some()
     }
 
     /// Returns true if the configuration sets `access.allow_anonymous`.
@@ -204,9 +227,9 @@ impl Settings {
         let mut differences = Vec::new();
         for (name, entry) in new.entries() {
             let Some(before) = old.get(&name) else { continue };
-            if before.value != entry.value {
-                let shown = |value: &Option<Value>| value.as_ref().map_or("nothing".to_owned(), Value::to_toml);
-                let says = format!("{} becomes {}", shown(&before.value), shown(&entry.value));
+            if !before.has_value(entry.value.as_ref()) {
+                let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "nothing".to_owned());
+                let says = format!("{} becomes {}", shown(before), shown(entry));
                 differences.push(Difference { name, is_live: entry.key.is_live, says });
             }
         }
@@ -272,170 +295,157 @@ fn bridge_differences(old: &Effective, new: &Effective) -> Vec<Difference> {
     removed.chain(defined).map(difference).collect()
 }
 
-fn access(effective: &Effective) -> Access {
-    let users =
-        if let Some(Value::Users(users)) = effective.value("access.users") { users.clone() } else { Vec::new() };
-    let files = listeners::files(effective, "access");
-    let allow_anonymous = effective.boolean("access.allow_anonymous");
+fn access(Loaded { tables, listeners, .. }: Loaded<'_>) -> Access {
     Access {
-        allow_anonymous: allow_anonymous.unwrap_or(users.is_empty() && !files.has_users() && !login::is_on(effective)),
-        files,
-        realms: listeners::realms(effective),
-        has_operators_socket: listeners::options(effective).iter().any(|listener| listener.trusts_operators),
-        restrict_bridges: effective.boolean("access.restrict_bridges") == Some(true),
-        users,
-        share_sessions: effective.boolean("access.share_sessions") == Some(true),
-        jwt: login::jwt(effective),
-        hook: login::hook(effective),
+        allow_anonymous: allows_anonymous(tables),
+        files: access_files(tables),
+        realms: listeners::realms(listeners),
+        has_operators_socket: listeners.iter().any(|listener| listener.keys.unix.operators),
+        restrict_bridges: tables.access.restrict_bridges,
+        users: tables.access.users.clone(),
+        share_sessions: tables.access.share_sessions,
+        jwt: login::jwt(&tables.jwt),
+        hook: login::hook(&tables.hook),
     }
 }
 
-/// Returns the durability of publishes by topic filter.
-fn durability(effective: &Effective) -> Vec<(String, Sync)> {
-    let lists = [
-        ("storage.topics_background", Sync::Background),
-        ("storage.topics_batch", Sync::Batch),
-        ("storage.topics_each", Sync::Each),
-    ];
-    lists.into_iter().flat_map(|(key, sync)| filters(effective, key).map(move |filter| (filter, sync))).collect()
+fn access_files(tables: &Tables) -> AccessFiles {
+    AccessFiles {
+        password_file: optional(&tables.access.password_file),
+        acl_file: optional(&tables.access.acl_file),
+        dynamic_security_file: optional(&tables.access.dynamic_security_file),
+    }
 }
 
-/// Values of `cluster.under_replicated`.
-const UNDER_REPLICATED: [(&str, UnderReplicated); 3] =
-    [("accept", UnderReplicated::Accept), ("wait", UnderReplicated::Wait), ("reject", UnderReplicated::Reject)];
-
-fn filters(effective: &Effective, key: &str) -> std::vec::IntoIter<String> {
-    Vec::from(effective.texts(key)).into_iter()
+/// Returns true if the configuration has users, or an authority that can admit clients.
+fn has_logins(tables: &Tables) -> bool {
+    let has_users = !tables.access.users.is_empty() || access_files(tables).has_users();
+    has_users || login::jwt(&tables.jwt).is_some() || tables.hook.url.is_some()
 }
 
-fn broker(effective: &Effective, machine: &dyn Machine) -> Options {
-    let number = |name: &str| effective.number(name).unwrap_or_default();
-    let is = |name: &str| effective.boolean(name).unwrap_or_default();
-    let overflow = effective.text("sessions.overflow").unwrap_or_default();
+fn allows_anonymous(tables: &Tables) -> bool {
+    tables.access.allow_anonymous.unwrap_or_else(|| !has_logins(tables))
+}
+
+/// Pairs each filter with the policy of its list.
+fn by_topic<P: Copy>(lists: [(&Filters, P); 3]) -> Vec<(String, P)> {
+    let pairs = lists.into_iter().flat_map(|(filters, policy)| filters.iter().map(move |it| (it.clone(), policy)));
+    pairs.collect()
+}
+
+fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Machine) -> Options {
+    let Tables { node, access, mqtt, sessions, storage, devices, .. } = tables;
     let mut options = Options {
-        listeners: listeners::options(effective),
+        listeners: listeners.iter().flat_map(listeners::options).collect(),
         logs: effective.logs.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
         queues: effective.queues().map(|rule| (rule.pattern.clone(), rule.definition.clone())).collect(),
-        node_name: effective.text("node.name").unwrap_or_default().to_owned(),
-        data: data(effective, machine, overflow == "drop_oldest"),
-        durability: durability(effective),
-        reveals_denials: is("access.reveal_denials"),
-        drops_denied: effective.text("access.denied_publish") == Some("drop"),
-        connections_max: to_usize(number("mqtt.max_connections")),
-        connection_rate_max: to_u32(number("mqtt.max_connection_rate")),
-        connect_timeout: effective.time("mqtt.connect_timeout").unwrap_or_default(),
-        publish_rate_max: to_u32(number("mqtt.max_publish_rate")),
-        byte_rate_max: to_u32(number("mqtt.max_byte_rate")),
-        connection_quotas: devices::quotas(effective, "devices.connection_quotas"),
-        publish_quotas: devices::quotas(effective, "devices.publish_quotas"),
-        outbox_bytes_max: to_usize(number("sessions.max_outbox")),
-        disconnect_slow_consumers: is("sessions.disconnect_slow_consumers"),
-        queue_qos0: is("sessions.queue_qos0"),
-        dialect: if is("mqtt.emqx_queues") { Dialect::Emqx } else { Dialect::Standard },
-        overlap: if is("mqtt.copy_each_overlap") { Overlap::CopyEach } else { Overlap::OneCopy },
-        share: match effective.text("sessions.share") {
-            Some("sticky") => ShareStrategy::StickyByPublisher,
-            _ => ShareStrategy::RoundRobin,
+        node_name: node.name.clone(),
+        data: data(tables, machine),
+        durability: by_topic([
+            (&storage.topics_background, Sync::Background),
+            (&storage.topics_batch, Sync::Batch),
+            (&storage.topics_each, Sync::Each),
+        ]),
+        reveals_denials: access.reveal_denials,
+        drops_denied: access.denied_publish == DeniedPublish::Drop,
+        connections_max: to_usize(*mqtt.max_connections),
+        connection_rate_max: to_u32(*mqtt.max_connection_rate),
+        connect_timeout: *mqtt.connect_timeout,
+        publish_rate_max: to_u32(*mqtt.max_publish_rate),
+        byte_rate_max: to_u32(*mqtt.max_byte_rate),
+        connection_quotas: devices.connection_quotas.clone(),
+        publish_quotas: devices.publish_quotas.clone(),
+        outbox_bytes_max: to_usize(*sessions.max_outbox),
+        disconnect_slow_consumers: sessions.disconnect_slow_consumers,
+        queue_qos0: sessions.queue_qos0,
+        dialect: if mqtt.emqx_queues { Dialect::Emqx } else { Dialect::Standard },
+        overlap: if mqtt.copy_each_overlap { Overlap::CopyEach } else { Overlap::OneCopy },
+        share: match sessions.share {
+            Share::RoundRobin => ShareStrategy::RoundRobin,
+            Share::Sticky => ShareStrategy::StickyByPublisher,
         },
-        sys_interval: effective.time("sys.interval").unwrap_or_default(),
-        cluster: cluster(effective),
+        overflow_to_dead_letters: sessions.overflow == Overflow::DeadLetter,
+        sys_interval: *tables.sys.interval,
+        cluster: cluster(tables),
         ..Options::default()
     };
-    let memory_bytes = effective
-        .number("node.memory_limit")
-        .unwrap_or_else(|| MEMORY_BYTES_DEFAULT_MAX.min(machine.memory_bytes() / 2));
+    let usual_memory = || MEMORY_BYTES_DEFAULT_MAX.min(machine.memory_bytes() / 2);
+    let memory_bytes = optional(&node.memory_limit).unwrap_or_else(usual_memory);
     options.node.memory_bytes_max = to_usize(memory_bytes).min(COUNTED_BYTES_MAX);
-    options.queue.messages_max = to_usize(number("sessions.max_queued_messages"));
-    options.queue.bytes_max = to_usize(number("sessions.max_queued_bytes")).min(COUNTED_BYTES_MAX);
-    options.queue.overflow =
-        if overflow == "drop_oldest" { OverflowPolicy::DropOldest } else { OverflowPolicy::Reject };
-    options.overflow_to_dead_letters = overflow == "dead_letter";
+    options.queue.messages_max = to_usize(*sessions.max_queued_messages);
+    options.queue.bytes_max = to_usize(*sessions.max_queued_bytes).min(COUNTED_BYTES_MAX);
+    options.queue.overflow = match sessions.overflow {
+        Overflow::DropOldest => OverflowPolicy::DropOldest,
+        Overflow::DeadLetter | Overflow::Reject => OverflowPolicy::Reject,
+    };
     let protocol = &mut options.protocol;
-    protocol.packet_bytes_max = to_u32(number("mqtt.max_packet_size"));
-    protocol.receive_maximum = to_u16(number("mqtt.receive_maximum"));
-    protocol.inflight_max = to_u16(number("mqtt.max_inflight"));
-    protocol.alias_maximum = to_u16(number("mqtt.topic_alias_maximum"));
-    protocol.keep_alive_max_s = to_u16(effective.time("mqtt.max_keep_alive").unwrap_or_default().as_secs());
-    protocol.session_expiry_max_s =
-        effective.time("mqtt.max_session_expiry").map_or(u32::MAX, |time| to_u32(time.as_secs()));
-    protocol.qos_max = match number("mqtt.max_qos") {
+    protocol.packet_bytes_max = to_u32(*mqtt.max_packet_size);
+    protocol.receive_maximum = to_u16(*mqtt.receive_maximum);
+    protocol.inflight_max = to_u16(*mqtt.max_inflight);
+    protocol.alias_maximum = to_u16(*mqtt.topic_alias_maximum);
+    protocol.keep_alive_max_s = optional(&mqtt.max_keep_alive).map_or(0, |time| to_u16(time.as_secs()));
+    protocol.session_expiry_max_s = optional(&mqtt.max_session_expiry).map_or(u32::MAX, |time| to_u32(time.as_secs()));
+    protocol.qos_max = match *mqtt.max_qos {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         _ => QoS::ExactlyOnce,
     };
-    protocol.retain_available = is("mqtt.retain_available");
-    protocol.response_information = effective.text("mqtt.response_information").map(Into::into);
+    protocol.retain_available = mqtt.retain_available;
+    protocol.response_information = optional(&mqtt.response_information).map(Into::into);
     options
 }
 
-fn cluster(effective: &Effective) -> ClusterOptions {
-    let texts = |key| effective.texts(key).to_vec();
-    let secret = |key| match effective.value(key) {
-        Some(Value::Secret(text)) => Some(text.as_str()),
-        _ => None,
-    };
-    let joined: Option<Invitation> = secret("cluster.join").and_then(|text| text.parse().ok());
-    let is_remembered = joined.is_some();
-    let (secret, seeds) = match joined {
+fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
+    let (secret, seeds) = match optional(&cluster.join) {
         Some(Invitation { secret, seeds }) => (Some(secret), seeds),
-        None => (secret("cluster.secret").and_then(|text| Secret::new(text).ok()), texts("cluster.seeds")),
+        None => (optional(&cluster.secret), cluster.seeds.clone()),
     };
-    let bind = match effective.value("cluster.bind") {
-        Some(Value::Addresses(addresses)) => addresses.first().and_then(|one| one.sockets().into_iter().next()),
-        _ => None,
-    };
-    let name = effective.text("node.name").filter(|name| *name != DEFAULT_NAME);
     let node = NodeOptions {
-        name: name.unwrap_or_default().to_owned(),
-        zone: effective.text("cluster.zone").unwrap_or_default().to_owned(),
-        addresses: texts("cluster.advertise"),
+        name: if *node.name == DEFAULT_NAME { String::new() } else { node.name.clone() },
+        zone: optional(&cluster.zone).unwrap_or_default(),
+        addresses: optional(&cluster.advertise).unwrap_or_default(),
         seeds,
-        is_witness: effective.boolean("cluster.witness") == Some(true),
-        is_wan: effective.text("cluster.network") == Some("wan"),
-        has_five_voters: effective.number("cluster.voters") == Some(5),
+        is_witness: cluster.witness,
+        is_wan: cluster.network == Links::Wan,
+        has_five_voters: *cluster.voters == 5,
         is_first: false, // the broker knows
         redundancy: Redundancy {
-            copies: effective.number("cluster.copies").and_then(|copies| copies.try_into().ok()).unwrap_or(1),
-            under_replicated: UNDER_REPLICATED
-                .into_iter()
-                .find(|(name, _)| effective.text("cluster.under_replicated") == Some(name))
-                .unwrap_or_default()
-                .1,
-            copy_sync: if effective.text("cluster.copy_sync") == Some("batch") {
-                CopySync::Batch
-            } else {
-                CopySync::Memory
-            },
+            copies: to_usize(*cluster.copies),
+            under_replicated: cluster.under_replicated,
+            copy_sync: cluster.copy_sync,
         },
     };
-    let by_topic =
-        |(name, short)| filters(effective, &format!("cluster.topics_{name}")).map(move |filter| (filter, short));
-    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { ClusterOptions::default().take_over_after };
+    let usual = ClusterOptions::default();
+    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { usual.take_over_after };
     ClusterOptions {
-        take_over_after: effective.time("cluster.take_over_after").unwrap_or(usual_take_over),
+        take_over_after: optional(&cluster.take_over_after).unwrap_or(usual_take_over),
         secret,
-        is_remembered,
-        bind: bind.unwrap_or_else(|| ClusterOptions::default().bind),
+        is_remembered: cluster.join.is_some(),
+        bind: cluster.bind.iter().flat_map(|address| address.sockets()).next().unwrap_or(usual.bind),
         node,
-        short_by_topic: UNDER_REPLICATED.into_iter().flat_map(by_topic).collect(),
-        synced_topics: filters(effective, "cluster.topics_copy_sync").collect(),
+        short_by_topic: by_topic([
+            (&cluster.topics_accept, UnderReplicated::Accept),
+            (&cluster.topics_wait, UnderReplicated::Wait),
+            (&cluster.topics_reject, UnderReplicated::Reject),
+        ]),
+        synced_topics: cluster.topics_copy_sync.clone(),
     }
 }
 
-fn data(effective: &Effective, machine: &dyn Machine, evicts: bool) -> Option<DataOptions> {
-    let directory = effective.path("storage.directory")?;
+fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Option<DataOptions> {
+    let directory = optional(&storage.directory)?;
     let store = journal::Options {
-        sync: match effective.text("storage.sync") {
-            Some("background") => Sync::Background,
-            Some("each") => Sync::Each,
-            _ => Sync::Batch,
+        sync: match storage.sync {
+            SyncPoint::Background => Sync::Background,
+            SyncPoint::Batch => Sync::Batch,
+            SyncPoint::Each => Sync::Each,
         },
-        budget_bytes: effective.number("storage.disk_limit").unwrap_or_else(|| disk_bytes(machine, &directory)),
-        sync_interval: effective.time("storage.sync_interval").unwrap_or_default(),
-        delivery_wait: effective.time("storage.delivery_wait").unwrap_or_default(),
-        gather: effective.time("storage.gather").unwrap_or_default(),
-        daily_write_budget_bytes: effective.number("storage.daily_write_budget").unwrap_or_default(),
-        evicts,
+        budget_bytes: optional(&storage.disk_limit).unwrap_or_else(|| disk_bytes(machine, &directory)),
+        sync_interval: *storage.sync_interval,
+        delivery_wait: *storage.delivery_wait,
+        gather: *storage.gather,
+        daily_write_budget_bytes: *storage.daily_write_budget,
+        evicts: sessions.overflow == Overflow::DropOldest,
         ..journal::Options::default()
     };
     Some(DataOptions { directory, store })
@@ -455,7 +465,7 @@ pub fn disk_bytes(machine: &dyn Machine, folder: &Path) -> u64 {
     half.clamp(journal::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
 }
 
-// The table of keys bounds the numbers. If a type of this machine is smaller, its maximum means no bound.
+// The types of the keys bound the numbers. If a type of this machine is smaller, its maximum means no bound.
 
 fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)

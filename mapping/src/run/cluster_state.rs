@@ -29,7 +29,12 @@ struct AskState {
 
 impl Call for AskState {
     const CHANNEL: &'static str = "$cluster/rules/state";
+    type State = Shared;
     type Reply = StateEntries;
+
+    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+        Some(read(shared, &self))
+    }
 }
 
 /// Asks a node to clear a state. The reply is the number of entries.
@@ -40,21 +45,18 @@ struct ClearState {
 
 impl Call for ClearState {
     const CHANNEL: &'static str = "$cluster/rules/reset";
+    type State = Shared;
     type Reply = Result<usize, String>;
+
+    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+        Some(clear(shared, &self).await)
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    let weak = Arc::downgrade(shared);
-    shared.node.backend().channels().serve_call(move |call: AskState| {
-        let shared = weak.upgrade();
-        async move { Some(read(&*shared?, &call)) }
-    });
-    let weak = Arc::downgrade(shared);
-    shared.node.backend().channels().serve_call(move |call: ClearState| {
-        let shared = weak.upgrade();
-        async move { Some(clear(&shared?, &call).await) }
-    });
+    shared.node.backend().channels().serve_call::<AskState>(shared);
+    shared.node.backend().channels().serve_call::<ClearState>(shared);
 }
 
 pub(super) async fn get(
@@ -66,8 +68,7 @@ pub(super) async fn get(
     let only = request.node.or_else(|| only_node(&shared, &member));
     let nodes = shared.node.cluster().filter(|_| only.is_none()).map_or(1, |cluster| cluster.peers().len().max(1));
     let question = AskState { rule: request.rule, room: call.room.saturating_sub(SPARE) / nodes };
-    let own = async { read(&shared, &question) };
-    let Replies { by_node, missing } = shared.node.backend().call_all(&question, only.as_deref(), own).await?;
+    let Replies { by_node, missing } = shared.node.backend().gather(question, &shared, only.as_deref()).await?;
     let mut parts = by_node.into_iter();
     let (node, mut all) = parts.next().unwrap_or_default();
     for (other, part) in parts {
@@ -82,8 +83,7 @@ pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<St
     let member = shared.member(&request.rule)?;
     let only = request.node.or_else(|| only_node(&shared, &member));
     let call = ClearState { rule: request.rule };
-    let own = clear(&shared, &call);
-    let Replies { by_node, missing } = shared.node.backend().call_all(&call, only.as_deref(), own).await?;
+    let Replies { by_node, missing } = shared.node.backend().gather(call, &shared, only.as_deref()).await?;
     let entries = by_node.into_iter().try_fold(0, |sum, (_, cleared)| cleared.map(|count| count.saturating_add(sum)));
     Ok(StateCleared { entries: entries.map_err(CommandError::unavailable)?, missing })
 }

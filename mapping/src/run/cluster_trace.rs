@@ -24,16 +24,17 @@ struct AskTrace(Wanted);
 
 impl Call for AskTrace {
     const CHANNEL: &'static str = "$cluster/rules/trace";
+    type State = Shared;
     type Reply = Vec<RuleCall>;
+
+    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+        shared.tracers.watch(self.0, ROUND).await.ok()
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    let weak = Arc::downgrade(shared);
-    shared.node.backend().channels().serve_call(move |AskTrace(wanted): AskTrace| {
-        let shared = weak.upgrade();
-        async move { shared?.tracers.watch(wanted, ROUND).await.ok() }
-    });
+    shared.node.backend().channels().serve_call::<AskTrace>(shared);
 }
 
 /// Records calls at all nodes until the trace is full or the time is over.

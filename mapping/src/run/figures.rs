@@ -27,25 +27,25 @@ struct AskRules {}
 
 impl Call for AskRules {
     const CHANNEL: &'static str = "$cluster/rules/figures";
+    type State = Shared;
     type Reply = Vec<RuleRow>;
+
+    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+        Some(shared.members().iter().map(|member| row(shared, member)).collect())
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    let weak = Arc::downgrade(shared);
-    shared.node.backend().channels().serve_call(move |_: AskRules| {
-        let shared = weak.upgrade();
-        async move { Some(of_this_node(&*shared?)) }
-    });
+    shared.node.backend().channels().serve_call::<AskRules>(shared);
 }
 
 /// Returns the rules of all nodes, or of the node `only`, and the nodes that are missing.
 pub(super) async fn of_cluster(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     only: Option<&str>,
 ) -> Result<(Vec<RuleRow>, Vec<String>), CommandError> {
-    let own = async { of_this_node(shared) };
-    let Replies { by_node, missing } = shared.node.backend().call_all(&AskRules {}, only, own).await?;
+    let Replies { by_node, missing } = shared.node.backend().gather(AskRules {}, shared, only).await?;
     let mut parts = by_node.into_iter().map(|(_, rows)| rows);
     let mut all = parts.next().unwrap_or_default();
     for row in parts.flatten() {
@@ -63,10 +63,6 @@ fn absorb(all: &mut RuleFigures, other: RuleFigures) {
     all.is_resting |= other.is_resting;
     all.stats.absorb(other.stats);
     all.last_failure = all.last_failure.take().or(other.last_failure);
-}
-
-fn of_this_node(shared: &Shared) -> Vec<RuleRow> {
-    shared.members().iter().map(|member| row(shared, member)).collect()
 }
 
 fn row(shared: &Shared, member: &Member) -> RuleRow {

@@ -22,16 +22,17 @@ struct AskHistory {
 
 impl Call for AskHistory {
     const CHANNEL: &'static str = "$cluster/rules/history";
+    type State = Shared;
     type Reply = Vec<Value>;
+
+    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+        Some(newest_within(&of_this_node(shared, &self.rule, self.last), REPLY_BYTES_MAX))
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    let weak = Arc::downgrade(shared);
-    shared.node.backend().channels().serve_call(move |AskHistory { rule, last }: AskHistory| {
-        let shared = weak.upgrade();
-        async move { Some(newest_within(&of_this_node(&*shared?, &rule, last), REPLY_BYTES_MAX)) }
-    });
+    shared.node.backend().channels().serve_call::<AskHistory>(shared);
 }
 
 /// Returns the last messages of a rule at all nodes that answer, oldest first.

@@ -141,6 +141,11 @@ impl Contexts {
     }
 }
 
+/// Returns the beginning of an error about a connection. The user may have forgotten that a context is in use.
+pub(crate) fn blame(context: &str) -> String {
+    format!("cannot connect with the context {context:?} (see `primer context`)")
+}
+
 fn path() -> Option<PathBuf> {
     let named = env::var_os("XDG_CONFIG_HOME").filter(|path| !path.is_empty()).map(PathBuf::from);
     Some(named.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".config")))?.join("primer/contexts.toml"))

@@ -7,7 +7,7 @@ use clap::{
     Command,
     error::{ContextKind, ErrorKind},
 };
-use primer_config::schema::SECTIONS;
+use primer_config::schema::sections;
 use primer_core::renamed;
 
 /// Headings of `primer --help`, each with its commands.
@@ -98,7 +98,7 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
 
 /// Returns the key of the configuration that has this name, with or without its table.
 fn key_of_option(name: &str) -> Option<String> {
-    let mut keys = SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (section.name, key.name)));
+    let mut keys = sections().iter().flat_map(|section| section.keys.iter().map(|key| (section.name, key.name)));
     let (table, key) = keys.find(|(table, key)| *key == name || format!("{table}_{key}") == name)?;
     Some(format!("{table}.{key}"))
 }

@@ -1,9 +1,9 @@
 //! `primer pub`, `sub` and `rr`: the clients of `primer-client`, connected like every other command.
 
 use clap::Args;
-use primer_client::{Broker, Tool};
+use primer_client::{Broker, Failure, Tool};
 
-use crate::control::Target;
+use crate::{context::blame, control::Target};
 
 /// Options of a client. `--key` is mosquitto's name for `--cert-key`.
 #[derive(Debug, Args)]
@@ -19,9 +19,15 @@ impl<T: Args> Client<T> {
     pub(crate) fn run(self, tool: fn(T) -> Tool) -> anyhow::Result<()> {
         let tool = tool(self.options);
         // The login of a context must not go to the broker of a URL.
-        let connection = if tool.has_url() { self.target.given } else { self.target.connection()?.0 };
+        let (connection, context) =
+            if tool.has_url() { (self.target.given, None) } else { self.target.connection()? };
         let broker =
             Broker { server: connection.server(), username: connection.username, password: connection.password };
-        Ok(primer_client::run(&tool, broker, self.target.json)?)
+        primer_client::run(&tool, broker, self.target.json).map_err(|failure| match (&failure, context) {
+            (Failure::Link(_) | Failure::Refused { .. }, Some(name)) => {
+                anyhow::Error::from(failure).context(blame(&name))
+            }
+            _ => failure.into(),
+        })
     }
 }

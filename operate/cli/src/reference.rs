@@ -4,7 +4,7 @@ use std::{env, fmt::Write, fs, path::Path};
 
 use clap::{Arg, Command};
 use primer::{Definition, LogDefinition, frontend::Settings};
-use primer_config::schema::{Default, Key, LISTENER_KEYS, SECTIONS};
+use primer_config::schema::{Default, Section, listener_sections, sections};
 
 const GENERATED: &str = "This page is generated from the program (`UPDATE=1 cargo test reference`).";
 
@@ -58,16 +58,15 @@ fn commands() -> String {
     page
 }
 
-fn put_keys<'k>(page: &mut String, table: &str, about: &str, keys: impl Iterator<Item = &'k Key>) {
-    write!(page, "\n## `[{table}]`\n\n{about}\n\n| Key | Default | Meaning |\n|---|---|---|\n").unwrap();
-    for key in keys {
-        let default = match key.default {
-            Default::Value("") => "none".to_owned(),
+fn put_keys(page: &mut String, section: &Section) {
+    write!(page, "\n{}\n\n| Key | Default | Meaning |\n|---|---|---|\n", section.doc).unwrap();
+    for key in &section.keys {
+        let default = match &key.default {
             Default::Value(value) => format!("`{value}`"),
             Default::Nothing { means, .. } => cell(means),
         };
         let restart = if key.is_live { "" } else { " Needs a restart." };
-        let meaning = cell(&format!("{} It is {}.{restart}", key.doc, key.kind.allowed()));
+        let meaning = cell(&format!("{} It is {}.{restart}", key.doc, key.allowed));
         writeln!(page, "| `{}` | {default} | {meaning} |", key.name).unwrap();
     }
 }
@@ -85,11 +84,14 @@ fn put_settings<D: Settings>(page: &mut String, noun: &str) {
 
 fn settings() -> String {
     let mut page = format!("# Settings\n\n{GENERATED} Bridges have a [reference of their own](bridges.md).\n");
-    for section in SECTIONS {
-        put_keys(&mut page, section.name, section.doc, section.keys.iter());
+    for section in sections() {
+        writeln!(page, "\n## `[{}]`", section.name).unwrap();
+        put_keys(&mut page, section);
     }
-    let about = "KIND is `tcp`, `ssl`, `ws`, `wss` or `unix`. Each kind has the keys that apply to it.";
-    put_keys(&mut page, "listeners.KIND.NAME", about, LISTENER_KEYS.iter().map(|one| &one.key));
+    page.push_str("\n## `[listeners.KIND.NAME]`\n\nKIND is `tcp`, `ssl`, `ws`, `wss` or `unix`.\n");
+    for section in listener_sections() {
+        put_keys(&mut page, &section);
+    }
     put_settings::<Definition>(&mut page, "queue");
     put_settings::<LogDefinition>(&mut page, "log");
     page

@@ -24,7 +24,7 @@ pub enum Failure {
     #[error("the broker has refused {count} of the messages: {why}")]
     NotTaken { count: usize, why: String },
     /// No connection could be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Link(#[from] LinkError),
     /// The broker refused the connection in CONNACK.
     #[error("{says}")]
@@ -46,12 +46,9 @@ pub enum Failure {
     TlsPort { place: String },
     /// The broker does not accept the message.
     #[error("{error}{}", remedy(error))]
-    Publish {
-        #[from]
-        error: PublishError,
-    },
+    Publish { error: PublishError },
     /// A packet cannot be encoded.
-    #[error("a packet cannot be sent: {0}")]
+    #[error("a packet cannot be sent")]
     Encode(#[from] EncodeError),
     /// The file with the payload cannot be read.
     #[error("{}: {why}", path.display())]
@@ -60,11 +57,18 @@ pub enum Failure {
     #[error("standard input: {0}")]
     Stdin(String),
     /// The runtime cannot wait for signals.
-    #[error("{0}")]
+    #[error(transparent)]
     System(#[from] io::Error),
     /// The broker refused all subscriptions.
     #[error("the broker has refused the subscription to {0}")]
     Denied(String),
+}
+
+// With `#[from]`, the error would be a source as well, and its message would be shown twice.
+impl From<PublishError> for Failure {
+    fn from(error: PublishError) -> Self {
+        Self::Publish { error }
+    }
 }
 
 /// Returns the option that avoids an error.

@@ -71,7 +71,7 @@ impl Site {
         site.insist(FIRST, &format!("log create {LOG} {}", each("--bind"))).await?;
         site.insist(
             FIRST,
-            &format!("bridge create cloud mqtt://127.0.0.1:{cloud} retry=['1s','2s','1s'] {}", each("--out")),
+            &format!("bridge create cloud mqtt://127.0.0.1:{cloud} --retry ['1s','2s','1s'] {}", each("--out")),
         )
         .await?;
         site.insist(SECOND, &format!("log show {LOG}")).await?;

@@ -227,6 +227,6 @@ export function editor(noun, sections, { name, definition }) {
     if (Object.keys(changes).length > 0) await request('put', `/${noun}s/{name}`, { name }, changes);
     go({ edit: '' });
   }
-  const all = noun === 'bridge' ? sections : [...sections, remaining(sections, definition)];
+  const all = [...sections, remaining(sections, definition)];
   return opener('Edit', `Edit ${name}`, { sections: all, definition, save, isNew: false });
 }

@@ -1,5 +1,7 @@
 //! One call to all brokers of a cluster, for an answer about the whole cluster (docs/decisions/0079).
 
+use std::sync::Arc;
+
 use primer_mesh::log::wire::Bytes;
 use tokio::{task::JoinHandle, time::timeout};
 
@@ -16,7 +18,7 @@ impl Backend<'_> {
     pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
         let json = Bytes::from(serde_json::to_vec(call).unwrap_or_default());
         let tasks = self.begin_calls(C::CHANNEL, &json, &is_wanted);
-        let mut replies = Replies { by_node: Vec::new(), missing: Vec::new() };
+        let mut replies = Replies::default();
         for (name, task) in tasks {
             let json = task.await.ok().flatten();
             match json.and_then(|json| serde_json::from_slice(&json).ok()) {
@@ -56,42 +58,33 @@ impl Backend<'_> {
         tasks
     }
 
-    /// Returns the replies of all brokers, or of the broker `only`. `own` is the reply of this node, and comes first.
-    ///
-    /// Nothing crosses a link if `only` names this node. A node without a cluster replies under any name.
-    ///
-    /// # Errors
-    /// The node `only` does not exist, or does not answer.
-    pub async fn call_all<C: Call>(
-        self,
-        call: &C,
-        only: Option<&str>,
-        own: impl Future<Output = C::Reply>,
-    ) -> Result<Replies<C::Reply>, CommandError> {
-        let name = self.node.cluster().filter(|cluster| !cluster.has_ended()).map(Cluster::name);
-        self.call_all_as(name.unwrap_or_default(), call, name.and(only), async { Some(own.await) }).await
+    /// Sets the name under which the node replies while it has no cluster.
+    pub fn set_name(self, name: &str) {
+        name.clone_into(&mut self.node.inner.name.lock());
     }
 
-    /// Like [`call_all`](Self::call_all), for a node that replies under `name`, and is missing if `own` has no reply.
+    /// Returns the replies of all brokers, or of the broker `only`. The reply of this node, from `state`, comes first.
+    ///
+    /// Nothing crosses a link if `only` names this node.
     ///
     /// # Errors
     /// The node `only` does not exist, or does not answer.
-    pub async fn call_all_as<C: Call>(
+    pub async fn gather<C: Call>(
         self,
-        name: &str,
-        call: &C,
+        call: C,
+        state: &Arc<C::State>,
         only: Option<&str>,
-        own: impl Future<Output = Option<C::Reply>>,
     ) -> Result<Replies<C::Reply>, CommandError> {
+        let name = self.node.cluster().map_or_else(|| self.node.inner.name.lock().clone(), |it| it.name().to_owned());
         let other = only.filter(|only| *only != name);
-        let others = self.call_others(call, |node| only.is_none() || other == Some(node));
+        let others = self.call_others(&call, |node| only.is_none() || other == Some(node));
         let replies = if other.is_some() {
             others.await
         } else {
-            let (mut replies, reply) = tokio::join!(biased; others, own);
+            let (mut replies, reply) = tokio::join!(biased; others, call.clone().answer(state));
             match reply {
-                Some(reply) => replies.by_node.insert(0, (name.to_owned(), reply)),
-                None => replies.missing.push(name.to_owned()),
+                Some(reply) => replies.by_node.insert(0, (name, reply)),
+                None => replies.missing.push(name),
             }
             replies
         };

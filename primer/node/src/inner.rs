@@ -40,6 +40,8 @@ pub(crate) struct Inner {
     pub(crate) tables: Tables,
     pub(crate) keyed: KeyedTables,
     pub(crate) commands: CommandHandlers,
+    /// Name under which the node replies to calls while it has no cluster.
+    pub(crate) name: Mutex<String>,
     ingress: OnceLock<Arc<dyn Ingress>>,
     frontend: OnceLock<Arc<dyn Frontend>>,
     journal: OnceLock<Journal>,
@@ -68,6 +70,7 @@ impl Inner {
             calls: Calls::default(),
             tables: Tables::default(),
             keyed: KeyedTables::default(),
+            name: Mutex::default(),
             commands: CommandHandlers::default(),
             ingress: OnceLock::new(),
             frontend: OnceLock::new(),

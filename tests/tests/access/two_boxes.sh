@@ -12,7 +12,7 @@ touch /run/bin/primer
 mount --bind "$program" /run/bin/primer
 printf '#!/bin/sh\nexec "$@"\n' >/run/bin/sudo
 chmod +x /run/bin/sudo
-export PATH=/run/bin:$PATH TMPDIR=/run/data
+export PATH=/run/bin:$PATH TMPDIR=/run/data XDG_CONFIG_HOME=/run/data/.config
 as_broker='setpriv --reuid=10001 --regid=10001 --clear-groups'
 as_nobody='setpriv --reuid=65534 --regid=65534 --clear-groups'
 eventually() { for _ in $(seq 300); do "$@" && return; sleep 0.1; done; return 1; }

@@ -53,7 +53,10 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
     let mut edge = Broker::with_args(&["--data", "data"]);
     let remote = Broker::start();
     against(&edge, "bridge ls").printed(0, &["there are no bridges"]);
-    let create = format!("bridge create up {} --out a/#=site/a/# --in do/# client_id=17 password=4711", url(&remote));
+    let create = format!(
+        "bridge create up {} --out a/#=site/a/# --in do/# --remote-client-id 17 --remote-password 4711",
+        url(&remote)
+    );
     against(&edge, &create).printed(0, &["\"up\" is created"]);
     against(&edge, &create).printed(0, &["\"up\" is created"]);
     await_state(&edge, "up", "connected");
@@ -69,7 +72,7 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
     show.printed(0, &["as \"17\"", "bridge/up", "password = \"***\"", "[[bridges.up.out]]\ntopic = \"a/#\""]);
     assert!(!show.stdout.contains("\"4711\""), "{show:?}");
 
-    let changed = against(&edge, "bridge update up rate=50 password= --out b/# --json").json();
+    let changed = against(&edge, "bridge update up --rate 50 --remote-password= --out b/# --json").json();
     let wanted = json!({
         "address": [url(&remote)], "client_id": "17", "rate": 50.0,
         "out": [{"topic": "b/#"}], "in": [{"topic": "do/#"}],
@@ -104,7 +107,7 @@ fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
 fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() {
     let edge = Broker::start();
     let port = free_port();
-    against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# retry=[3600]")).text();
+    against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# --retry [3600]")).text();
     await_state(&edge, "up", "disconnected");
     let mut sensor = Client::v5(edge.addr(), "sensor");
     eventually("a forecast", || sensor.publish("a/1", "x", 1) < 0x80 && shown(&edge, "up")["full_ms"].is_u64());
@@ -139,20 +142,20 @@ fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
     let folder = ScratchDir::new("bridge");
     let toml = "[bridges.up]\naddress = \"mqtts://127.0.0.1:1\"\ncafile = \"ca.crt\"\nrate = 5\nenabled = false";
     let file = certificates::write(&folder, "up.toml", toml);
-    let created = against(&edge, &format!("bridge create up --file {} rate=7 --json", text_of(&file))).json();
+    let created = against(&edge, &format!("bridge create up --file {} --rate 7 --json", text_of(&file))).json();
     assert_eq!(created["definition"]["cafile"], text_of(&folder.join("ca.crt")));
     assert_eq!((&created["definition"]["rate"], &created["state"]), (&json!(7.0), &json!("disabled")));
     let changed = with_input(&edge, "bridge update up -f - --json", r#"{"rate": null, "stamp": true}"#).json();
     assert_eq!((&changed["definition"]["rate"], &changed["definition"]["stamp"]), (&Value::Null, &json!(true)));
     for (words, says) in [
-        ("update up rtae=5", "rtae: there is no such key; did you mean `rate`?"),
-        ("update up hold=1h", "hold: it is 0s to 10s"),
-        ("update up password_file=/etc/passwd", "ends with .password"),
+        ("update up password=secret", "write --remote-password VALUE"),
+        ("update up --hold 1h", "hold: it is 0s to 10s"),
+        ("update up --remote-password-file /etc/passwd", "ends with .password"),
         ("update up --out a/#/b", "a/#/b"),
         ("update up", "no setting is given"),
-        ("update other rate=5", "there is no bridge \"other\""),
+        ("update other --rate 5", "there is no bridge \"other\""),
         ("create up mqtt://127.0.0.1:2", "use `primer bridge update`"),
-        ("create other localhost", "neither KEY=VALUE nor a URL"),
+        ("create other localhost", "is no URL"),
     ] {
         against(&edge, &format!("bridge {words}")).failed(1, &[says]);
     }
@@ -172,7 +175,7 @@ fn a_configured_bridge_follows_its_file_and_no_command() {
     let mut there = subscriber(&remote, "#");
     sensor.publish("a", "1", 1);
     assert_next(&mut there, "old", "1");
-    against(&edge, "bridge update up rate=5").failed(1, &["is in the configuration"]);
+    against(&edge, "bridge update up --rate 5").failed(1, &["is in the configuration"]);
     against(&edge, "bridge rm up").failed(1, &["is in the configuration"]);
     config("new");
     edge.hang_up_and_wait("Reloaded");

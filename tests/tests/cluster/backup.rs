@@ -92,7 +92,7 @@ fn a_backup_names_the_node_that_it_lacks_and_needs_all_of_its_parts() {
     await_ready(&cluster.nodes[2]);
     cluster.nodes[2].kill9();
     eventually("the node is lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
-    let ran = against(&cluster.nodes[0], &format!("backup {file}"));
+    let ran = against(&cluster.nodes[0], &format!("backup --compress {file}"));
     assert!(ran.code == Some(2) && ran.stderr.contains("lacks node2"), "{}", ran.stderr);
     let whole = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
     let whole = String::from_utf8(whole).expect("lines");

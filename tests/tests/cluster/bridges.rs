@@ -69,7 +69,7 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
 
     // The bridge moves, and its first node still has the first ten.
     let pinned = (first + 2) % 3;
-    json(&cluster.nodes[asked], &["bridge", "update", "up", &format!("node=node{pinned}")]);
+    json(&cluster.nodes[asked], &["bridge", "update", "up", &format!("--node=node{pinned}")]);
     eventually("the bridge has moved", || status_at(&cluster.nodes, first)["state"] == "standby");
     publish_numbers(&cluster.nodes[asked], "a/1", 10..15);
     eventually("the sum of two nodes", || shown(&cluster)["counters"]["acknowledged"] == 15);
@@ -139,7 +139,7 @@ fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
 fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and_a_node_dies() {
     let database = Database::start();
     let mut sites = Sites::start(2);
-    let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "batch=20", "rate=500"];
+    let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "--batch=20", "--rate=500"];
     json(&sites.nodes[0], &create);
     let are_all = |nodes: &[Broker], key: &str, value: Value| (0..2).all(|at| status_at(nodes, at)[key] == value);
     eventually("all nodes see the connection", || are_all(&sites.nodes, "is_connected", true.into()));

@@ -323,7 +323,7 @@ fn a_user_leaves_room_in_the_state_of_a_rule() {
 #[ignore = "slow"]
 fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
     let site = site();
-    for overflow in ["reject", "drop-oldest"] {
+    for overflow in ["reject", "drop_oldest"] {
         let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
         let create = ["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "100", "--overflow", overflow];
         json(&cluster.nodes[0], &create);

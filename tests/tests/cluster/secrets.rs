@@ -41,7 +41,10 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let join = invitation(&cluster.nodes[0], "invite");
     let far = Broker::start();
     let remote = format!("mqtt://{}", far.addr());
-    json(&cluster.nodes[0], &["bridge", "create", "up", &remote, "--in", "do/#", "username=u", "password=hunter2"]);
+    json(
+        &cluster.nodes[0],
+        &["bridge", "create", "up", &remote, "--in", "do/#", "--remote-username=u", "--remote-password=hunter2"],
+    );
     let node = &mut cluster.nodes[0];
     stop(node);
     for (option, has_secrets) in [(&["--with-secrets"][..], true), (&[], false)] {
@@ -59,7 +62,7 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let _line = spare.wait_for_line("`primer cluster join` connects it");
     let _line = spare.wait_for_line("a dump has left out its secrets");
     assert!(String::from_utf8_lossy(&primer(&spare, &["bridge", "resume", "up"]).stderr).contains("bridge update"));
-    json(&spare, &["bridge", "update", "up", "password=hunter2"]);
+    json(&spare, &["bridge", "update", "up", "--remote-password=hunter2"]);
     assert_eq!(json(&spare, &["bridge", "show", "up"])["state"], "paused");
     assert!(!primer(&spare, &["cluster", "status"]).status.success());
     json(&spare, &["bridge", "resume", "up"]);

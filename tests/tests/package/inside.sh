@@ -1,8 +1,10 @@
 # What is done with the package, in a copy of a machine.
 exec 2>&1
-export DEBIAN_FRONTEND=noninteractive
+export DEBIAN_FRONTEND=noninteractive XDG_CONFIG_HOME=/dev/null
 old=/packages/old.deb
-says() { echo "$@"; [ -z "$broker" ] || kill "$broker"; exit 1; }
+# A broker that outlives a failure would keep the test waiting for its output.
+trap '[ -z "${broker:-}" ] || kill "$broker"' EXIT
+says() { echo "$@"; exit 1; }
 mode() { stat -c '%U:%G %a' "$1"; }
 is() { [ "$1" = "$2" ] || says "$1, and not $2"; }
 
@@ -25,7 +27,7 @@ serve() {
     cat /run/log
     says "it does not serve"
 }
-stop() { kill "$broker"; wait "$broker"; }
+stop() { kill "$broker"; wait "$broker"; broker=; }
 serve
 primer pub -t kept -m here -r -q 1
 primer queue create jobs

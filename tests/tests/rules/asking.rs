@@ -38,7 +38,7 @@ fn a_script_is_applied_watched_changed_and_ended() {
         all["rules"]["overheat"]["calls"] == 3 && all["rules"]["overheat"]["waiting"] == 0
     });
     let listed = lines(ask(&broker, &["ls"]).text());
-    assert_eq!(listed[1], "overheat group sensors/+/temp heat.rhai:1 3 1 0", "{listed:#?}");
+    assert_eq!(listed[1], "overheat queued sensors/+/temp heat.rhai:1 3 1 0", "{listed:#?}");
     let stats = lines(ask(&broker, &["stats", "overheat"]).text());
     for line in ["calls 3", "failed: error 1", "dead 1", "waiting 0"] {
         assert!(stats.iter().any(|known| known == line), "no {line:?} in {stats:#?}");

@@ -244,7 +244,7 @@ fn what_a_rule_remembers_of_a_refused_publish_is_forgotten() {
     assert_eq!(stats(&mut client, "once")["stats"]["dropped"], 0);
 
     let broker = serve(&folder);
-    queue(&broker, &["--max-messages", "1", "--set", "sessions.overflow=reject"]);
+    queue(&broker, &["--max-messages", "1", "--overflow", "reject"]);
     let mut client = Client::v5(broker.addr(), "pub");
     let first = primer_harness::ran::run(&["queue", "put", "kept", "-m", "x", "-p", &broker.port().to_string()], b"");
     assert_eq!(first.code, Some(0), "{first:?}");

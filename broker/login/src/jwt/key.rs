@@ -2,10 +2,9 @@
 //!
 //! The type of a key determines its algorithms. A token can therefore not have a public key used as a secret.
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use ring::{
-    hmac,
-    signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm},
+use jsonwebtoken::{
+    Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind,
+    jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
 };
 use serde_json::Value;
 use x509_parser::{pem::Pem, prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKeyInfo};
@@ -17,9 +16,6 @@ const OID_P256: &str = "1.2.840.10045.3.1.7";
 const OID_P384: &str = "1.3.132.0.34";
 const OID_ED25519: &str = "1.3.101.112";
 
-/// First byte of a point with both coordinates (SEC 1, section 2.3.3).
-const UNCOMPRESSED: u8 = 4;
-
 const TOO_MANY: &str = "there are more than 64 keys";
 
 /// Key that verifies signatures.
@@ -27,113 +23,43 @@ const TOO_MANY: &str = "there are more than 64 keys";
 pub(super) struct Key {
     /// Identifier (`kid`), if any.
     pub(super) id: Option<String>,
-    /// The only algorithm of the key, if its key set names one.
-    algorithm: Option<String>,
-    material: Material,
-}
-
-#[derive(Debug)]
-enum Material {
-    /// One key for each of [`MACS`]. `Debug` of ring's key shows only the algorithm.
-    Secret(Vec<hmac::Key>),
-    Rsa(RsaPublicKeyComponents<Vec<u8>>),
-    /// Point on a curve, with the name and the function of the curve's only algorithm.
-    Curve(Vec<u8>, &'static str, &'static dyn VerificationAlgorithm),
-}
-
-/// Algorithms of secrets, and of RSA keys (RFC 7518, section 3.1).
-static MACS: [(&str, &hmac::Algorithm); 3] =
-    [("HS256", &hmac::HMAC_SHA256), ("HS384", &hmac::HMAC_SHA384), ("HS512", &hmac::HMAC_SHA512)];
-static RSA: [(&str, &RsaParameters); 6] = [
-    ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256),
-    ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384),
-    ("RS512", &signature::RSA_PKCS1_2048_8192_SHA512),
-    ("PS256", &signature::RSA_PSS_2048_8192_SHA256),
-    ("PS384", &signature::RSA_PSS_2048_8192_SHA384),
-    ("PS512", &signature::RSA_PSS_2048_8192_SHA512),
-];
-
-/// Returns true for the name of a supported algorithm with a public key.
-pub(super) fn is_asymmetric(algorithm: &str) -> bool {
-    matches!(algorithm, "ES256" | "ES384" | "EdDSA") || RSA.iter().any(|(name, _)| *name == algorithm)
+    /// Algorithms for which the key may be used.
+    pub(super) algorithms: Vec<Algorithm>,
+    pub(super) material: DecodingKey,
 }
 
 impl Key {
     /// Returns a key for HMAC; `None` for an empty secret.
     pub(super) fn secret(bytes: &[u8]) -> Option<Self> {
-        Material::secret(bytes).map(Self::nameless)
+        Self::new(DecodingKey::from_secret(bytes).ok()?)
     }
 
-    const fn nameless(material: Material) -> Self {
-        Self { id: None, algorithm: None, material }
-    }
-
-    /// Returns true if the key is for an algorithm, named as in the header of a token.
-    pub(super) fn has_algorithm(&self, wanted: &str) -> bool {
-        let is_of_type = match &self.material {
-            Material::Secret(_) => MACS.iter().any(|(name, _)| *name == wanted),
-            Material::Rsa(_) => RSA.iter().any(|(name, _)| *name == wanted),
-            Material::Curve(_, name, _) => *name == wanted,
+    /// Returns `None` for a key of an unsupported size. The size of a point tells its curve (SEC 1, section 2.3.3).
+    fn new(material: DecodingKey) -> Option<Self> {
+        let bytes = match material.kind() {
+            DecodingKeyKind::SecretOrDer(bytes) => bytes.len(),
+            DecodingKeyKind::RsaModulusExponent { n, .. } => n.iter().skip_while(|byte| **byte == 0).count(),
         };
-        is_of_type && self.algorithm.as_ref().is_none_or(|only| only == wanted)
-    }
-
-    /// Returns true if the signature is valid. A MAC is compared in constant time.
-    pub(super) fn verifies(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
-        match &self.material {
-            Material::Secret(keys) => (MACS.iter().zip(keys))
-                .any(|((name, _), key)| *name == algorithm && hmac::verify(key, message, signature).is_ok()),
-            Material::Rsa(key) => {
-                RSA.iter().any(|(name, padding)| *name == algorithm && key.verify(padding, message, signature).is_ok())
-            }
-            Material::Curve(point, _, curve) => {
-                UnparsedPublicKey::new(*curve, point).verify(message, signature).is_ok()
-            }
-        }
-    }
-}
-
-impl Material {
-    fn secret(bytes: &[u8]) -> Option<Self> {
-        (!bytes.is_empty()).then(|| Self::Secret(MACS.iter().map(|(_, mac)| hmac::Key::new(**mac, bytes)).collect()))
-    }
-
-    fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<Self> {
-        let [n, e]: [Vec<u8>; 2] =
-            [modulus, exponent].map(|number| number.iter().copied().skip_while(|byte| *byte == 0).collect());
-        RSA_BYTES.contains(&n.len()).then_some(Self::Rsa(RsaPublicKeyComponents { n, e }))
-    }
-
-    fn p256(point: Vec<u8>) -> Option<Self> {
-        (point.len() == 65 && point.first() == Some(&UNCOMPRESSED)).then_some(Self::Curve(
-            point,
-            "ES256",
-            &signature::ECDSA_P256_SHA256_FIXED,
-        ))
-    }
-
-    fn p384(point: Vec<u8>) -> Option<Self> {
-        (point.len() == 97 && point.first() == Some(&UNCOMPRESSED)).then_some(Self::Curve(
-            point,
-            "ES384",
-            &signature::ECDSA_P384_SHA384_FIXED,
-        ))
-    }
-
-    fn ed25519(point: Vec<u8>) -> Option<Self> {
-        (point.len() == 32).then_some(Self::Curve(point, "EdDSA", &signature::ED25519))
+        let algorithms = match (material.family(), bytes) {
+            (AlgorithmFamily::Hmac, _) => AlgorithmFamily::Hmac.algorithms().to_vec(),
+            (AlgorithmFamily::Rsa, _) if RSA_BYTES.contains(&bytes) => AlgorithmFamily::Rsa.algorithms().to_vec(),
+            (AlgorithmFamily::Ec, 65) => vec![Algorithm::ES256],
+            (AlgorithmFamily::Ec, 97) => vec![Algorithm::ES384],
+            (AlgorithmFamily::Ed, 32) => vec![Algorithm::EdDSA],
+            _ => return None,
+        };
+        Some(Self { id: None, algorithms, material })
     }
 
     fn from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let curve = info.algorithm.parameters.as_ref().and_then(|any| any.as_oid().ok()).map(|oid| oid.to_id_string());
-        let point = || info.subject_public_key.data.to_vec();
-        match (&*info.algorithm.algorithm.to_id_string(), info.parsed()) {
-            (OID_EC, _) if curve.as_deref() == Some(OID_P256) => Self::p256(point()),
-            (OID_EC, _) if curve.as_deref() == Some(OID_P384) => Self::p384(point()),
-            (OID_ED25519, _) => Self::ed25519(point()),
-            (_, Ok(PublicKey::RSA(key))) => Self::rsa(key.modulus, key.exponent),
-            _ => None,
-        }
+        let point = &info.subject_public_key.data;
+        Self::new(match (&*info.algorithm.algorithm.to_id_string(), info.parsed()) {
+            (OID_EC, _) if matches!(curve.as_deref(), Some(OID_P256 | OID_P384)) => DecodingKey::from_ec_der(point),
+            (OID_ED25519, _) => DecodingKey::from_ed_der(point),
+            (_, Ok(PublicKey::RSA(key))) => DecodingKey::from_rsa_raw_components(key.modulus, key.exponent),
+            _ => return None,
+        })
     }
 }
 
@@ -142,17 +68,15 @@ pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, &'static str> {
     let mut keys = Vec::new();
     for block in Pem::iter_from_buffer(file) {
         let block = block.map_err(|_| "the file is not in PEM")?;
-        let material = match &*block.label {
+        let key = match &*block.label {
             _ if file.windows(11).any(|text| text == b"PRIVATE KEY") => {
                 return Err("the file has a private key; `openssl pkey -in FILE -pubout` prints the public key");
             }
-            "CERTIFICATE" => {
-                block.parse_x509().ok().and_then(|certificate| Material::from_info(certificate.public_key()))
-            }
-            _ => SubjectPublicKeyInfo::from_der(&block.contents).ok().and_then(|(_, info)| Material::from_info(&info)),
+            "CERTIFICATE" => block.parse_x509().ok().and_then(|certificate| Key::from_info(certificate.public_key())),
+            _ => SubjectPublicKeyInfo::from_der(&block.contents).ok().and_then(|(_, info)| Key::from_info(&info)),
         };
         let why = "a block is no PUBLIC KEY or CERTIFICATE with RSA (2048 to 8192 bits), P-256, P-384 or Ed25519";
-        keys.push(Key::nameless(material.ok_or(why)?));
+        keys.push(key.ok_or(why)?);
     }
     if keys.len() > KEYS_MAX { Err(TOO_MANY) } else { Ok(keys) }
 }
@@ -167,18 +91,32 @@ pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<Key>, &
 }
 
 fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {
-    let text = |name| jwk.get(name).and_then(Value::as_str);
-    let bytes = |name| BASE64_URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-    let material = match (text("kty")?, text("crv")) {
-        ("oct", _) if is_private => Material::secret(&bytes("k")?),
-        ("RSA", _) => Material::rsa(&bytes("n")?, &bytes("e")?),
-        ("EC", Some("P-256")) => Material::p256([vec![UNCOMPRESSED], bytes("x")?, bytes("y")?].concat()),
-        ("EC", Some("P-384")) => Material::p384([vec![UNCOMPRESSED], bytes("x")?, bytes("y")?].concat()),
-        ("OKP", Some("Ed25519")) => Material::ed25519(bytes("x")?),
-        _ => None,
-    }?;
-    let key = Key { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material };
-    let may_verify = jwk.get("key_ops").and_then(Value::as_array).is_none_or(|all| all.iter().any(|it| it == "verify"));
-    let is_for_signatures = may_verify && text("use").is_none_or(|purpose| purpose == "sig");
-    (is_for_signatures && text("alg").is_none_or(|algorithm| key.has_algorithm(algorithm))).then_some(key)
+    let jwk: Jwk = serde_json::from_value(without_padding(jwk.clone())).ok()?;
+    let is_supported = match &jwk.algorithm {
+        AlgorithmParameters::OctetKey(_) => is_private,
+        AlgorithmParameters::EllipticCurve(key) => matches!(key.curve, EllipticCurve::P256 | EllipticCurve::P384),
+        AlgorithmParameters::OctetKeyPair(key) => key.curve == EllipticCurve::Ed25519,
+        _ => true,
+    };
+    let may_verify = jwk.common.key_operations.as_ref().is_none_or(|all| all.contains(&KeyOperations::Verify));
+    let is_for_signatures = matches!(jwk.common.public_key_use, None | Some(PublicKeyUse::Signature));
+    if !(is_supported && may_verify && is_for_signatures) {
+        return None;
+    }
+    let mut key = Key::new(DecodingKey::from_jwk(&jwk).ok()?)?;
+    if let Some(only) = jwk.common.key_algorithm {
+        let only = Algorithm::try_from(only).ok().filter(|only| key.algorithms.contains(only))?;
+        key.algorithms = vec![only];
+    }
+    Some(Key { id: jwk.common.key_id, ..key })
+}
+
+/// Removes the padding that some issuers put behind the Base64 of a key, against RFC 7515.
+fn without_padding(mut jwk: Value) -> Value {
+    for name in ["k", "n", "e", "x", "y"] {
+        if let Some(Value::String(text)) = jwk.get_mut(name) {
+            text.truncate(text.trim_end_matches('=').len());
+        }
+    }
+    jwk
 }

@@ -1,63 +1,49 @@
-//! Compact serialization of a JSON Web Signature (RFC 7515, section 7.1).
+//! Token in a password, and the choice of the keys that may have signed it. `jsonwebtoken` reads and verifies it.
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use serde::Deserialize;
+use jsonwebtoken::{AlgorithmFamily, Header, Validation};
 use serde_json::{Map, Value};
 
-use super::key::{self, Key};
-
-/// Fields of the header. Keys that a token brings along or points to (`jwk`, `jku`, `x5c`, `x5u`) are never used.
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-    kid: Option<String>,
-    /// Extensions that the reader has to understand. None is supported (RFC 7515, section 4.1.11).
-    crit: Option<Value>,
-}
+use super::key::Key;
 
 /// Token that is not verified yet.
 pub(super) struct Token<'p> {
+    /// Keys that a header brings along or points to (`jwk`, `jku`, `x5c`, `x5u`) are never used.
     header: Header,
-    /// Header and payload, as signed.
-    signed: &'p str,
-    payload: &'p str,
-    signature: Vec<u8>,
+    text: &'p [u8],
 }
 
 impl<'p> Token<'p> {
-    /// Returns `None` if the password does not have the form of a token.
+    /// Returns `None` if the password does not have the form of a token with a known algorithm.
     pub(super) fn parse(password: &'p [u8]) -> Option<Self> {
-        let (signed, signature) = std::str::from_utf8(password).ok()?.rsplit_once('.')?;
-        let (header, payload) = signed.split_once('.')?;
-        let header = serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-        Some(Self { header, signed, payload, signature: BASE64_URL_SAFE_NO_PAD.decode(signature).ok()? })
+        Some(Self { header: jsonwebtoken::decode_header(password).ok()?, text: password })
     }
 
-    /// Returns true if the header names a supported algorithm with a public key.
+    /// Returns true if the header names an algorithm with a public key.
     pub(super) fn needs_public_key(&self) -> bool {
-        key::is_asymmetric(&self.header.alg)
+        self.header.alg.family() != AlgorithmFamily::Hmac
     }
 
     /// Returns true if the header names an algorithm of the key, and no other key identifier.
     pub(super) fn fits(&self, key: &Key) -> bool {
-        key.has_algorithm(&self.header.alg) && self.header.kid.as_ref().zip(key.id.as_ref()).is_none_or(|(a, b)| a == b)
+        let names_another = self.header.kid.as_ref().zip(key.id.as_ref()).is_some_and(|(named, own)| named != own);
+        key.algorithms.contains(&self.header.alg) && !names_another
     }
 
     /// Returns true if the keys may be outdated: no key has the token's identifier, or else has signed the token.
     pub(super) fn misses_key(&self, keys: &[Key]) -> bool {
         let is_named = |key: &Key| self.header.kid.is_some() && key.id == self.header.kid;
-        !keys.iter().any(is_named) && !self.is_signed(keys)
+        !keys.iter().any(is_named) && self.verified_claims(keys).is_none()
     }
 
     /// Returns the claims if one of the keys has signed the token.
     pub(super) fn verified_claims(&self, keys: &[Key]) -> Option<Map<String, Value>> {
-        if self.header.crit.is_some() || !self.is_signed(keys) {
-            return None;
-        }
-        serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(self.payload).ok()?).ok()
-    }
-
-    fn is_signed(&self, keys: &[Key]) -> bool {
-        keys.iter().any(|key| self.fits(key) && key.verifies(&self.header.alg, self.signed.as_bytes(), &self.signature))
+        // The caller checks the claims, by the clock of the node and with a reason for each refusal.
+        let mut validation = Validation::new(self.header.alg);
+        validation.required_spec_claims.clear();
+        validation.validate_exp = false;
+        validation.validate_aud = false;
+        let mut fitting = keys.iter().filter(|key| self.fits(key));
+        let token = fitting.find_map(|key| jsonwebtoken::decode(self.text, &key.material, &validation).ok())?;
+        Some(token.claims)
     }
 }

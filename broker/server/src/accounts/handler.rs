@@ -50,7 +50,12 @@ struct AwaitEntry {
 
 impl Call for AwaitEntry {
     const CHANNEL: &'static str = "$cluster/access/await";
+    type State = Hub;
     type Reply = ();
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        timeout(primer::limits::CALL_PATIENCE, await_entry(hub, &self)).await.ok()?.ok()
+    }
 }
 
 /// Registers the commands, unless the host program has an authenticator of its own.
@@ -60,11 +65,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     let backend = hub.plane.node.backend();
     // Opening the table shares it with the cluster.
     let _ = backend.find_shared_table(TABLE);
-    let weak = Arc::downgrade(hub);
-    backend.channels().serve_call(move |call: AwaitEntry| {
-        let hub = weak.upgrade();
-        async move { timeout(primer::limits::CALL_PATIENCE, await_entry(&hub?, &call)).await.ok()?.ok() }
-    });
+    backend.channels().serve_call::<AwaitEntry>(hub);
     let weak = Arc::downgrade(hub);
     let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone() });
     let router = Router::new(context)

@@ -31,7 +31,12 @@ struct GetKnowledge;
 
 impl Call for GetKnowledge {
     const CHANNEL: &'static str = "$cluster/access/knowledge";
+    type State = Hub;
     type Reply = Knowledge;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        Some(knowledge(hub))
+    }
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -45,11 +50,7 @@ enum Knowledge {
 
 /// Answers the questions of other new nodes.
 pub(super) fn serve(hub: &Arc<Hub>) {
-    let weak = Arc::downgrade(hub);
-    hub.plane.node.backend().channels().serve_call(move |_: GetKnowledge| {
-        let hub = weak.upgrade();
-        async move { Some(knowledge(&*hub?)) }
-    });
+    hub.plane.node.backend().channels().serve_call::<GetKnowledge>(hub);
 }
 
 /// Begins the wait if the node is new to its cluster.

@@ -1,6 +1,6 @@
 //! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
 
-use std::{future::ready, sync::Arc};
+use std::sync::Arc;
 
 use primer::cluster::{Call, Cluster, NodeId};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,12 @@ use crate::{
 /// The reply is false if the node has no such lease.
 impl Call for PullAnswer {
     const CHANNEL: &'static str = "$cluster/lease";
+    type State = Hub;
     type Reply = bool;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        Some(hub.pulls.answer(hub.plane.clock.now_ms(), &self).is_ok())
+    }
 }
 
 /// Question whether the receiver may be stopped now. The reply is an objection, if there is one.
@@ -23,20 +28,17 @@ struct MayStop;
 
 impl Call for MayStop {
     const CHANNEL: &'static str = "$cluster/ready";
+    type State = Hub;
     type Reply = Option<String>;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        Some(own_objection(hub).await)
+    }
 }
 
 pub(super) fn serve(hub: &Arc<Hub>) {
-    let channels = hub.plane.node.backend().channels();
-    let weak = Arc::downgrade(hub);
-    channels.serve_call(move |answer: PullAnswer| {
-        ready(weak.upgrade().map(|hub| hub.pulls.answer(hub.plane.clock.now_ms(), &answer).is_ok()))
-    });
-    let weak = Arc::downgrade(hub);
-    channels.serve_call(move |MayStop| {
-        let hub = weak.upgrade();
-        async move { Some(own_objection(&*hub?).await) }
-    });
+    hub.plane.node.backend().channels().serve_call::<PullAnswer>(hub);
+    hub.plane.node.backend().channels().serve_call::<MayStop>(hub);
 }
 
 /// Passes the answer of a worker to the node that has served its pull.

@@ -13,7 +13,7 @@ mod sessions;
 use std::{net::SocketAddr, ops::Range, sync::Arc};
 
 pub use primer::cluster::Replies;
-use primer::{Node, cluster::Call, error::TableError, frontend::CommandError};
+use primer::{Node, error::TableError, frontend::CommandError};
 
 pub use self::{
     entrance::WebEntrance,
@@ -46,7 +46,7 @@ const CLIENT_ID: &str = "http_api";
 pub struct Console {
     hub: Arc<Hub>,
     front: Arc<Front>,
-    inspector: Inspector,
+    inspector: Arc<Inspector>,
 }
 
 /// Person or program behind a change.
@@ -70,7 +70,7 @@ impl Actor {
 }
 
 impl Console {
-    pub(crate) fn new(front: &Arc<Front>, inspector: Inspector) -> Self {
+    pub(crate) fn new(front: &Arc<Front>, inspector: Arc<Inspector>) -> Self {
         Self { hub: Arc::clone(&front.hub), front: Arc::clone(front), inspector }
     }
 
@@ -164,31 +164,6 @@ impl Console {
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
         self.inspector.node_names()
-    }
-
-    /// Calls all brokers, or the one named `node`, and waits for 3 seconds at most. `own` makes the reply of this node,
-    /// which comes first.
-    ///
-    /// # Errors
-    /// `node` is unknown, or does not answer.
-    pub async fn gather<C: Call>(
-        &self,
-        call: &C,
-        node: Option<&str>,
-        own: impl Future<Output = Option<C::Reply>>,
-    ) -> Result<Replies<C::Reply>, CommandError> {
-        self.inspector.gather(call, node, own).await
-    }
-
-    /// Calls all other brokers of the cluster, and waits for 3 seconds at most.
-    pub async fn call_others<C: Call>(&self, call: &C) -> Replies<C::Reply> {
-        self.node().backend().call_others(call, |_| true).await
-    }
-
-    /// Calls one other broker, like [`call_others`](Self::call_others). Returns `None` without a reply.
-    pub async fn call_node<C: Call>(&self, node: &str, call: &C) -> Option<C::Reply> {
-        let mut replies = self.node().backend().call_others(call, |name| name == node).await;
-        replies.by_node.pop().map(|(_, reply)| reply)
     }
 
     /// Sets or lifts a ban, and disconnects the banned clients. [`Node::sync`] waits for the disk. Blocks.

@@ -1,5 +1,7 @@
 //! Commands that look into a broker and its cluster: `$CONTROL/broker/v1`. [`model`](super::model) has the answers.
 
+use std::sync::Arc;
+
 use primer::{
     frontend::{CommandError, Router, within},
     system::random,
@@ -59,7 +61,7 @@ pub struct Disconnected {
     pub name: String,
 }
 
-pub(crate) fn router(inspector: Inspector) -> Router<Inspector> {
+pub(crate) fn router(inspector: Arc<Inspector>) -> Router<Arc<Inspector>> {
     Router::new(move || Some(inspector.clone()))
         .on(get_overview)
         .on(why)
@@ -69,7 +71,7 @@ pub(crate) fn router(inspector: Inspector) -> Router<Inspector> {
         .on(disconnect)
 }
 
-async fn get_overview(inspector: Inspector, request: GetOverview) -> Result<Overview, CommandError> {
+async fn get_overview(inspector: Arc<Inspector>, request: GetOverview) -> Result<Overview, CommandError> {
     let selection = Selection {
         sort: request.sort.unwrap_or_default(),
         filter: request.filter.unwrap_or_default(),
@@ -79,31 +81,34 @@ async fn get_overview(inspector: Inspector, request: GetOverview) -> Result<Over
     inspector.overview(&selection).await
 }
 
-async fn why(inspector: Inspector, AskWhy { client, topic }: AskWhy) -> Result<Why, CommandError> {
+async fn why(inspector: Arc<Inspector>, AskWhy { client, topic }: AskWhy) -> Result<Why, CommandError> {
     check_topic(topic.as_deref())?;
     inspector.why(questions::AskWhy { client, topic }).await
 }
 
-async fn list_incidents(inspector: Inspector, request: ListIncidents) -> Result<Incidents, CommandError> {
+async fn list_incidents(inspector: Arc<Inspector>, request: ListIncidents) -> Result<Incidents, CommandError> {
     let question = questions::ListIncidents { kind: request.kind, client: request.client, limit: rows(request.limit)? };
     let (incidents, missing) = inspector.incidents(question, request.node.as_deref()).await?;
     Ok(Incidents { incidents, missing })
 }
 
-async fn list_audit(inspector: Inspector, request: ListAudit) -> Result<AuditPage, CommandError> {
+async fn list_audit(inspector: Arc<Inspector>, request: ListAudit) -> Result<AuditPage, CommandError> {
     let ListAudit { kind, user, node, skip, limit } = request;
     let skip = within("skip", skip, 0, 0..=u32::MAX as usize)?;
     inspector.audit(&AuditSelection { kind, user, node, skip, limit: rows(limit)? }).await
 }
 
-async fn trace(inspector: Inspector, Trace { client, topic, trace }: Trace) -> Result<Traced, CommandError> {
+async fn trace(inspector: Arc<Inspector>, Trace { client, topic, trace }: Trace) -> Result<Traced, CommandError> {
     check_topic(topic.as_deref())?;
     // The number has to be unique among the viewers at all nodes, and exact in JavaScript.
     let trace = within("trace", trace, 1 + (random() >> 16), 1..=u64::MAX)?;
     inspector.trace(questions::Trace { trace, client, topic }).await
 }
 
-async fn disconnect(inspector: Inspector, Disconnect { client }: Disconnect) -> Result<Disconnected, CommandError> {
+async fn disconnect(
+    inspector: Arc<Inspector>,
+    Disconnect { client }: Disconnect,
+) -> Result<Disconnected, CommandError> {
     inspector.disconnect(&client).await?;
     Ok(Disconnected { name: client })
 }

@@ -18,14 +18,14 @@ use super::{
     model::{AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut},
     overview::Observer,
     questions::{
-        self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Question,
-        Trace, WhyReply,
+        self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace,
+        WhyReply,
     },
 };
 use crate::{hub::Hub, limits::TRACES_MAX};
 
-/// Means to ask all brokers of a cluster. Cheap to clone.
-#[derive(Debug, Clone)]
+/// Means to ask all brokers of a cluster.
+#[derive(Debug)]
 pub(crate) struct Inspector {
     hub: Weak<Hub>,
     pub(crate) observer: Observer,
@@ -33,16 +33,19 @@ pub(crate) struct Inspector {
 
 impl Inspector {
     /// Creates the inspector of a broker, which then also answers those of other nodes.
-    pub(crate) fn start(hub: &Arc<Hub>) -> Self {
-        let observer = Observer::default();
-        questions::serve_all(hub, &observer);
-        Self { hub: Arc::downgrade(hub), observer }
+    pub(crate) fn start(hub: &Arc<Hub>) -> Arc<Self> {
+        let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: Observer::default() });
+        hub.plane.node.backend().set_name(&hub.options.load().node_name);
+        questions::serve_all(hub, &inspector);
+        inspector
     }
 
-    pub(crate) async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
+    pub(crate) async fn overview(self: &Arc<Self>, selection: &Selection) -> Result<Overview, CommandError> {
+        let hub = self.hub()?;
+        let question = GetOverview(selection.clone());
         let Replies { mut by_node, missing } =
-            self.ask(GetOverview(selection.clone()), selection.node.as_deref()).await?;
-        if self.hub()?.plane.node.cluster().is_none() && !by_node.is_empty() {
+            hub.plane.node.backend().gather(question, self, selection.node.as_deref()).await?;
+        if hub.plane.node.cluster().is_none() && !by_node.is_empty() {
             return Ok(by_node.remove(0).1);
         }
         self.add_subscribers(&mut by_node, &missing).await?;
@@ -153,21 +156,10 @@ impl Inspector {
         names.into_iter().collect()
     }
 
-    /// Calls all brokers, or the one named `node`, which then has to reply. `own` makes the reply of the local node.
-    pub(crate) async fn gather<C: Call>(
-        &self,
-        call: &C,
-        node: Option<&str>,
-        own: impl Future<Output = Option<C::Reply>>,
-    ) -> Result<Replies<C::Reply>, CommandError> {
-        let hub = self.hub()?;
-        hub.plane.node.backend().call_all_as(&hub.node_name(), call, node, own).await
-    }
-
     /// Asks all brokers, or the one named `node`.
-    async fn ask<Q: Question>(&self, question: Q, node: Option<&str>) -> Result<Replies<Q::Reply>, CommandError> {
-        let own = question.clone().answer(self.hub()?, self.observer.clone());
-        self.gather(&question, node, own).await
+    async fn ask<C: Call<State = Hub>>(&self, call: C, node: Option<&str>) -> Result<Replies<C::Reply>, CommandError> {
+        let hub = self.hub()?;
+        hub.plane.node.backend().gather(call, &hub, node).await
     }
 
     /// Adds to the flows of each node the subscribers that the other nodes have.
@@ -178,7 +170,7 @@ impl Inspector {
         }
         let question = ListSubscribers(topics);
         let hub = self.hub()?;
-        let own = question.clone().answer(Arc::clone(&hub), self.observer.clone());
+        let own = question.clone().answer(&hub);
         let others = hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|one| one != node));
         let (own, others) = join(own, others).await;
         let own = own.map(|lists| (hub.node_name(), lists));

@@ -7,9 +7,10 @@ use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    flows, merge,
+    flows,
+    inspector::Inspector,
+    merge,
     model::{AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut},
-    overview::Observer,
     why,
 };
 use crate::hub::Hub;
@@ -17,30 +18,17 @@ use crate::hub::Hub;
 /// Maximum number of similar topics in an answer.
 const SIMILAR_MAX: usize = 8;
 
-/// Call that a broker can also put to itself.
-pub(super) trait Question: Call {
-    /// Returns the reply of the local node; `None` if it cannot reply now.
-    fn answer(self, hub: Arc<Hub>, observer: Observer) -> impl Future<Output = Option<Self::Reply>> + Send;
-}
-
 /// Lets a broker answer the questions of other nodes.
-pub(super) fn serve_all(hub: &Arc<Hub>, observer: &Observer) {
-    serve::<GetOverview>(hub, observer.clone());
-    serve::<ListSubscribers>(hub, observer.clone());
-    serve::<ListTopics>(hub, observer.clone());
-    serve::<AskWhy>(hub, observer.clone());
-    serve::<ListIncidents>(hub, observer.clone());
-    serve::<ListAuditEntries>(hub, observer.clone());
-    serve::<Trace>(hub, observer.clone());
-    serve::<Disconnect>(hub, observer.clone());
-}
-
-fn serve<Q: Question>(hub: &Arc<Hub>, observer: Observer) {
-    let weak = Arc::downgrade(hub);
-    hub.plane.node.backend().channels().serve_call(move |question: Q| {
-        let answering = weak.upgrade().map(|hub| question.answer(hub, observer.clone()));
-        async move { answering?.await }
-    });
+pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
+    let channels = hub.plane.node.backend().channels();
+    channels.serve_call::<GetOverview>(inspector);
+    channels.serve_call::<ListSubscribers>(hub);
+    channels.serve_call::<ListTopics>(hub);
+    channels.serve_call::<AskWhy>(hub);
+    channels.serve_call::<ListIncidents>(hub);
+    channels.serve_call::<ListAuditEntries>(hub);
+    channels.serve_call::<Trace>(hub);
+    channels.serve_call::<Disconnect>(hub);
 }
 
 /// Asks for the figures and the first rows.
@@ -49,12 +37,12 @@ pub(super) struct GetOverview(pub(super) Selection);
 
 impl Call for GetOverview {
     const CHANNEL: &'static str = "$cluster/inspect/overview";
+    type State = Inspector;
     type Reply = Overview;
-}
 
-impl Question for GetOverview {
-    async fn answer(self, hub: Arc<Hub>, observer: Observer) -> Option<Self::Reply> {
-        let all = observer.overview(&hub).await;
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let hub = inspector.hub().ok()?;
+        let all = inspector.observer.overview(&hub).await;
         spawn_blocking(move || all.page(&self.0)).await.ok()
     }
 }
@@ -65,11 +53,11 @@ pub(super) struct ListSubscribers(pub(super) Vec<Vec<String>>);
 
 impl Call for ListSubscribers {
     const CHANNEL: &'static str = "$cluster/inspect/subscribers";
+    type State = Hub;
     type Reply = Vec<Vec<String>>;
-}
 
-impl Question for ListSubscribers {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
         spawn_blocking(move || self.0.iter().map(|topics| flows::subscribers(&hub, topics)).collect()).await.ok()
     }
 }
@@ -83,11 +71,11 @@ pub(super) struct ListTopics {
 
 impl Call for ListTopics {
     const CHANNEL: &'static str = "$cluster/inspect/topics";
+    type State = Hub;
     type Reply = LiveTopics;
-}
 
-impl Question for ListTopics {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
         spawn_blocking(move || merge::topics([hub.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit))
             .await
             .ok()
@@ -109,11 +97,11 @@ pub(super) struct AskWhy {
 
 impl Call for AskWhy {
     const CHANNEL: &'static str = "$cluster/inspect/why";
+    type State = Hub;
     type Reply = WhyReply;
-}
 
-impl Question for AskWhy {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
         let has_session = hub.registry.get(&self.client).is_some_and(|session| session.lock().is_served_here());
         let why = spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref())).await.ok()?;
         Some(WhyReply { has_session, why })
@@ -130,11 +118,10 @@ pub(super) struct ListIncidents {
 
 impl Call for ListIncidents {
     const CHANNEL: &'static str = "$cluster/inspect/incidents";
+    type State = Hub;
     type Reply = Vec<Incident>;
-}
 
-impl Question for ListIncidents {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let Self { kind, client, limit } = self;
         let last = hub.incidents.last(limit, |one| {
             kind.is_none_or(|kind| kind == one.incident.kind)
@@ -161,11 +148,11 @@ pub(super) struct AuditReply {
 
 impl Call for ListAuditEntries {
     const CHANNEL: &'static str = "$cluster/inspect/audit";
+    type State = Hub;
     type Reply = AuditReply;
-}
 
-impl Question for ListAuditEntries {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
         let AuditSelection { kind, user, node, skip, limit } = self.selection;
         let lists_changes = hub.node_name() == self.changes_from;
         let is_wanted = move |entry: &AuditEntry| {
@@ -190,11 +177,10 @@ pub(super) struct Trace {
 
 impl Call for Trace {
     const CHANNEL: &'static str = "$cluster/inspect/trace";
+    type State = Hub;
     type Reply = Traced;
-}
 
-impl Question for Trace {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let Self { trace, client, topic } = self;
         let now_ms = hub.plane.clock.now_ms();
         let unix_ms = hub.plane.clock.unix_ms();
@@ -219,11 +205,10 @@ pub(super) struct Disconnect {
 
 impl Call for Disconnect {
     const CHANNEL: &'static str = "$cluster/inspect/disconnect";
+    type State = Hub;
     type Reply = bool;
-}
 
-impl Question for Disconnect {
-    async fn answer(self, hub: Arc<Hub>, _: Observer) -> Option<Self::Reply> {
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let session = hub.registry.get(&self.client);
         let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
         let Some(mut state) = state else { return Some(false) };

@@ -24,27 +24,27 @@ struct AskActivity {
 
 impl Call for AskActivity {
     const CHANNEL: &'static str = "$cluster/devices/activity";
+    type State = Service;
     type Reply = Activity;
+
+    async fn answer(self, service: &Arc<Service>) -> Option<Self::Reply> {
+        Some(of_this_node(service, &self.id))
+    }
 }
 
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(service: &Arc<Service>) {
-    let weak = Arc::downgrade(service);
-    service.host.node().backend().channels().serve_call(move |AskActivity { id }: AskActivity| {
-        let service = weak.upgrade();
-        async move { Some(of_this_node(&*service?, &id)) }
-    });
+    service.host.node().backend().channels().serve_call::<AskActivity>(service);
 }
 
 /// Returns the sums of all nodes, or the counters of one `node`, and the nodes that do not answer.
 pub(super) async fn of_cluster(
-    service: &Service,
+    service: &Arc<Service>,
     id: &str,
     node: Option<&str>,
 ) -> Result<(Activity, Vec<String>), CommandError> {
     let question = AskActivity { id: id.to_owned() };
-    let own = async { of_this_node(service, id) };
-    let replies = service.host.node().backend().call_all(&question, node, own).await?;
+    let replies = service.host.node().backend().gather(question, service, node).await?;
     let mut sums = Activity::default();
     for (_, part) in &replies.by_node {
         sums.connects = sums.connects.saturating_add(part.connects);

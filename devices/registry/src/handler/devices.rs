@@ -147,21 +147,19 @@ struct RemovePresence {
 
 impl Call for RemovePresence {
     const CHANNEL: &'static str = "$cluster/devices/remove-presence";
+    type State = Service;
     type Reply = ();
+
+    async fn answer(self, service: &Arc<Service>) -> Option<Self::Reply> {
+        service.host.end_session(&self.id).await;
+        service.presences.remove(&self.id);
+        saved(service).await.ok()
+    }
 }
 
 /// Lets this node take part in the removals of the other nodes.
 pub(crate) fn serve_removals(service: &Arc<Service>) {
-    let weak = Arc::downgrade(service);
-    service.host.node().backend().channels().serve_call(move |RemovePresence { id }: RemovePresence| {
-        let service = weak.upgrade();
-        async move {
-            let service = service?;
-            service.host.end_session(&id).await;
-            service.presences.remove(&id);
-            saved(&service).await.ok()
-        }
-    });
+    service.host.node().backend().channels().serve_call::<RemovePresence>(service);
 }
 
 fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use clap::Args;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use primer::frontend::{Setting, Settings};
 use primer_bridge::BridgeDefinition;
 use primer_config::bridges::check_key;
 use serde::Deserialize;
@@ -17,11 +18,35 @@ use crate::control::Target;
 const EXAMPLES: &str = "\
 Examples:
   primer bridge create office mqtts://mqtt.example.com --out 'sensors/#=sites/7/sensors/#' --in 'do/#'
-  primer bridge update office username=site7 password_file=site7.password rate=100
-  primer bridge update office rate= 'out=[{ topic = \"alarms/#\", lane = \"alarms\" }]'
+  primer bridge update office --remote-username site7 --remote-password-file site7.password --rate 100
+  primer bridge update office --rate default --out '{ topic = \"alarms/#\", lane = \"alarms\" }'
 
-The options under \"Broker\" are for the connection of this command. The login and the certificates for the remote are \
-keys: username=, password=, cafile=, certfile=, keyfile=. docs/reference/bridges.md has all keys.";
+The options under \"Broker\" are for the connection of this command. Those for the remote begin with --remote-. A list \
+or a table is written as in TOML. The value `default` or '' returns a setting to its default.";
+
+/// Settings whose arguments are written by hand below.
+const SPECIAL: [&str; 2] = ["address", "out"];
+
+/// Settings about the login and the connection. Any command has options with these names for its own connection.
+const OF_REMOTE: [&str; 17] = [
+    "client_id",
+    "username",
+    "password",
+    "password_file",
+    "version",
+    "keep_alive",
+    "cafile",
+    "capath",
+    "tls_use_os_certs",
+    "certfile",
+    "keyfile",
+    "alpn",
+    "insecure",
+    "tls_version",
+    "ciphers",
+    "proxy",
+    "bind",
+];
 
 /// Settings of a bridge on the command line.
 #[derive(Debug, Args)]
@@ -29,13 +54,14 @@ keys: username=, password=, cafile=, certfile=, keyfile=. docs/reference/bridges
 pub(crate) struct Define {
     /// Name of the bridge.
     pub(super) name: String,
-    /// URL of the remote, or KEY=VALUE for any key of [bridges.NAME]. `KEY=` returns a key to its default.
-    #[arg(value_name = "URL|KEY=VALUE")]
-    settings: Vec<String>,
-    /// URL of the remote; may be repeated for addresses that stand in.
+    /// URL of the remote. Further URLs stand in for the first.
+    #[arg(value_name = "URL")]
+    urls: Vec<String>,
+    /// The same as an option; may be repeated.
     #[arg(long, value_name = "URL")]
     address: Vec<String>,
-    /// Topics to send, and their pattern at the remote; may be repeated. Replaces all `out` mappings; '' leaves none.
+    /// Topics to send and their pattern at the remote, or a mapping as a table of TOML; may be repeated. Replaces all
+    /// `out` mappings; '' leaves none.
     #[arg(long, value_name = "FILTER[=TO]")]
     out: Vec<String>,
     /// Topics to receive, and their pattern here; may be repeated. Replaces all `in` mappings; '' leaves none.
@@ -45,28 +71,59 @@ pub(crate) struct Define {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
+    settings: Texts,
+    #[command(flatten)]
     pub(super) target: Target,
+}
+
+/// Names and texts of the given settings. They are checked later, because an error of clap would show a secret.
+#[derive(Debug)]
+struct Texts(Vec<(&'static str, String)>);
+
+impl Args for Texts {
+    fn augment_args(command: Command) -> Command {
+        let option = |Setting { name, help, default }| {
+            let option = Arg::new(option_of(name)).long(option_of(name)).help(help).help_heading("Settings");
+            match default {
+                Value::Bool(_) => option.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
+                _ => option.value_name("VALUE"),
+            }
+        };
+        command.args(settings().map(option))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Texts {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = |Setting { name, .. }| Some((name, matches.get_one::<String>(&option_of(name))?.clone()));
+        Ok(Self(settings().filter_map(given).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 impl Define {
     /// Returns the given keys; `null` stands for the default.
     pub(super) fn keys(&self) -> anyhow::Result<Map<String, Value>> {
         let mut given = Map::new();
-        let mut addresses = Vec::new();
-        for setting in &self.settings {
-            match setting.split_once('=').filter(|(key, _)| !key.contains("://")) {
-                Some((key, text)) => {
-                    given.insert(key.to_owned(), value_of(key, text).map_err(|why| anyhow!("{key}: {why}"))?);
-                }
-                None if setting.contains("://") => addresses.push(setting),
-                None => bail!("{setting:?} is neither KEY=VALUE nor a URL such as mqtt://HOST"),
-            }
+        for (key, text) in &self.settings.0 {
+            let value = value_of(key, text).map_err(|why| anyhow!("--{}: {why}", option_of(key)))?;
+            given.insert((*key).to_owned(), value);
         }
-        addresses.extend(&self.address);
+        let addresses = Vec::from_iter(self.urls.iter().chain(&self.address));
+        addresses.iter().try_for_each(|text| check_url(text))?;
         given.extend(addresses.first().map(|_| ("address".to_owned(), json!(addresses))));
         for (key, texts) in [("out", &self.out), ("in", &self.inward)] {
             let mappings = texts.iter().filter(|text| !text.is_empty()).map(|text| mapping(text));
-            given.extend(texts.first().map(|_| (key.to_owned(), mappings.collect())));
+            let mappings = mappings.collect::<Result<Value, _>>().map_err(|error| anyhow!("--{key}: {error}"))?;
+            given.extend(texts.first().map(|_| (key.to_owned(), mappings)));
         }
         self.resolve_files(&mut given, Path::new(""))?;
         let Some(file) = &self.file else { return Ok(given) };
@@ -90,22 +147,43 @@ impl Define {
     }
 }
 
-fn mapping(text: &str) -> Value {
-    text.split_once('=').map_or_else(|| json!({"topic": text}), |(topic, to)| json!({"topic": topic, "to": to}))
+/// Returns the settings that get their options from the definition.
+fn settings() -> impl Iterator<Item = Setting> {
+    BridgeDefinition::describe().into_iter().filter(|setting| !SPECIAL.contains(&setting.name))
+}
+
+/// Returns the option of a setting, without its dashes.
+fn option_of(key: &str) -> String {
+    let prefix = if OF_REMOTE.contains(&key) { "remote-" } else { "" };
+    format!("{prefix}{}", key.replace('_', "-"))
+}
+
+fn check_url(text: &str) -> anyhow::Result<()> {
+    match text.split_once('=').filter(|(key, _)| !key.contains("://")) {
+        Some((key, _)) => bail!("a setting is an option: write --{} VALUE", option_of(key)),
+        None if text.contains("://") => Ok(()),
+        None => bail!("{text:?} is no URL such as mqtt://HOST"),
+    }
+}
+
+fn mapping(text: &str) -> Result<Value, toml::de::Error> {
+    if text.starts_with("{ ") || text.starts_with("{topic") {
+        return Ok(json!(text.parse::<toml::Value>()?));
+    }
+    Ok(text.split_once('=').map_or_else(|| json!({"topic": text}), |(topic, to)| json!({"topic": topic, "to": to})))
 }
 
 /// Reads the value of a key: as text if the key takes text, and as TOML otherwise.
 fn value_of(key: &str, text: &str) -> Result<Value, String> {
-    let as_toml = text.parse::<toml::Value>().ok().and_then(|value| serde_json::to_value(value).ok());
-    let is_list = key == "address" && text.starts_with('[');
     let as_text = check_key(key, &text.into());
-    match (as_text, as_toml) {
-        (Err(why), _) if text.is_empty() && json!(BridgeDefinition::default()).get(key).is_none() => Err(why),
-        _ if text.is_empty() => Ok(Value::Null),
-        (Ok(()), _) if !is_list => Ok(text.into()),
-        (_, Some(value)) => check_key(key, &value).map(|()| value),
-        (Err(why), None) => Err(why),
-        (Ok(()), None) => Err("a list has its URLs in quotes; or repeat --address".to_owned()),
+    // A user or a table may be called `default`.
+    if text.is_empty() || text == "default" && as_text.is_err() {
+        return Ok(Value::Null);
+    }
+    match (as_text, text.parse::<toml::Value>()) {
+        (Ok(()), _) => Ok(text.into()),
+        (Err(_), Ok(value)) => check_key(key, &json!(value)).map(|()| json!(value)),
+        (Err(why), Err(_)) => Err(why),
     }
 }
 
@@ -136,13 +214,12 @@ mod tests {
             ("stamp", "true", json!(true)),
             ("ttl", "7d", json!("7d")),
             ("rate", "", Value::Null),
-            ("address", r#"["mqtt://a", "mqtt://b"]"#, json!(["mqtt://a", "mqtt://b"])),
+            ("rate", "default", Value::Null),
+            ("username", "default", json!("default")),
             ("lazy", "{ messages = 5 }", json!({"messages": 5})),
         ] {
             assert_eq!(value_of(key, text), Ok(value), "{key}={text}");
         }
-        for (key, text, why) in [("rtae", "", "`rate`"), ("rtae", "1", "`rate`"), ("stamp", "yes", "true or false")] {
-            assert!(value_of(key, text).unwrap_err().contains(why), "{key}={text}");
-        }
+        assert!(value_of("stamp", "yes").unwrap_err().contains("true or false"));
     }
 }

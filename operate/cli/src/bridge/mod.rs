@@ -160,7 +160,7 @@ impl Define {
         let name = &self.name;
         let keys = self.keys()?;
         if keys.is_empty() {
-            bail!("no setting is given: add an address, --out, --in, KEY=VALUE or --file");
+            bail!("no setting is given: add an address, --out, --in, --file, or another option of --help");
         }
         control::show(&self.target, &request(name.clone(), keys), |_| {
             format!("the bridge {name:?} {predicate}; `primer bridge test {name}` checks the connection\n")

@@ -64,7 +64,7 @@ impl Client {
         let (connection, context) = target.connection()?;
         let client = Self::open(connection, receive_max);
         let Some(name) = context else { return client };
-        client.with_context(|| format!("cannot connect with the context {name:?} (see `primer context`)"))
+        client.with_context(|| crate::context::blame(&name))
     }
 
     fn open(connection: Connection, receive_max: Option<u16>) -> anyhow::Result<Self> {

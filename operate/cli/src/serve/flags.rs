@@ -8,8 +8,8 @@ use std::{
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use primer_config::{
-    Flags, Given,
-    schema::{Default, Flag, Key, SECTIONS, Takes},
+    Flags,
+    schema::{Default, Flag, Given, Key, Takes, sections},
 };
 
 use crate::config::FILE;
@@ -45,7 +45,7 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
-/// Options from the table of keys: the full name of each key, and the given values.
+/// Options that stand for a key: the full name of each key, and the given values.
 #[derive(Debug)]
 struct Keys(Vec<(String, Vec<String>)>);
 
@@ -62,14 +62,14 @@ impl Said {
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut said = Vec::new();
-        for (table, key, flag) in all() {
+        for (_, flag) in all() {
             let values: Vec<String> = if matches!(flag.takes, Takes::Nothing { .. }) {
                 if matches.get_flag(flag.long) { vec![String::new()] } else { Vec::new() }
             } else {
                 matches.get_many::<String>(flag.long).into_iter().flatten().cloned().collect()
             };
             if !values.is_empty() {
-                said.push((format!("{table}.{}", key.name), values));
+                said.push((flag.key.to_owned(), values));
             }
         }
         Ok(Self(said))
@@ -83,7 +83,7 @@ impl FromArgMatches for Keys {
 
 impl Args for Keys {
     fn augment_args(command: Command) -> Command {
-        all().fold(command, |command, (_, key, flag)| command.arg(argument(key, flag)))
+        all().fold(command, |command, (key, flag)| command.arg(argument(key, flag)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -91,14 +91,12 @@ impl Args for Keys {
     }
 }
 
-/// Returns every key that has an option, with its table.
-fn all() -> impl Iterator<Item = (&'static str, &'static Key, Flag)> {
-    SECTIONS
-        .iter()
-        .flat_map(|section| section.keys.iter().filter_map(|key| key.flag.map(|flag| (section.name, key, flag))))
+/// Returns every key that has an option.
+fn all() -> impl Iterator<Item = (&'static Key, &'static Flag)> {
+    sections().iter().flat_map(|section| &section.keys).filter_map(|key| Some((key, key.flag?)))
 }
 
-fn argument(key: &'static Key, flag: Flag) -> Arg {
+fn argument(key: &'static Key, flag: &Flag) -> Arg {
     let argument = Arg::new(flag.long).long(flag.long).help(help(key, flag));
     let argument = if let Some(short) = flag.short { argument.short(short) } else { argument };
     match flag.takes {
@@ -106,19 +104,19 @@ fn argument(key: &'static Key, flag: Flag) -> Arg {
         // Errors about a value show it, so secrets are checked later.
         Takes::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
         Takes::Value(name) => {
-            let check = |text: &str| key.kind.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
+            let check = |text: &str| key.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
             argument.value_name(name).value_parser(check)
         }
     }
 }
 
 /// Returns the description of the key, with its default.
-fn help(key: &Key, flag: Flag) -> String {
-    let doc = if let Takes::Nothing { doc, .. } = flag.takes { doc } else { key.doc };
+fn help(key: &Key, flag: &Flag) -> String {
+    let doc = if let Takes::Nothing { doc, .. } = flag.takes { doc } else { &key.doc };
     let mut text = doc.trim_end_matches('.').to_owned();
-    match (flag.takes, key.default) {
-        (Takes::Nothing { .. }, _) | (_, Default::Value("")) => {}
-        (_, Default::Value(value)) => text.push_str(&format!(" [default: {value}]")),
+    match (flag.takes, &key.default) {
+        (Takes::Nothing { .. }, _) => {}
+        (_, Default::Value(value)) => text.extend(value.as_str().map(|word| format!(" [default: {word}]"))),
         (_, Default::Nothing { means, .. }) => text.push_str(&format!(" [default: {means}]")),
     }
     if let Some(variable) = key.variable {

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
 use primer_broker::Broker;
-use primer_config::{Entry, Machine, Origin, Settings, Value};
+use primer_config::{Entry, Machine, Origin, Settings};
 
 use crate::machine::ThisMachine;
 
@@ -49,9 +49,5 @@ pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Polic
 
 /// Returns a key of the configuration as the REST API shows it.
 pub(super) fn setting(key: String, entry: &Entry) -> Setting {
-    Setting {
-        key,
-        value: entry.value.as_ref().map(Value::to_toml),
-        origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()),
-    }
+    Setting { key, value: entry.to_toml(), origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()) }
 }

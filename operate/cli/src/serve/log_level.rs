@@ -67,12 +67,8 @@ impl LogLevel {
 
     /// Registers the commands, and answers the other nodes.
     pub(super) fn serve(&self, node: &Node) -> Arc<LevelService> {
-        let log = self.clone();
-        node.backend().channels().serve_call(move |call: AskLevel| {
-            let log = log.clone();
-            async move { Some(log.answer(&call)) }
-        });
         let service = Arc::new(LevelService { log: self.clone(), node: node.clone() });
+        node.backend().channels().serve_call::<AskLevel>(&service);
         let weak = Arc::downgrade(&service);
         let router = Router::new(move || weak.upgrade()).on(get_level).on(set_level);
         node.backend().set_commands("logging", Arc::new(router));
@@ -128,7 +124,12 @@ struct AskLevel {
 
 impl Call for AskLevel {
     const CHANNEL: &'static str = "$cluster/logging/level";
+    type State = LevelService;
     type Reply = Result<logging::LogLevel, String>;
+
+    async fn answer(self, service: &Arc<LevelService>) -> Option<Self::Reply> {
+        Some(service.log.answer(&self))
+    }
 }
 
 /// State of the commands. Dropping the value ends them.
@@ -139,9 +140,8 @@ pub(super) struct LevelService {
 }
 
 impl LevelService {
-    async fn ask(&self, call: AskLevel, only: Option<&str>) -> Result<LogLevels, CommandError> {
-        let own = async { self.log.answer(&call) };
-        let Replies { by_node, missing } = self.node.backend().call_all(&call, only, own).await?;
+    async fn ask(self: &Arc<Self>, call: AskLevel, only: Option<&str>) -> Result<LogLevels, CommandError> {
+        let Replies { by_node, missing } = self.node.backend().gather(call, self, only).await?;
         let mut levels = by_node.into_iter().map(|(node, reply)| reply.map(|level| (node, level)));
         let (_, logging::LogLevel { level, seconds }) = levels.next().ok_or_else(CommandError::stopping)??;
         Ok(LogLevels { level, seconds, other_nodes: levels.collect::<Result<_, _>>()?, missing })

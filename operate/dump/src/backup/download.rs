@@ -135,7 +135,8 @@ impl Download {
     async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, String> {
         let end = Instant::now() + NODE_PATIENCE;
         while Instant::now() < end {
-            if let Some(reply) = self.parts.console.call_node(node, call).await {
+            let mut replies = self.parts.console.node().backend().call_others(call, |name| name == node).await;
+            if let Some((_, reply)) = replies.by_node.pop() {
                 return reply;
             }
             sleep(NODE_RETRY_PAUSE).await;
@@ -165,7 +166,6 @@ impl Drop for Download {
 
 /// Asks all brokers at once. The reply of the local node comes first.
 async fn ask_all(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, String>> {
-    let (own, mut replies) = tokio::join!(Arc::clone(parts).carry_out(call.clone()), parts.console.call_others(&call));
-    replies.by_node.insert(0, (parts.console.node_name(), own));
-    replies
+    // Only a call to a single node can fail.
+    parts.console.node().backend().gather(call, parts, None).await.unwrap_or_default()
 }

@@ -108,11 +108,7 @@ impl Backups {
     pub fn start(console: Console, redact: Redact) -> Self {
         let node = console.node().clone();
         let parts = Arc::new(Parts::new(console, redact));
-        let weak = Arc::downgrade(&parts);
-        node.backend().channels().serve_call(move |call: PartCall| {
-            let parts = weak.upgrade();
-            async move { Some(parts?.carry_out(call).await) }
-        });
+        node.backend().channels().serve_call::<PartCall>(&parts);
         let service = Arc::new(Service { parts, downloads: Slots::default() });
         let weak = Arc::downgrade(&service);
         let router = Router::new(move || weak.upgrade()).on(start).on(read).on(end);

@@ -74,7 +74,12 @@ pub(super) enum Reply {
 
 impl Call for PartCall {
     const CHANNEL: &'static str = "$cluster/backup";
+    type State = Parts;
     type Reply = Result<Reply, String>;
+
+    async fn answer(self, parts: &Arc<Parts>) -> Option<Self::Reply> {
+        Some(Arc::clone(parts).carry_out(self).await)
+    }
 }
 
 /// Parts of this node in the backups that are running.

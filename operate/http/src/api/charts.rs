@@ -1,6 +1,6 @@
 //! Charts of the last day: of the messages, and of each queue, log, bridge and rule.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::{Path, Query};
 use primer::cluster::Call;
@@ -8,7 +8,7 @@ use primer_broker::console::Replies;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
+    gather::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -33,11 +33,10 @@ pub(super) struct GetChart {
 
 impl Call for GetChart {
     const CHANNEL: &'static str = "$cluster/http/chart";
+    type State = App;
     type Reply = Slots;
-}
 
-impl NodeRequest for GetChart {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         let now_unix_ms = app.console.node().backend().clock().unix_ms();
         Some(app.monitor.charts.lock().slots(self.subject.key(&self.name), self.window, now_unix_ms))
     }
@@ -56,7 +55,7 @@ impl Latest {
     }
 }
 
-async fn gather(app: &App, scope: &Scope, request: GetChart) -> ClusterAnswer<Slots> {
+async fn gather(app: &Arc<App>, scope: &Scope, request: GetChart) -> ClusterAnswer<Slots> {
     let subject = request.subject;
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let mut all = Slots::new();

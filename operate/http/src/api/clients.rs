@@ -1,6 +1,6 @@
 //! Clients and sessions of all nodes.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, sync::Arc};
 
 use axum::{
     Extension, Json,
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    elsewhere::{ClientRequest, at_its_node},
-    gather::{ClusterAnswer, Gathered, NodeRequest, Rows, Scope, SessionList, missing_header},
+    elsewhere::{ForClient, Outcome, at_its_node},
+    gather::{ClusterAnswer, Gathered, ListRange, Rows, Scope, missing_header},
     page::{Page, Paging, check_bulk, cut, read_time, time},
     routes::{Routes, routes},
 };
@@ -164,11 +164,18 @@ impl Clients {
     }
 }
 
-impl SessionList for Clients {
+impl Call for ListRange<Clients> {
     const CHANNEL: &'static str = "$cluster/http/clients";
-    type Row = (u64, Client);
+    type State = App;
+    type Reply = Rows<(u64, Client)>;
 
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Self::Row>) {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        self.walk(app, Clients::offer_rows).await
+    }
+}
+
+impl Clients {
+    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<(u64, Client)>) {
         let own = console.node_name();
         let is_wanted = |one: &SessionInfo| {
             one.leader.as_deref().unwrap_or(&own) == leader
@@ -229,12 +236,14 @@ async fn scroll_clients(
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct GetClient;
 
-impl ClientRequest for GetClient {
+impl Call for ForClient<GetClient> {
     const CHANNEL: &'static str = "$cluster/http/client";
-    type Reply = Client;
+    type State = App;
+    type Reply = Outcome<Client>;
 
-    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
-        Ok(Client::of(&app.console, app.console.session(&client).ok_or(SessionError::Unknown)?))
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        let session = app.console.session(&self.client).ok_or_else(|| ApiError::from(SessionError::Unknown).into());
+        Some(session.map(|session| Client::of(&app.console, session)))
     }
 }
 
@@ -251,11 +260,18 @@ pub(super) struct Discard {
     discard: Option<bool>,
 }
 
-impl ClientRequest for Discard {
+impl Call for ForClient<Discard> {
     const CHANNEL: &'static str = "$cluster/http/disconnect";
-    type Reply = ();
+    type State = App;
+    type Reply = Outcome<()>;
 
-    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
+    }
+}
+
+impl Discard {
+    async fn carry_out(self, app: &App, client: String) -> Result<(), ApiError> {
         let discards = self.discard == Some(true);
         app.console.disconnect(&client, discards).await?;
         if discards {
@@ -278,11 +294,10 @@ pub(super) struct DisconnectAll(Vec<String>);
 
 impl Call for DisconnectAll {
     const CHANNEL: &'static str = "$cluster/http/disconnect-all";
+    type State = App;
     type Reply = ();
-}
 
-impl NodeRequest for DisconnectAll {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         join_all(self.0.iter().map(|id| app.console.disconnect(id, false))).await;
         Some(())
     }
@@ -345,12 +360,13 @@ pub(super) struct ListHeld {
     query: Peek,
 }
 
-impl ClientRequest for ListHeld {
+impl Call for ForClient<ListHeld> {
     const CHANNEL: &'static str = "$cluster/http/held";
-    type Reply = HeldPage;
+    type State = App;
+    type Reply = Outcome<HeldPage>;
 
-    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
-        held(app, &client, self).await
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        Some(held(app, &self.client, self.request).await.map_err(Into::into))
     }
 }
 

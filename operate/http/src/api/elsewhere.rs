@@ -2,77 +2,82 @@
 
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use primer::cluster::Call;
 use primer_broker::console::SessionError;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{app::App, error::ApiError};
 
 /// Request about one client.
-pub(super) trait ClientRequest: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// Name of the channel between the nodes.
-    const CHANNEL: &'static str;
-
-    type Reply: Serialize + DeserializeOwned + Send + 'static;
-
-    fn carry_out(self, app: &App, client: String) -> impl Future<Output = Result<Self::Reply, ApiError>> + Send;
-}
-
 #[derive(Clone, Serialize, Deserialize)]
-struct Forwarded<R> {
-    client: String,
-    request: R,
+pub(super) struct ForClient<R> {
+    pub(super) client: String,
+    pub(super) request: R,
 }
 
-impl<R: ClientRequest> Call for Forwarded<R> {
-    const CHANNEL: &'static str = R::CHANNEL;
-
-    /// `None` from a node that does not have the session.
-    type Reply = Option<Result<R::Reply, Refusal>>;
-}
+/// Reply to a request about one client.
+pub(super) type Outcome<T> = Result<T, Refusal>;
 
 /// Error of the node with the session.
 #[derive(Serialize, Deserialize)]
-struct Refusal {
-    is_unavailable: bool,
+pub(super) struct Refusal {
+    status: u16,
     message: String,
 }
 
 impl From<ApiError> for Refusal {
     fn from(error: ApiError) -> Self {
-        Self { is_unavailable: error.status.is_server_error(), message: error.message }
+        Self { status: error.status.as_u16(), message: error.message }
     }
 }
 
 impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> Self {
-        if refusal.is_unavailable { Self::unavailable(refusal.message) } else { Self::bad(refusal.message) }
+    fn from(Refusal { status, message }: Refusal) -> Self {
+        match StatusCode::from_u16(status) {
+            Ok(StatusCode::NOT_FOUND) => SessionError::Unknown.into(),
+            Ok(status) if status.is_client_error() => Self::bad(message),
+            _ => Self::unavailable(message),
+        }
     }
 }
 
-/// Carries out the requests of other nodes. These have checked the role of their caller.
-pub(super) fn serve<R: ClientRequest>(app: &Arc<App>) {
-    let weak = Arc::downgrade(app);
-    app.console.node().backend().channels().serve_call(move |Forwarded { client, request }: Forwarded<R>| {
-        let app = weak.upgrade();
-        async move {
-            let app = app?;
-            if !has_session(&app, &client) {
-                return Some(None);
-            }
-            Some(Some(request.carry_out(&app, client).await.map_err(Refusal::from)))
+/// Request to all other nodes, which only the one with the session carries out.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Forwarded<R>(ForClient<R>);
+
+impl<R> Call for Forwarded<R>
+where
+    R: Clone + Send + Sync + Serialize + for<'de> Deserialize<'de> + 'static,
+    ForClient<R>: Call<State = App>,
+{
+    const CHANNEL: &'static str = <ForClient<R>>::CHANNEL;
+    type State = App;
+
+    /// `None` from a node that does not have the session.
+    type Reply = Option<<ForClient<R> as Call>::Reply>;
+
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        if !has_session(app, &self.0.client) {
+            return Some(None);
         }
-    });
+        self.0.answer(app).await.map(Some)
+    }
 }
 
 /// Carries out a request at the node that has the session. If that node is silent, the local copy has to do.
-pub(super) async fn at_its_node<R: ClientRequest>(app: &App, client: String, request: R) -> Result<R::Reply, ApiError> {
-    if !has_session(app, &client) {
-        let replies = app.console.call_others(&Forwarded { client: client.clone(), request: request.clone() }).await;
+pub(super) async fn at_its_node<R, T>(app: &Arc<App>, client: String, request: R) -> Result<T, ApiError>
+where
+    ForClient<R>: Call<State = App, Reply = Outcome<T>>,
+    Forwarded<R>: Call<Reply = Option<Outcome<T>>>,
+{
+    let call = ForClient { client, request };
+    if !has_session(app, &call.client) {
+        let replies = app.console.node().backend().call_others(&Forwarded(call.clone()), |_| true).await;
         if let Some(outcome) = replies.by_node.into_iter().find_map(|(_, reply)| reply) {
             return outcome.map_err(ApiError::from);
         }
-        if app.console.session(&client).is_none() {
+        if app.console.session(&call.client).is_none() {
             let mut unknown = ApiError::from(SessionError::Unknown);
             if !replies.missing.is_empty() {
                 unknown.message = format!("{}; no answer from {}", unknown.message, replies.missing.join(", "));
@@ -80,7 +85,8 @@ pub(super) async fn at_its_node<R: ClientRequest>(app: &App, client: String, req
             return Err(unknown);
         }
     }
-    request.carry_out(app, client).await
+    let outcome = call.answer(app).await.ok_or_else(|| ApiError::unavailable("the node cannot answer now"))?;
+    outcome.map_err(ApiError::from)
 }
 
 fn has_session(app: &App, client: &str) -> bool {

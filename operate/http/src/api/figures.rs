@@ -1,6 +1,6 @@
 //! Nodes, counters, listeners and alarms, as EMQX shows them.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use axum::{
     Json,
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
+    gather::{ClusterAnswer, Gathered, Scope},
     page::{Page, Paging, time},
     routes::{Routes, routes},
 };
@@ -93,11 +93,10 @@ pub(super) struct GetNode;
 
 impl Call for GetNode {
     const CHANNEL: &'static str = "$cluster/http/node";
+    type State = App;
     type Reply = NodeRow;
-}
 
-impl NodeRequest for GetNode {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         let (now, census) = app.monitor.read(&app.console).await;
         let now = now.without_copies();
         let [load1, load5, load15] = census.process.load;
@@ -174,11 +173,10 @@ pub(super) enum GetNumbers {
 
 impl Call for GetNumbers {
     const CHANNEL: &'static str = "$cluster/http/numbers";
+    type State = App;
     type Reply = BTreeMap<String, u64>;
-}
 
-impl NodeRequest for GetNumbers {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         let now = app.monitor.read(&app.console).await.0.without_copies();
         let all = match self {
             Self::Gauges => emqx::stats(&now),
@@ -189,7 +187,7 @@ impl NodeRequest for GetNumbers {
     }
 }
 
-async fn sum(app: &App, scope: &Scope, request: GetNumbers) -> ClusterAnswer<Numbers> {
+async fn sum(app: &Arc<App>, scope: &Scope, request: GetNumbers) -> ClusterAnswer<Numbers> {
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let mut all = BTreeMap::new();
     for (name, number) in by_node.into_iter().flat_map(|(_, part)| part) {
@@ -200,7 +198,7 @@ async fn sum(app: &App, scope: &Scope, request: GetNumbers) -> ClusterAnswer<Num
     Ok(Gathered { body: Numbers { node: None, all }, missing })
 }
 
-async fn per_node(app: &App, query: &Aggregate, scope: &Scope, request: GetNumbers) -> ClusterAnswer<PerNode> {
+async fn per_node(app: &Arc<App>, query: &Aggregate, scope: &Scope, request: GetNumbers) -> ClusterAnswer<PerNode> {
     if query.aggregate == Some(true) {
         let Gathered { body, missing } = sum(app, scope, request).await?;
         return Ok(Gathered { body: PerNode::Sum(body), missing });
@@ -270,11 +268,10 @@ pub(super) struct ListListeners;
 
 impl Call for ListListeners {
     const CHANNEL: &'static str = "$cluster/http/listeners";
+    type State = App;
     type Reply = Vec<Listener>;
-}
 
-impl NodeRequest for ListListeners {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         Some(own_listeners(app))
     }
 }
@@ -329,11 +326,10 @@ pub(super) struct ListAlarms {
 
 impl Call for ListAlarms {
     const CHANNEL: &'static str = "$cluster/http/alarms";
+    type State = App;
     type Reply = Vec<Raised>;
-}
 
-impl NodeRequest for ListAlarms {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         app.monitor.read(&app.console).await; // brings the alarms up to date
         let history = app.monitor.history.lock();
         Some(if self.activated == Some(false) { history.ended.clone().into() } else { history.alarms.clone() })

@@ -10,7 +10,7 @@ use axum::{
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use primer::cluster::Call;
 use primer_broker::console::{Console, Replies};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use super::page::{Page, Paging};
 use crate::{app::App, error::ApiError};
@@ -35,28 +35,10 @@ pub(super) struct Gathered<T> {
 
 pub(super) type ClusterAnswer<T> = Result<Gathered<T>, ApiError>;
 
-/// Request that each node answers for itself.
-pub(super) trait NodeRequest: Call {
-    /// Returns the reply of the local node; `None` if it cannot reply now.
-    fn answer(self, app: &App) -> impl Future<Output = Option<Self::Reply>> + Send;
-}
-
-/// List of sessions, or of their parts. Such a list can be long, so a node sends only its rows of one page.
-pub(super) trait SessionList: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// Name of the channel between the nodes.
-    const CHANNEL: &'static str;
-
-    type Row: Serialize + DeserializeOwned + Send + 'static;
-
-    /// Offers all rows of the sessions that the node `leader` serves. Blocks.
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Self::Row>);
-}
-
-/// Request for a range of the rows of one node.
+/// Request for a range of the rows of one node. A list of sessions can be long, so a node sends only its part of a page.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListRange<L> {
     list: L,
-    #[serde(rename = "home")]
     leader: String,
     skip: u64,
     take: usize,
@@ -74,15 +56,22 @@ pub(super) struct Rows<T> {
 impl Scope {
     /// Returns the reply of this node, and then the others by name. Fails if a single node is wanted, and is unknown or
     /// silent.
-    pub(super) async fn ask<R: NodeRequest>(&self, app: &App, request: R) -> Result<Replies<R::Reply>, ApiError> {
-        let mut replies = app.console.gather(&request, self.node.as_deref(), request.clone().answer(app)).await?;
+    pub(super) async fn ask<R: Call<State = App>>(
+        &self,
+        app: &Arc<App>,
+        request: R,
+    ) -> Result<Replies<R::Reply>, ApiError> {
+        let mut replies = app.console.node().backend().gather(request, app, self.node.as_deref()).await?;
         let own = app.console.node_name();
         replies.by_node.sort_by_cached_key(|(name, _)| (*name != own, name.clone()));
         Ok(replies)
     }
 
     /// Returns a page of a list that has the rows of one node after another, in the order of their names.
-    pub(super) async fn page<L: SessionList>(&self, app: &App, paging: Paging, list: L) -> ClusterAnswer<Page<L::Row>> {
+    pub(super) async fn page<L: Clone, T>(&self, app: &Arc<App>, paging: Paging, list: L) -> ClusterAnswer<Page<T>>
+    where
+        ListRange<L>: Call<State = App, Reply = Rows<T>>,
+    {
         let mut page = paging.begin();
         let mut missing = Vec::new();
         for leader in self.node.clone().map_or_else(|| app.console.node_names(), |node| vec![node]) {
@@ -121,17 +110,17 @@ impl<T> Rows<T> {
     }
 }
 
-impl<L: SessionList> Call for ListRange<L> {
-    const CHANNEL: &'static str = L::CHANNEL;
-    type Reply = Rows<L::Row>;
-}
-
-impl<L: SessionList> NodeRequest for ListRange<L> {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+impl<L: Send + 'static> ListRange<L> {
+    /// Returns the range of the rows that `offer_rows` finds for the sessions of a leader.
+    pub(super) async fn walk<T: Send + 'static>(
+        self,
+        app: &App,
+        offer_rows: fn(&L, &Console, &str, &mut Rows<T>),
+    ) -> Option<Rows<T>> {
         let Self { list, leader, skip, take } = self;
         let walk = move |console: &Console| {
             let mut rows = Rows { skip, take, taken: Vec::new(), count: 0 };
-            list.offer_rows(console, &leader, &mut rows);
+            offer_rows(&list, console, &leader, &mut rows);
             rows
         };
         app.walk(walk).await.ok()
@@ -147,16 +136,4 @@ impl<T: Serialize> IntoResponse for Gathered<T> {
 pub(super) fn missing_header(missing: &[String]) -> Option<[(&'static str, String); 1]> {
     let names: Vec<_> = missing.iter().map(|name| utf8_percent_encode(name, ESCAPED).to_string()).collect();
     (!names.is_empty()).then(|| [("x-missing-nodes", names.join(", "))])
-}
-
-/// Answers the requests of other nodes. These have checked the role of their caller.
-pub(super) fn serve<R: NodeRequest>(app: &Arc<App>) {
-    let weak = Arc::downgrade(app);
-    app.console.node().backend().channels().serve_call(move |request: R| {
-        let app = weak.upgrade();
-        async move {
-            let app = app?;
-            request.answer(&app).await
-        }
-    });
 }

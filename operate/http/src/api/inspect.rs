@@ -1,5 +1,7 @@
 //! Answers of `primer top` and `primer why`, incidents, the audit trail, and the store.
 
+use std::sync::Arc;
+
 use axum::{Extension, extract::Query};
 use primer::{
     cluster::Call,
@@ -18,7 +20,7 @@ use primer_broker::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
+    gather::{ClusterAnswer, Gathered, Scope},
     page::{Page, Paging},
     routes::{Routes, routes},
 };
@@ -250,13 +252,12 @@ pub(super) struct GetStore;
 
 impl Call for GetStore {
     const CHANNEL: &'static str = "$cluster/http/store";
+    type State = App;
 
     /// `None` from a broker in memory.
     type Reply = Option<Store>;
-}
 
-impl NodeRequest for GetStore {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         let flash_wear_percent = app.walk(|_| flash_wear()).await.ok()?;
         Some(own_store(app, flash_wear_percent))
     }

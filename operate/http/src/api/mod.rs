@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use axum::{Extension, Router, middleware, routing::get};
 
-use self::gather::ListRange;
+use self::{elsewhere::Forwarded, gather::ListRange};
 use crate::{app::App, guard, options::Role, web};
 
 fn all_routes() -> routes::Routes {
@@ -87,22 +87,23 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
 
 /// Lets the other nodes of a cluster pass on their requests about this one, and about its clients.
 pub(crate) fn serve_other_nodes(app: &Arc<App>) {
-    elsewhere::serve::<clients::GetClient>(app);
-    elsewhere::serve::<clients::Discard>(app);
-    elsewhere::serve::<clients::ListHeld>(app);
-    elsewhere::serve::<subscriptions::ListSubscriptions>(app);
-    elsewhere::serve::<subscriptions::SetSubscription>(app);
-    gather::serve::<charts::GetChart>(app);
-    gather::serve::<clients::DisconnectAll>(app);
-    gather::serve::<figures::GetNode>(app);
-    gather::serve::<figures::GetNumbers>(app);
-    gather::serve::<figures::ListAlarms>(app);
-    gather::serve::<figures::ListListeners>(app);
-    gather::serve::<inspect::GetStore>(app);
-    gather::serve::<retained::ListPublishers>(app);
-    gather::serve::<settings::ListSettings>(app);
-    gather::serve::<settings::ReloadNode>(app);
-    gather::serve::<ListRange<clients::Clients>>(app);
-    gather::serve::<ListRange<subscriptions::Filter>>(app);
-    gather::serve::<ListRange<subscriptions::Exact>>(app);
+    let channels = app.console.node().backend().channels();
+    channels.serve_call::<Forwarded<clients::GetClient>>(app);
+    channels.serve_call::<Forwarded<clients::Discard>>(app);
+    channels.serve_call::<Forwarded<clients::ListHeld>>(app);
+    channels.serve_call::<Forwarded<subscriptions::ListSubscriptions>>(app);
+    channels.serve_call::<Forwarded<subscriptions::SetSubscription>>(app);
+    channels.serve_call::<charts::GetChart>(app);
+    channels.serve_call::<clients::DisconnectAll>(app);
+    channels.serve_call::<figures::GetNode>(app);
+    channels.serve_call::<figures::GetNumbers>(app);
+    channels.serve_call::<figures::ListAlarms>(app);
+    channels.serve_call::<figures::ListListeners>(app);
+    channels.serve_call::<inspect::GetStore>(app);
+    channels.serve_call::<retained::ListPublishers>(app);
+    channels.serve_call::<settings::ListSettings>(app);
+    channels.serve_call::<settings::ReloadNode>(app);
+    channels.serve_call::<ListRange<clients::Clients>>(app);
+    channels.serve_call::<ListRange<subscriptions::Filter>>(app);
+    channels.serve_call::<ListRange<subscriptions::Exact>>(app);
 }

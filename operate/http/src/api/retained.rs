@@ -1,5 +1,7 @@
 //! Retained messages.
 
+use std::sync::Arc;
+
 use axum::{
     Extension, Json,
     extract::{Path, Query},
@@ -12,7 +14,6 @@ use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::NodeRequest,
     page::{Page, Paging, cut, time},
     routes::{Routes, routes},
 };
@@ -67,13 +68,12 @@ pub(super) struct ListPublishers(Vec<String>);
 
 impl Call for ListPublishers {
     const CHANNEL: &'static str = "$cluster/http/retained-publishers";
+    type State = App;
 
     /// An entry for each topic.
     type Reply = Vec<Option<String>>;
-}
 
-impl NodeRequest for ListPublishers {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         let publisher = |topic: &String| Some(app.console.retained(topic)?.publisher?.to_string());
         Some(self.0.iter().map(publisher).collect())
     }
@@ -87,7 +87,7 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
         return;
     }
     let question = ListPublishers(unknown.iter().map(|one| one.topic.clone()).collect());
-    for (_, publishers) in app.console.call_others(&question).await.by_node {
+    for (_, publishers) in app.console.node().backend().call_others(&question, |_| true).await.by_node {
         for (message, publisher) in unknown.iter_mut().zip(publishers) {
             message.from_clientid = message.from_clientid.take().or(publisher);
         }

@@ -1,5 +1,7 @@
 //! Configuration, log level, users and keys.
 
+use std::sync::Arc;
+
 use axum::{
     Extension, Json,
     extract::{Path, Query},
@@ -13,7 +15,7 @@ use primer_broker::console::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, NodeRequest, Scope},
+    gather::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::auth::commands::CreatedKey;
@@ -54,7 +56,7 @@ struct OneNode {
 }
 
 impl OneNode {
-    async fn ask<R: NodeRequest>(self, app: &App, request: R) -> Result<R::Reply, ApiError> {
+    async fn ask<R: Call<State = App>>(self, app: &Arc<App>, request: R) -> Result<R::Reply, ApiError> {
         let scope = Scope { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
         let first = scope.ask(app, request).await?.by_node.into_iter().next();
         first.map(|(_, reply)| reply).ok_or_else(|| ApiError::unavailable("the node does not answer"))
@@ -66,11 +68,10 @@ pub(super) struct ListSettings;
 
 impl Call for ListSettings {
     const CHANNEL: &'static str = "$cluster/http/settings";
+    type State = App;
     type Reply = Vec<Setting>;
-}
 
-impl NodeRequest for ListSettings {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         Some(app.policy.read().settings.clone())
     }
 }
@@ -80,11 +81,10 @@ pub(super) struct ReloadNode;
 
 impl Call for ReloadNode {
     const CHANNEL: &'static str = "$cluster/http/reload";
+    type State = App;
     type Reply = Result<Reloaded, String>;
-}
 
-impl NodeRequest for ReloadNode {
-    async fn answer(self, app: &App) -> Option<Self::Reply> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         Some(frontend::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(|error| error.message))
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::HashSet,
     hash::{BuildHasher, RandomState},
+    sync::Arc,
 };
 
 use axum::{
@@ -11,14 +12,15 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
+use primer::cluster::Call;
 use primer_broker::console::{Console, SubscriptionInfo};
 use primer_core::topic;
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    elsewhere::{ClientRequest, at_its_node},
-    gather::{ClusterAnswer, Gathered, Rows, Scope, SessionList},
+    elsewhere::{ForClient, Outcome, at_its_node},
+    gather::{ClusterAnswer, Gathered, ListRange, Rows, Scope},
     page::{Page, Paging, cut},
     publish::read_qos,
     routes::{Routes, routes},
@@ -93,11 +95,18 @@ impl Filter {
     }
 }
 
-impl SessionList for Filter {
+impl Call for ListRange<Filter> {
     const CHANNEL: &'static str = "$cluster/http/all-subscriptions";
-    type Row = Subscription;
+    type State = App;
+    type Reply = Rows<Subscription>;
 
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Self::Row>) {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        self.walk(app, Filter::offer_rows).await
+    }
+}
+
+impl Filter {
+    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Subscription>) {
         console.visit_subscriptions(leader, self.clientid.as_deref(), |one| {
             if self.admits(one) {
                 rows.offer(|| Subscription::of(leader, one));
@@ -125,11 +134,18 @@ async fn list_subscriptions(
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListSubscriptions;
 
-impl ClientRequest for ListSubscriptions {
+impl Call for ForClient<ListSubscriptions> {
     const CHANNEL: &'static str = "$cluster/http/subscriptions";
-    type Reply = Vec<Subscription>;
+    type State = App;
+    type Reply = Outcome<Vec<Subscription>>;
 
-    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
+    }
+}
+
+impl ListSubscriptions {
+    async fn carry_out(self, app: &App, client: String) -> Result<Vec<Subscription>, ApiError> {
         app.walk(move |console| {
             let mut all = Vec::new();
             let leader = leader(console, &client);
@@ -190,11 +206,18 @@ pub(super) struct SetSubscription {
     is_wanted: bool,
 }
 
-impl ClientRequest for SetSubscription {
+impl Call for ForClient<SetSubscription> {
     const CHANNEL: &'static str = "$cluster/http/subscribe";
-    type Reply = Subscription;
+    type State = App;
+    type Reply = Outcome<Subscription>;
 
-    async fn carry_out(self, app: &App, client: String) -> Result<Self::Reply, ApiError> {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
+    }
+}
+
+impl SetSubscription {
+    async fn carry_out(self, app: &App, client: String) -> Result<Subscription, ApiError> {
         let filter = &self.subscription.topic;
         let options = self.subscription.options(&app.console)?;
         app.console.set_subscription(&client, filter, self.is_wanted.then_some(options)).await?;
@@ -253,11 +276,18 @@ pub(super) struct Exact {
     topic: Option<String>,
 }
 
-impl SessionList for Exact {
+impl Call for ListRange<Exact> {
     const CHANNEL: &'static str = "$cluster/http/routes";
-    type Row = Route;
+    type State = App;
+    type Reply = Rows<Route>;
 
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Self::Row>) {
+    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
+        self.walk(app, Exact::offer_rows).await
+    }
+}
+
+impl Exact {
+    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Route>) {
         let mut seen = HashSet::new();
         let hasher = RandomState::new();
         console.visit_subscriptions(leader, None, |one| {

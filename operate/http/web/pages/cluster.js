@@ -90,7 +90,7 @@ const report = (heal) => html`
     <h2>Merged at ${clock(heal.id)}, after ${span(heal.duration_ms)} apart, as ${heal.node} saw it</h2>
     ${!heal.is_complete && trouble('warning', 'messages were still being copied at the time of this report')}
     ${figures([
-      [`This side: ${[...heal.this_side].sort().join(', ')}`, count(heal.short), 'accepted with too few copies'],
+      [`This side: ${[...heal.this_side].sort().join(', ')}`, count(heal.under_replicated), 'accepted with too few copies'],
       [`Other side: ${[...heal.other_side].sort().join(', ')}`, count(heal.merged), 'messages came from there'],
     ])}
     ${table(Object.entries({

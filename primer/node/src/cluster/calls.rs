@@ -16,13 +16,21 @@ use tokio::sync::oneshot;
 use super::{Channels, Cluster, Confirmation, Encoded, MESH_TICK_MS, NodeId};
 use crate::system::{random, spawn};
 
-/// Call with a typed reply.
+/// Request that a node answers from its own state, whether it comes from that node or from another one.
+///
+/// [`Channels::serve_call`] lets a node answer the others, and [`Backend::gather`](crate::Backend::gather) asks.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// Name of the call, which begins with `$cluster/`.
     const CHANNEL: &'static str;
 
-    /// Reply of the receiver.
+    /// Part of a node that answers.
+    type State: Send + Sync + 'static;
+
+    /// Reply of one node.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns the reply of the local node; `None` if it cannot reply now, and so counts as missing.
+    fn answer(self, state: &Arc<Self::State>) -> impl Future<Output = Option<Self::Reply>> + Send;
 }
 
 /// Replies of nodes to one call.
@@ -32,6 +40,12 @@ pub struct Replies<R> {
     pub by_node: Vec<(String, R)>,
     /// Nodes that are silent or slow, or do not serve the call.
     pub missing: Vec<String>,
+}
+
+impl<R> Default for Replies<R> {
+    fn default() -> Self {
+        Self { by_node: Vec::new(), missing: Vec::new() }
+    }
 }
 
 /// Reason why a call has no reply.
@@ -82,14 +96,13 @@ impl Channels {
         self.calls.write().insert(name, Arc::new(handler));
     }
 
-    /// Does the same for a typed call.
-    pub fn serve_call<C: Call, F>(&self, handle: impl Fn(C) -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = Option<C::Reply>> + Send + 'static,
-    {
+    /// Answers a typed call of other nodes, for as long as `state` lives. They have checked the rights of their caller.
+    pub fn serve_call<C: Call>(&self, state: &Arc<C::State>) {
+        let state = Arc::downgrade(state);
         self.serve_bytes(C::CHANNEL, move |json| {
-            let replying = handle(serde_json::from_slice(&json).ok()?);
-            Some(async move { serde_json::to_vec(&replying.await?).ok() })
+            let call: C = serde_json::from_slice(&json).ok()?;
+            let state = state.upgrade()?;
+            Some(async move { serde_json::to_vec(&call.answer(&state).await?).ok() })
         });
     }
 

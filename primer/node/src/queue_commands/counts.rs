@@ -12,6 +12,7 @@ use crate::{
     Node,
     cluster::{Call, Replies},
     info::{Counts, QueueInfo},
+    inner::Inner,
 };
 
 type ByFate = BTreeMap<String, u64>;
@@ -27,7 +28,12 @@ struct AskCounts {
 
 impl Call for AskCounts {
     const CHANNEL: &'static str = "$cluster/queues/counts";
+    type State = Inner;
     type Reply = Vec<ByFate>;
+
+    async fn answer(self, inner: &Arc<Inner>) -> Option<Self::Reply> {
+        Some(self.at_this_node(&Node { inner: Arc::clone(inner) }).await)
+    }
 }
 
 impl AskCounts {
@@ -53,11 +59,7 @@ impl AskCounts {
 
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(node: &Node) {
-    let weak = Arc::downgrade(&node.inner);
-    node.backend().channels().serve_call(move |call: AskCounts| {
-        let inner = weak.upgrade();
-        async move { Some(call.at_this_node(&Node { inner: inner? }).await) }
-    });
+    node.backend().channels().serve_call::<AskCounts>(&node.inner);
 }
 
 /// Replaces the local counters of queues by those of the cluster, or of the node `only`. Returns the missing nodes.
@@ -90,7 +92,7 @@ pub(super) async fn total(node: &Node, only: Option<&str>) -> Outcome<(ByFate, V
 
 async fn ask(node: &Node, names: Option<Vec<String>>, only: Option<&str>) -> Outcome<Replies<Vec<ByFate>>> {
     let call = AskCounts { names, with_copies: only.is_some() };
-    node.backend().call_all(&call, only, call.at_this_node(node)).await
+    node.backend().gather(call, &node.inner, only).await
 }
 
 fn sum(replies: &Replies<Vec<ByFate>>, index: usize) -> ByFate {

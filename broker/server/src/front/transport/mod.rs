@@ -6,6 +6,8 @@
 
 mod certificates;
 mod first_bytes;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod server_names;
 mod subject;
 pub mod tls;

@@ -5,7 +5,7 @@
 //! does not take. Renegotiation is refused, and early data is not offered.
 
 mod failure;
-mod fragments;
+pub(super) mod fragments;
 mod stamps;
 mod stream;
 mod version1;

@@ -59,7 +59,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
 }
 
 /// Returns the value of the extension in the first record of a connection, a ClientHello (RFC 5246, 7.4.1.2).
-fn asked_for(record: &[u8]) -> Option<usize> {
+pub(crate) fn asked_for(record: &[u8]) -> Option<usize> {
     let mut rest = record;
     // Record header 5, type and length of the message 4, version 2, random 32.
     take(&mut rest, 5 + 4 + 2 + 32)?;

@@ -1,0 +1,56 @@
+//! Keys that people type often enough to have an option of `primer serve`. `--set` reaches all keys.
+
+/// An option of `primer serve`.
+#[derive(Debug)]
+pub struct Flag {
+    /// Full name of the key that the option sets.
+    pub key: &'static str,
+    /// Long name without the dashes.
+    pub long: &'static str,
+    /// Single-letter name.
+    pub short: Option<char>,
+    /// Argument of the option.
+    pub takes: Takes,
+}
+
+/// Argument of an option.
+#[derive(Debug, Clone, Copy)]
+pub enum Takes {
+    /// A value; the help shows this name for the value.
+    Value(&'static str),
+    /// No argument: the option sets a fixed value.
+    Nothing {
+        /// The value, in the form used in a variable.
+        value: &'static str,
+        /// Description of the option.
+        doc: &'static str,
+    },
+}
+
+pub(super) static FLAGS: &[Flag] = &[
+    with_value("node.name", "node", "NODE"),
+    with_value("node.memory_limit", "memory-limit", "BYTES"),
+    with_value("access.users", "user", "NAME:PASSWORD"),
+    with_value("storage.directory", "data", "DIR"),
+    with_value("storage.disk_limit", "disk-limit", "BYTES"),
+    with_value("rules.directory", "rules", "DIR"),
+    with_value("cluster.join", "join", "SECRET@HOST"),
+    with_value("cluster.bind", "cluster-bind", "ADDRESS"),
+    with_value("http.bind", "http-bind", "ADDRESS"),
+    Flag {
+        key: "log.level",
+        long: "verbose",
+        short: Some('v'),
+        takes: Takes::Nothing { value: "debug", doc: "Log debug messages." },
+    },
+    Flag {
+        key: "http.enabled",
+        long: "no-http",
+        short: None,
+        takes: Takes::Nothing { value: "false", doc: "Run without dashboard, REST API, metrics and health checks." },
+    },
+];
+
+const fn with_value(key: &'static str, long: &'static str, value_name: &'static str) -> Flag {
+    Flag { key, long, short: None, takes: Takes::Value(value_name) }
+}

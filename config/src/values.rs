@@ -1,0 +1,623 @@
+//! Types of the keys. Each type refuses what its keys do not allow, and says what they allow.
+
+use std::{fmt, marker::PhantomData, net::IpAddr, ops::Deref, path::PathBuf, time::Duration};
+
+use ipnet::IpNet;
+use primer_broker::{cluster, options::Quota};
+use primer_core::quantity::{count_text, size, size_text, time, time_text};
+use primer_login::ServiceUrl;
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, IntoDeserializer},
+};
+use toml::Value;
+
+use crate::{address::Address, schema::Form};
+
+/// Whole number in a range.
+pub(crate) type Count<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<CountSyntax<MIN, MAX>>;
+/// Number of bytes in a range.
+pub(crate) type Size<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<SizeSyntax<MIN, MAX>>;
+/// Time between two numbers of milliseconds.
+pub(crate) type Time<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1>>;
+/// Time in whole seconds, between two numbers of milliseconds.
+pub(crate) type Seconds<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1000>>;
+pub(crate) type Text = Valid<TextSyntax>;
+pub(crate) type TopicLevel = Valid<TopicLevelSyntax>;
+pub(crate) type UrlPath = Valid<UrlPathSyntax>;
+/// Path of an existing file.
+pub(crate) type File = Valid<FileSyntax>;
+/// Path of an existing folder.
+pub(crate) type Folder = Valid<FolderSyntax>;
+/// Path of a file or folder that the broker creates.
+pub(crate) type NewPath = Valid<NewPathSyntax>;
+pub(crate) type Addresses = Valid<AddressesSyntax>;
+pub(crate) type Networks = Valid<NetworksSyntax>;
+pub(crate) type Origins = Valid<OriginsSyntax>;
+pub(crate) type Filters = Valid<FiltersSyntax>;
+pub(crate) type Names = Valid<NamesSyntax>;
+pub(crate) type Hosts = Valid<HostsSyntax>;
+pub(crate) type Claims = Valid<ClaimsSyntax>;
+pub(crate) type Quotas = Valid<QuotasSyntax>;
+pub(crate) type Url = Valid<UrlSyntax>;
+pub(crate) type Password = Valid<PasswordSyntax>;
+pub(crate) type ClusterSecret = Valid<ClusterSecretSyntax>;
+pub(crate) type Join = Valid<JoinSyntax>;
+pub(crate) type Users = Valid<UsersSyntax>;
+pub(crate) type Certificates = Valid<CertificatesSyntax>;
+pub(crate) type Mode = Valid<ModeSyntax>;
+
+const HIDDEN: &str = "***";
+
+/// Value that its syntax allows. It serializes as it is shown to a user: in its usual spelling, and without secrets.
+pub(crate) struct Valid<S: Syntax> {
+    pub(crate) value: S::Parsed,
+    shown: Value,
+}
+
+/// Way to write a value.
+pub(crate) trait Syntax {
+    type Parsed;
+
+    const FORM: Form = Form::Text;
+
+    /// Returns the allowed values, worded as the end of a sentence.
+    fn allowed() -> String;
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal>;
+
+    /// Returns the value as it is shown to a user.
+    fn show(_parsed: &Self::Parsed, given: Value) -> Value {
+        if Self::FORM == Form::Secret { HIDDEN.into() } else { given }
+    }
+}
+
+/// Reason why a value is not allowed.
+pub(crate) enum Refusal {
+    Malformed,
+    TooLittle,
+    TooMuch,
+    Because(String),
+}
+
+impl<S: Syntax> Deref for Valid<S> {
+    type Target = S::Parsed;
+
+    fn deref(&self) -> &S::Parsed {
+        &self.value
+    }
+}
+
+impl<S: Syntax> Serialize for Valid<S> {
+    fn serialize<T: Serializer>(&self, serializer: T) -> Result<T::Ok, T::Error> {
+        self.shown.serialize(serializer)
+    }
+}
+
+impl<'de, S: Syntax> Deserialize<'de> for Valid<S> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_newtype_struct(S::FORM.name(), ValidVisitor(PhantomData))
+    }
+}
+
+struct ValidVisitor<S>(PhantomData<S>);
+
+impl<'de, S: Syntax> de::Visitor<'de> for ValidVisitor<S> {
+    type Value = Valid<S>;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&S::allowed())
+    }
+
+    // The defaults of confique come as bare values.
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Valid<S>, E> {
+        self.visit_newtype_struct(text.into_deserializer())
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Valid<S>, E> {
+        self.visit_newtype_struct(number.into_deserializer())
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, items: A) -> Result<Valid<S>, A::Error> {
+        self.visit_newtype_struct(de::value::SeqAccessDeserializer::new(items))
+    }
+
+    /// The message of an error continues a sentence that begins with the value.
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Valid<S>, D::Error> {
+        let given = Value::deserialize(deserializer)?;
+        let value = S::parse(&given).map_err(|refusal| {
+            de::Error::custom(match refusal {
+                Refusal::Malformed => format!("is not {}", S::allowed()),
+                Refusal::TooLittle => format!("is too little: it is {}", S::allowed()),
+                Refusal::TooMuch => format!("is too much: it is {}", S::allowed()),
+                Refusal::Because(why) => format!("is refused: {why}"),
+            })
+        })?;
+        let shown = S::show(&value, given);
+        Ok(Valid { value, shown })
+    }
+}
+
+/// Returns a copy of the value of a key that may be unset.
+pub(crate) fn optional<S: Syntax<Parsed: Clone>>(key: &Option<Valid<S>>) -> Option<S::Parsed> {
+    key.as_deref().cloned()
+}
+
+pub(crate) struct CountSyntax<const MIN: u64, const MAX: u64>;
+
+impl<const MIN: u64, const MAX: u64> Syntax for CountSyntax<MIN, MAX> {
+    type Parsed = u64;
+    const FORM: Form = Form::Integer;
+
+    fn allowed() -> String {
+        match MAX {
+            u64::MAX => format!("a whole number from {MIN} up"),
+            _ => format!("a whole number from {} to {}", count_text(MIN), count_text(MAX)),
+        }
+    }
+
+    fn parse(given: &Value) -> Result<u64, Refusal> {
+        within(given.as_integer().map(i128::from), MIN, MAX)
+    }
+}
+
+pub(crate) struct SizeSyntax<const MIN: u64, const MAX: u64>;
+
+impl<const MIN: u64, const MAX: u64> Syntax for SizeSyntax<MIN, MAX> {
+    type Parsed = u64;
+
+    fn allowed() -> String {
+        match (MIN, MAX) {
+            (0, u64::MAX) => r#"a size: 65536, "64K", "16M" or "1G""#.to_owned(),
+            (_, u64::MAX) => format!(r#"a size from {} up: 65536, "64K", "16M" or "1G""#, size_text(MIN)),
+            _ => format!(r#"a size from {} to {} bytes: 65536, "64K" or "16M""#, count_text(MIN), count_text(MAX)),
+        }
+    }
+
+    fn parse(given: &Value) -> Result<u64, Refusal> {
+        let bytes = match given {
+            Value::Integer(bytes) => Some(i128::from(*bytes)),
+            _ => size(text(given)?).ok().map(i128::from),
+        };
+        within(bytes, MIN, MAX)
+    }
+
+    fn show(bytes: &u64, _: Value) -> Value {
+        let text = size_text(*bytes);
+        text.parse().map_or(Value::String(text), Value::Integer)
+    }
+}
+
+pub(crate) struct TimeSyntax<const MIN: u64, const MAX: u64, const STEP: u64>;
+
+impl<const MIN: u64, const MAX: u64, const STEP: u64> Syntax for TimeSyntax<MIN, MAX, STEP> {
+    type Parsed = Duration;
+
+    fn allowed() -> String {
+        let [min, max] = [MIN, MAX].map(|ms| time_text(Duration::from_millis(ms)));
+        let (whole, smallest) = if STEP == 1000 { (" in whole seconds", "") } else { ("", r#""500ms", "#) };
+        format!(r#"a time from {min} to {max}{whole}: 10 (seconds), {smallest}"30s", "5m", "2h" or "1d""#)
+    }
+
+    fn parse(given: &Value) -> Result<Duration, Refusal> {
+        let of_text = |text: &str| i128::try_from(time(text).ok()?.as_millis()).ok();
+        let ms = match given {
+            Value::Integer(seconds) => Some(i128::from(*seconds) * 1000),
+            Value::Float(seconds) => of_text(&seconds.to_string()),
+            _ => of_text(text(given)?),
+        };
+        within(ms.filter(|ms| ms % i128::from(STEP) == 0), MIN, MAX).map(Duration::from_millis)
+    }
+
+    fn show(time: &Duration, _: Value) -> Value {
+        time_text(*time).into()
+    }
+}
+
+pub(crate) struct TextSyntax;
+
+impl Syntax for TextSyntax {
+    type Parsed = String;
+
+    fn allowed() -> String {
+        "a text that is not empty".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<String, Refusal> {
+        text_if(given, |_| true)
+    }
+}
+
+pub(crate) struct TopicLevelSyntax;
+
+impl Syntax for TopicLevelSyntax {
+    type Parsed = String;
+
+    fn allowed() -> String {
+        "a name without / + #".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<String, Refusal> {
+        text_if(given, |name| !name.contains(['/', '+', '#']))
+    }
+}
+
+pub(crate) struct UrlPathSyntax;
+
+impl Syntax for UrlPathSyntax {
+    type Parsed = String;
+
+    fn allowed() -> String {
+        r#"a path that begins with /, or "*" for any"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<String, Refusal> {
+        text_if(given, |path| path.starts_with('/') || path == "*")
+    }
+}
+
+pub(crate) struct FileSyntax;
+
+impl Syntax for FileSyntax {
+    type Parsed = PathBuf;
+    const FORM: Form = Form::File;
+
+    fn allowed() -> String {
+        "the path of a file".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+        text(given).map(PathBuf::from)
+    }
+}
+
+pub(crate) struct FolderSyntax;
+
+impl Syntax for FolderSyntax {
+    type Parsed = PathBuf;
+    const FORM: Form = Form::Folder;
+
+    fn allowed() -> String {
+        "the path of a folder".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+        text(given).map(PathBuf::from)
+    }
+}
+
+pub(crate) struct NewPathSyntax;
+
+impl Syntax for NewPathSyntax {
+    type Parsed = PathBuf;
+    const FORM: Form = Form::NewPath;
+
+    fn allowed() -> String {
+        "a path".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+        text(given).map(PathBuf::from)
+    }
+}
+
+pub(crate) struct AddressesSyntax;
+
+impl Syntax for AddressesSyntax {
+    type Parsed = Vec<Address>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        "an address with its port, or a list of them: \"127.0.0.1:1883\", \"[::1]:1883\", \"localhost:1883\", or \
+         \":1883\" for all addresses"
+            .to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<Address>, Refusal> {
+        let addresses = match given {
+            Value::Integer(port) => Vec::from_iter(Address::parse(&port.to_string())),
+            Value::String(text) => Vec::from_iter(Address::parse(text)),
+            _ => list(given, Address::parse)?,
+        };
+        if addresses.is_empty() { Err(Refusal::Malformed) } else { Ok(addresses) }
+    }
+
+    fn show(addresses: &Vec<Address>, _: Value) -> Value {
+        match addresses.as_slice() {
+            [one] => one.to_string().into(),
+            several => Vec::from_iter(several.iter().map(Address::to_string)).into(),
+        }
+    }
+}
+
+pub(crate) struct NetworksSyntax;
+
+impl Syntax for NetworksSyntax {
+    type Parsed = Vec<IpNet>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of addresses and networks: ["192.0.2.1", "10.0.0.0/8"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<IpNet>, Refusal> {
+        list(given, |text| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from)))
+    }
+}
+
+pub(crate) struct OriginsSyntax;
+
+impl Syntax for OriginsSyntax {
+    type Parsed = Vec<String>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of origins: ["https://example.org"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+        let is_origin =
+            |(scheme, host): (&str, &str)| !scheme.is_empty() && !host.is_empty() && !host.contains(['/', ' ']);
+        texts_if(given, |text| text.split_once("://").is_some_and(is_origin))
+    }
+}
+
+pub(crate) struct FiltersSyntax;
+
+impl Syntax for FiltersSyntax {
+    type Parsed = Vec<String>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of topic filters: ["telemetry/#"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+        texts_if(given, |filter| primer_core::topic::check_filter(filter).is_ok())
+    }
+}
+
+pub(crate) struct NamesSyntax;
+
+impl Syntax for NamesSyntax {
+    type Parsed = Vec<String>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of user names: ["alice"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+        texts_if(given, |_| true)
+    }
+}
+
+pub(crate) struct HostsSyntax;
+
+impl Syntax for HostsSyntax {
+    type Parsed = Vec<String>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of machines, each with or without a port: ["10.0.0.5", "gate-2:7883"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+        texts_if(given, cluster::is_host)
+    }
+}
+
+pub(crate) struct ClaimsSyntax;
+
+impl Syntax for ClaimsSyntax {
+    type Parsed = Vec<(String, String)>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of claims with their values: ["CLAIM=VALUE"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        list(given, |text| {
+            let (claim, value) = text.split_once('=')?;
+            pair(claim.trim(), value.trim())
+        })
+    }
+}
+
+pub(crate) struct QuotasSyntax;
+
+impl Syntax for QuotasSyntax {
+    type Parsed = Vec<Quota>;
+    const FORM: Form = Form::List;
+
+    fn allowed() -> String {
+        r#"a list of limits: ["user NAME=5", "group *=100", "address 10.0.0.0/8=50"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Vec<Quota>, Refusal> {
+        list(given, |text| text.parse().ok())
+    }
+}
+
+pub(crate) struct UrlSyntax;
+
+impl Syntax for UrlSyntax {
+    type Parsed = ServiceUrl;
+    const FORM: Form = Form::Secret;
+
+    fn allowed() -> String {
+        r#"a URL: "https://example.org/path""#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<ServiceUrl, Refusal> {
+        text(given)?.parse().map_err(|why: &str| Refusal::Because(why.to_owned()))
+    }
+
+    /// Hides a URL with a query, which may contain a key.
+    fn show(_: &ServiceUrl, given: Value) -> Value {
+        if given.as_str().is_some_and(|url| url.contains('?')) { HIDDEN.into() } else { given }
+    }
+}
+
+pub(crate) struct PasswordSyntax;
+
+impl Syntax for PasswordSyntax {
+    type Parsed = primer_login::Secret;
+    const FORM: Form = Form::Secret;
+
+    fn allowed() -> String {
+        TextSyntax::allowed()
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        TextSyntax::parse(given).map(primer_login::Secret)
+    }
+}
+
+pub(crate) struct ClusterSecretSyntax;
+
+impl Syntax for ClusterSecretSyntax {
+    type Parsed = cluster::Secret;
+    const FORM: Form = Form::Secret;
+
+    fn allowed() -> String {
+        format!("a text of at least {} characters", cluster::SECRET_CHARS_MIN)
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        let secret = cluster::Secret::new(text(given)?).map_err(|_| Refusal::Malformed)?;
+        check_unpublished(&secret)?;
+        Ok(secret)
+    }
+}
+
+pub(crate) struct JoinSyntax;
+
+impl Syntax for JoinSyntax {
+    type Parsed = cluster::Invitation;
+    const FORM: Form = Form::Secret;
+
+    fn allowed() -> String {
+        format!(
+            "SECRET@HOST or SECRET@HOST,HOST, where the secret has at least {} characters; `primer cluster create` \
+             prints one",
+            cluster::SECRET_CHARS_MIN
+        )
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        let invitation: cluster::Invitation = text(given)?.parse().map_err(|_| Refusal::Malformed)?;
+        check_unpublished(&invitation.secret)?;
+        Ok(invitation)
+    }
+}
+
+pub(crate) struct UsersSyntax;
+
+impl Syntax for UsersSyntax {
+    /// Names and passwords.
+    type Parsed = Vec<(String, String)>;
+    const FORM: Form = Form::Secrets;
+
+    fn allowed() -> String {
+        r#"a list of users, each with a name and a password: ["NAME:PASSWORD"]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        list(given, |text| {
+            let (name, password) = text.split_once(':')?;
+            pair(name, password)
+        })
+    }
+
+    fn show(users: &Self::Parsed, _: Value) -> Value {
+        Vec::from_iter(users.iter().map(|(name, _)| format!("{name}:{HIDDEN}"))).into()
+    }
+}
+
+pub(crate) struct CertificatesSyntax;
+
+impl Syntax for CertificatesSyntax {
+    /// Files of certificates and of their keys.
+    type Parsed = Vec<(PathBuf, PathBuf)>;
+    const FORM: Form = Form::Files;
+
+    fn allowed() -> String {
+        r#"a list of certificates: [{ certfile = "FILE", keyfile = "FILE" }]"#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+        let files = |item: &Value| {
+            let table = item.as_table().filter(|table| table.len() == 2).ok_or(Refusal::Malformed)?;
+            let path = |key| FileSyntax::parse(table.get(key).ok_or(Refusal::Malformed)?);
+            Ok((path("certfile")?, path("keyfile")?))
+        };
+        given.as_array().ok_or(Refusal::Malformed)?.iter().map(files).collect()
+    }
+}
+
+pub(crate) struct ModeSyntax;
+
+impl Syntax for ModeSyntax {
+    type Parsed = u32;
+
+    fn allowed() -> String {
+        r#"rights as for chmod: "0660""#.to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<u32, Refusal> {
+        let digits = text_if(given, |digits| digits.len() >= 3)?;
+        u32::from_str_radix(&digits, 8).ok().filter(|mode| *mode <= 0o777).ok_or(Refusal::Malformed)
+    }
+
+    fn show(mode: &u32, _: Value) -> Value {
+        format!("0{mode:03o}").into()
+    }
+}
+
+/// Formats a text as a TOML string.
+pub(crate) fn quoted(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+fn within(number: Option<i128>, min: u64, max: u64) -> Result<u64, Refusal> {
+    let number = number.ok_or(Refusal::Malformed)?;
+    if number < i128::from(min) {
+        return Err(Refusal::TooLittle);
+    }
+    u64::try_from(number).ok().filter(|number| *number <= max).ok_or(Refusal::TooMuch)
+}
+
+/// Returns a text that is not empty and has no control characters.
+fn text(given: &Value) -> Result<&str, Refusal> {
+    given.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control)).ok_or(Refusal::Malformed)
+}
+
+fn text_if(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<String, Refusal> {
+    let text = text(given)?;
+    if is_allowed(text) { Ok(text.to_owned()) } else { Err(Refusal::Malformed) }
+}
+
+/// Parses each text of a list.
+fn list<T>(given: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, Refusal> {
+    let items = given.as_array().ok_or(Refusal::Malformed)?;
+    items.iter().map(|item| item.as_str().and_then(&parse).ok_or(Refusal::Malformed)).collect()
+}
+
+fn texts_if(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<Vec<String>, Refusal> {
+    list(given, |text| is_allowed(text).then(|| text.to_owned()))
+}
+
+/// Returns two texts if neither is empty.
+fn pair(first: &str, second: &str) -> Option<(String, String)> {
+    (!first.is_empty() && !second.is_empty()).then(|| (first.to_owned(), second.to_owned()))
+}
+
+fn check_unpublished(secret: &cluster::Secret) -> Result<(), Refusal> {
+    secret.check_unpublished().map_err(|error| Refusal::Because(error.to_string()))
+}
+
+#[cfg(test)]
+#[path = "values_tests.rs"]
+mod tests;
