@@ -123,7 +123,7 @@ fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Serve
         return database(&url, query, definition, &mut server.tls).map(Remote::Postgres);
     }
     if url.username.is_some() {
-        return Err("give the login with `username` and `password`".to_owned());
+        return Err("give the login with `username` and `password` (in a command, --remote-username)".to_owned());
     }
     if has_certificates(&server.tls) && !is_tls {
         let why = "the bridge has certificates, and this scheme has no TLS: write mqtts, wss, https or kafkas";

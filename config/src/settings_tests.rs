@@ -289,6 +289,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         ),
         ("PRIMER_ACCESS_PASSWORD_FILE", "pw", "did you mean PRIMER_ACCESS__PASSWORD_FILE?"),
         ("PRIMER_PASSWORD_FILE", "pw", "did you mean PRIMER_ACCESS__PASSWORD_FILE?"),
+        ("PRIMER_DATA_DIR", "d", "did you mean PRIMER_DATA?"),
         ("PRIMER_ACL_FILE", "acl", "did you mean PRIMER_ACCESS__ACL_FILE?"),
         ("PRIMER_USERS", "a:b", "did you mean PRIMER_ACCESS__USERS?"),
         ("PRIMER_USERS_FILE", "f", "did you mean PRIMER_ACCESS__USERS_FILE?"),

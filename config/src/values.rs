@@ -403,6 +403,9 @@ impl Syntax for HostsSyntax {
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+        if given.to_string().contains('@') {
+            return Err(Refusal::Because("SECRET@HOST belongs in cluster.join".to_owned()));
+        }
         texts_if(given, cluster::is_host)
     }
 }
@@ -561,6 +564,7 @@ pub(crate) struct ModeSyntax;
 
 impl Syntax for ModeSyntax {
     type Parsed = u32;
+    const FORM: Form = Form::Mode;
 
     fn allowed() -> String {
         r#"rights as for chmod: "0660""#.to_owned()

@@ -8,7 +8,7 @@ pub(crate) const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of usable keys in a file or a key set. A token without `kid` is checked against each key.
 pub(crate) const KEYS_MAX: usize = 64;
 
-/// Sizes in bytes of an RSA modulus: 2048 bits (RFC 7518, 3.3) to 8192 bits (ring).
+/// Sizes in bytes of an RSA modulus: 2048 bits (RFC 7518, 3.3) to 8192 bits.
 pub(crate) const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 
 /// Time limit for fetching a key set. Leaves time for the hook within the default time limit of a CONNECT.

@@ -125,6 +125,11 @@ fn nearly(name: &str) -> Option<String> {
         let is_last_part = |name: &str| {
             !is_common && name.strip_prefix(VARIABLE_PREFIX).is_some_and(|rest| rest.eq_ignore_ascii_case(key.name))
         };
+        let is_short_with_noun =
+            |short: &&str| matches!(name.strip_prefix(short), Some("_DIR" | "_DIRECTORY" | "_PATH"));
+        if let Some(short) = key.variable.filter(is_short_with_noun) {
+            return Some(short.to_owned());
+        }
         if bare(&variable) == name || is_last_part(name) {
             return Some(variable);
         }

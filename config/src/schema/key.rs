@@ -1,6 +1,6 @@
 //! Description of a key, taken from a field, and the reading of its values.
 
-use std::path::Path;
+use std::{fmt, path::Path};
 
 use confique::{
     Config,
@@ -63,12 +63,19 @@ pub enum Given<'a> {
 }
 
 /// Value that a key allows.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub struct Checked {
     /// The value for a struct. It may be a secret.
     pub(crate) exact: Value,
     /// The value for a user: in its usual spelling, and without secrets.
     pub(crate) shown: Value,
+}
+
+/// Omits secrets.
+impl fmt::Debug for Checked {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}", self.shown)
+    }
 }
 
 impl Key {
@@ -113,11 +120,17 @@ impl Key {
             Given::Word(word) => self.of_word(word)?,
             Given::Toml(value) => self.of_toml(value)?,
         };
+        // An invitation to a cluster, or a URL with a login, may have been pasted into another key.
+        let is_misplaced_secret = value.to_string().contains('@');
         let subject = match given {
-            _ if self.is_secret() => "what is given".to_owned(),
+            _ if self.is_secret() || is_misplaced_secret => "what is given".to_owned(),
             Given::Word(word) => format!("`{word}`"),
             Given::Toml(_) => describe(&value),
         };
+        let is_path = matches!(self.form, Form::File | Form::Folder | Form::NewPath);
+        if is_path && value.as_str().is_some_and(|path| path.starts_with(['~', '$'])) {
+            return Err(format!("{subject} needs a shell to expand it: write the whole path"));
+        }
         self.check(self.normalized(value, folder)).map_err(|predicate| format!("{subject} {predicate}"))
     }
 
@@ -166,8 +179,10 @@ impl Key {
 
     fn of_toml(&self, value: &DeValue<'_>) -> Result<Value, String> {
         match value {
-            // Only a file mode is written in octal, and its digits are its value.
-            DeValue::Integer(mode) if mode.radix() == 8 => Ok(mode.as_str().into()),
+            // 660 and 0o660 differ for a file mode, and a `Value` has no radix.
+            DeValue::Integer(mode) if self.form == Form::Mode && mode.radix() == 8 => {
+                Ok(format!("0{}", mode.as_str()).into())
+            }
             _ => Value::deserialize(Spanned::new(0..0, value.clone()).into_deserializer())
                 .map_err(|_| format!("a number of this size is not {}", self.allowed)),
         }

@@ -32,11 +32,13 @@ pub(crate) enum Form {
     Folder,
     /// Path that need not exist.
     NewPath,
+    /// Permissions of a file, in octal.
+    Mode,
 }
 
 impl Form {
     /// Forms that a newtype announces by its name.
-    const NAMED: [Self; 9] = [
+    const NAMED: [Self; 10] = [
         Self::Integer,
         Self::Text,
         Self::List,
@@ -46,6 +48,7 @@ impl Form {
         Self::Files,
         Self::Folder,
         Self::NewPath,
+        Self::Mode,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -61,6 +64,7 @@ impl Form {
             Self::Files => "Files",
             Self::Folder => "Folder",
             Self::NewPath => "NewPath",
+            Self::Mode => "Mode",
         }
     }
 }

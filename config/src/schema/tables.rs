@@ -142,7 +142,7 @@ pub(crate) struct Access {
     pub(crate) password_file: Option<File>,
     /// File with the topics to which each user may publish and subscribe, in the format of mosquitto.
     ///
-    /// - Not set: none: everybody may publish and subscribe to everything
+    /// - Not set: none: only the rules of `primer acl` apply, if they are on
     /// - Example: `"acl"`
     pub(crate) acl_file: Option<File>,
     /// File with users, groups and roles, in the format of mosquitto's dynamic security plugin.

@@ -158,6 +158,9 @@ struct Who {
 }
 
 pub(crate) fn user(what: &User) -> anyhow::Result<()> {
+    if let User::Create { login, .. } | User::Passwd(login) = what {
+        login.users.target.check_login("The new password is asked for, or read from standard input")?;
+    }
     match what {
         User::Ls(Users { file: Some(file), target }) => {
             let names = passwd::names(file)?;

@@ -51,6 +51,8 @@ struct Outcome {
 
 pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &Backup) -> anyhow::Result<ExitCode> {
     let gzip = *compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
+    let is_verb = ["ls", "list", "show", "create", "rm", "restore"].iter().any(|verb| file.as_os_str() == *verb);
+    ensure!(!is_verb, "`primer backup FILE` has no verbs; a file of this name is ./{}", file.display());
     let is_to_stdout = file == Path::new("-");
     ensure!(!is_to_stdout || !io::stdout().is_terminal(), "name a file, such as primer.jsonl.gz");
     if let Some(directory) = directory {

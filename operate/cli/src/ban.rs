@@ -1,8 +1,9 @@
 //! `primer ban`: clients, users and networks that a running broker refuses.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use clap::{Args, Subcommand};
+use ipnet::IpNet;
 use primer_broker::bans::BanKind;
 use primer_registry::commands::{AddBan, EndBan, ListBans};
 
@@ -29,6 +30,9 @@ pub(crate) enum BanCommand {
 pub(crate) struct Banned {
     /// Client identifier, user name or network.
     who: String,
+    /// WHO is a client identifier, although it looks like an address.
+    #[arg(long, conflicts_with_all = ["user", "address"])]
+    client: bool,
     /// WHO is a user name.
     #[arg(long)]
     user: bool,
@@ -75,7 +79,8 @@ pub(crate) fn run(command: BanCommand) -> anyhow::Result<()> {
 impl Banned {
     /// Returns the kind of the ban, and the subject of a sentence about it.
     fn describe(&self) -> (BanKind, String) {
-        let (kind, noun) = match (self.user, self.address) {
+        let is_address = self.address || self.who.parse::<IpAddr>().is_ok() || self.who.parse::<IpNet>().is_ok();
+        let (kind, noun) = match (self.user, is_address && !self.client) {
             (true, _) => (BanKind::Username, "user"),
             (_, true) if self.who.contains('/') => (BanKind::Network, "network"),
             (_, true) => (BanKind::PeerHost, "address"),

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     env, fs,
     io::ErrorKind,
+    iter,
     os::unix::fs::DirBuilderExt,
     path::{self, PathBuf},
 };
@@ -94,11 +95,15 @@ impl Contexts {
             .map_err(|error| anyhow::anyhow!("{}: {}; mend or delete it", path.display(), error.message()))
     }
 
-    /// Adds a context, makes it the current one, and writes the file.
-    pub(crate) fn add_as_current(mut self, name: &str, connection: Connection) -> anyhow::Result<()> {
-        self.contexts.insert(name.to_owned(), connection);
-        self.current = Some(name.to_owned());
-        self.save()
+    /// Adds a context, makes it the current one, and writes the file. Returns its name, which has a number if `base`
+    /// is taken: that context may have the only copy of a password.
+    pub(crate) fn add_as_current(mut self, base: &str, connection: Connection) -> anyhow::Result<String> {
+        let mut names = iter::once(base.to_owned()).chain((2..).map(|number| format!("{base}-{number}")));
+        let name = names.find(|name| !self.contexts.contains_key(name)).unwrap_or_default();
+        self.contexts.insert(name.clone(), connection);
+        self.current = Some(name.clone());
+        self.save()?;
+        Ok(name)
     }
 
     /// Returns the name of the current context.
@@ -177,7 +182,7 @@ pub(crate) fn run(command: ContextCommand) -> anyhow::Result<()> {
             if all.contexts.is_empty() {
                 all.current = Some(name.clone());
             }
-            all.contexts.insert(name.clone(), with_absolute_paths(connection)?);
+            all.contexts.insert(name.clone(), with_absolute_paths(connection)?.marked_if_local());
             (output, format!("the context {name:?} is saved"))
         }
         ContextCommand::Update(Define { named: Named { name, output }, connection, .. }) => {

@@ -23,8 +23,16 @@ const CHAPTERS: [(&str, &[&str]); 6] = [
 /// Verbs that every noun also takes as a whole word.
 const LONG_VERBS: [(&str, &str); 2] = [("ls", "list"), ("rm", "delete")];
 
-/// Last words of former commands, with the words that replace them. The first match counts.
-const FORMER_COMMANDS: [(&str, &str); 12] = [
+/// Last words of former commands and of likely guesses, with the words that replace them. The first match counts.
+const FORMER_COMMANDS: &[(&str, &str)] = &[
+    ("log put", "log append"),
+    ("log get", "log read"),
+    ("queue append", "queue put"),
+    ("queue read", "queue browse"),
+    ("rule create", "rule apply FILE"),
+    ("rule update", "rule apply FILE"),
+    ("cluster show", "cluster status"),
+    ("cluster ls", "cluster status"),
     ("primer rules", "primer rule"),
     ("primer dump", "primer backup --data DIR"),
     ("primer passwd", "primer user create|passwd|rm|hash --file FILE"),
@@ -48,6 +56,16 @@ const FORMER_OPTIONS: [(&str, &str); 7] = [
     ("cluster_network", "--set cluster.network=VALUE"),
     ("no_retain", "--set mqtt.retain_available=false"),
     ("definition", "an option for each setting"),
+];
+
+/// Options of one noun that people guess for another: the noun, the guess, and the right words.
+const GUESSED_OPTIONS: &[(&str, &str, &str)] = &[
+    ("log", "ttl", "--max-age"),
+    ("queue", "max_age", "--ttl"),
+    ("bridge", "max_age", "--ttl"),
+    ("bridge", "remote", "the URL after the name"),
+    ("bridge", "url", "the URL after the name"),
+    ("ban", "ttl", "--for"),
 ];
 
 /// Completes the description of the program with the long verbs and the page of `--help`.
@@ -77,13 +95,20 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
             let unknown = error.get(ContextKind::InvalidSubcommand)?.to_string();
             let given = format!("primer {}", words[..=words.iter().position(|word| *word == unknown)?].join(" "));
             let replaced = |(old, new): (&str, &str)| Some(format!("{}{new}", given.strip_suffix(old)?));
-            let meant = FORMER_COMMANDS.into_iter().find_map(replaced)?;
+            let meant = FORMER_COMMANDS.iter().copied().find_map(replaced)?;
             Some(format!("there is no `{given}`: write `{meant}`"))
         }
         ErrorKind::UnknownArgument => {
             let unknown = error.get(ContextKind::InvalidArg)?.to_string();
             let name = unknown.strip_prefix("--")?.replace('-', "_");
-            let takes_keys = matches!(words.first()?.as_str(), "serve" | "config");
+            let noun = words.first()?.as_str();
+            if let Some((.., meant)) = GUESSED_OPTIONS.iter().find(|(of, guess, _)| *of == noun && *guess == name) {
+                return Some(format!("there is no option {unknown}: write {meant}"));
+            }
+            if noun == "bridge" && crate::bridge::OF_REMOTE.contains(&&*name) {
+                return Some(format!("there is no option {unknown}: write --remote-{}", name.replace('_', "-")));
+            }
+            let takes_keys = matches!(noun, "serve" | "config");
             let former = FORMER_OPTIONS.into_iter().find(|(old, _)| *old == name).map(|(_, new)| new.to_owned());
             let present = renamed::setting(&name);
             let meant = match takes_keys {
@@ -138,6 +163,9 @@ mod tests {
     fn a_former_name_gets_the_present_one() {
         for (line, meant) in [
             ("queue info jobs", "`primer queue show`"),
+            ("log put t x", "`primer log append`"),
+            ("log create t --ttl 7d", "--max-age"),
+            ("bridge create b --client-id x", "--remote-client-id"),
             ("rules ls", "`primer rule`"),
             ("device claim add", "`primer device claim create`"),
             ("device unban pump", "`primer ban rm`"),

@@ -78,3 +78,31 @@ fn a_publish_that_the_broker_refuses_is_a_failure() {
     against(&broker, "pub $queue/small one -q 1 -V 5").text();
     against(&broker, "pub $queue/small two -q 1 -V 5").failed(1, &["refused 1 of the messages"]);
 }
+
+#[test]
+fn a_named_context_wins_over_variables_and_manages_the_local_broker() {
+    let home = ScratchDir::new("contexts");
+    let [van, hall] = [Broker::start(), Broker::start()];
+    run(&home, &format!("context create van -h 127.0.0.1 -p {}", van.port())).text();
+    let mut command = program::command();
+    command.args(["queue", "create", "jobs", "--context", "van"]).env("XDG_CONFIG_HOME", home.path());
+    assert!(command.env("PRIMER_PORT", hall.port().to_string()).output().expect("the program runs").status.success());
+    against(&van, "queue show jobs").text();
+}
+
+#[test]
+fn a_second_site_leaves_the_context_of_the_first() {
+    let home = ScratchDir::new("contexts");
+    for (site, context) in [("a", "\"box\" is saved"), ("b", "\"box-2\" is saved")] {
+        run(&home, &format!("init {} --node box", home.arg(site))).printed(0, &[context]);
+    }
+}
+
+#[test]
+fn words_that_would_do_something_else_than_they_say_are_refused_or_understood() {
+    let broker = Broker::start();
+    against(&broker, "user create alice --password secret").failed(1, &["together with --username"]);
+    against(&broker, "bridge create up mqtt://127.0.0.1:1 --password secret").failed(1, &["--remote-password"]);
+    against(&broker, "backup ls").failed(1, &["no verbs"]);
+    against(&broker, "ban create 10.1.0.0/16").printed(0, &["the network"]);
+}

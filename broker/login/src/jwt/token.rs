@@ -37,6 +37,10 @@ impl<'p> Token<'p> {
 
     /// Returns the claims if one of the keys has signed the token.
     pub(super) fn verified_claims(&self, keys: &[Key]) -> Option<Map<String, Value>> {
+        // No extension is supported (RFC 7515, section 4.1.11).
+        if self.header.crit.is_some() {
+            return None;
+        }
         // The caller checks the claims, by the clock of the node and with a reason for each refusal.
         let mut validation = Validation::new(self.header.alg);
         validation.required_spec_claims.clear();

@@ -27,8 +27,8 @@ or a table is written as in TOML. The value `default` or '' returns a setting to
 /// Settings whose arguments are written by hand below.
 const SPECIAL: [&str; 2] = ["address", "out"];
 
-/// Settings about the login and the connection. Any command has options with these names for its own connection.
-const OF_REMOTE: [&str; 17] = [
+/// Settings about the login and the connection. Without a prefix, they would seem to be about those of the command.
+pub(crate) const OF_REMOTE: [&str; 17] = [
     "client_id",
     "username",
     "password",
@@ -85,8 +85,11 @@ impl Args for Texts {
         let option = |Setting { name, help, default }| {
             let option = Arg::new(option_of(name)).long(option_of(name)).help(help).help_heading("Settings");
             match default {
-                Value::Bool(_) => option.value_name("BOOL").num_args(0..=1).default_missing_value("true"),
-                _ => option.value_name("VALUE"),
+                // Without the sign, a switch would take a URL behind it for its value.
+                Value::Bool(_) => {
+                    option.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true")
+                }
+                _ => option.value_name("VALUE").allow_hyphen_values(name == "password"),
             }
         };
         command.args(settings().map(option))
@@ -121,9 +124,9 @@ impl Define {
         addresses.iter().try_for_each(|text| check_url(text))?;
         given.extend(addresses.first().map(|_| ("address".to_owned(), json!(addresses))));
         for (key, texts) in [("out", &self.out), ("in", &self.inward)] {
-            let mappings = texts.iter().filter(|text| !text.is_empty()).map(|text| mapping(text));
-            let mappings = mappings.collect::<Result<Value, _>>().map_err(|error| anyhow!("--{key}: {error}"))?;
-            given.extend(texts.first().map(|_| (key.to_owned(), mappings)));
+            let lists: Result<Vec<_>, _> = texts.iter().map(|text| mappings(text)).collect();
+            let all = lists.map_err(|error| anyhow!("--{key}: {error}"))?.concat();
+            given.extend(texts.first().map(|_| (key.to_owned(), all.into())));
         }
         self.resolve_files(&mut given, Path::new(""))?;
         let Some(file) = &self.file else { return Ok(given) };
@@ -162,22 +165,31 @@ fn check_url(text: &str) -> anyhow::Result<()> {
     match text.split_once('=').filter(|(key, _)| !key.contains("://")) {
         Some((key, _)) => bail!("a setting is an option: write --{} VALUE", option_of(key)),
         None if text.contains("://") => Ok(()),
-        None => bail!("{text:?} is no URL such as mqtt://HOST"),
+        None => bail!("the address is no URL such as mqtt://HOST"),
     }
 }
 
-fn mapping(text: &str) -> Result<Value, toml::de::Error> {
-    if text.starts_with("{ ") || text.starts_with("{topic") {
-        return Ok(json!(text.parse::<toml::Value>()?));
-    }
-    Ok(text.split_once('=').map_or_else(|| json!({"topic": text}), |(topic, to)| json!({"topic": topic, "to": to})))
+/// Reads `FILTER[=TO]`, or one or more mappings as TOML.
+fn mappings(text: &str) -> Result<Vec<Value>, toml::de::Error> {
+    let is_toml = text.starts_with('{') || text.starts_with("[{") || text.starts_with("[ ");
+    Ok(match text.split_once('=') {
+        _ if text.is_empty() => Vec::new(),
+        _ if is_toml => match json!(text.parse::<toml::Value>()?) {
+            Value::Array(all) => all,
+            one => vec![one],
+        },
+        Some((topic, to)) => vec![json!({"topic": topic, "to": to})],
+        None => vec![json!({"topic": text})],
+    })
 }
 
 /// Reads the value of a key: as text if the key takes text, and as TOML otherwise.
 fn value_of(key: &str, text: &str) -> Result<Value, String> {
     let as_text = check_key(key, &text.into());
-    // A user or a table may be called `default`.
-    if text.is_empty() || text == "default" && as_text.is_err() {
+    // As for a queue. But a user or a table may be called `default`.
+    let means_default = text == "default" && key != "username" && key != "table";
+    let lifts_limit = text == "unlimited" && matches!(key, "max_messages" | "max_bytes");
+    if text.is_empty() || means_default || lifts_limit {
         return Ok(Value::Null);
     }
     match (as_text, text.parse::<toml::Value>()) {
@@ -206,6 +218,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn mappings_are_filters_or_toml() {
+        for text in ["a/#=b/#", r#"{to="b/#",topic="a/#"}"#, r#"[{ topic = "a/#", to = "b/#" }]"#] {
+            assert_eq!(mappings(text).unwrap(), [json!({"topic": "a/#", "to": "b/#"})], "{text}");
+        }
+    }
+
+    #[test]
     fn a_value_gets_the_type_of_its_key() {
         for (key, text, value) in [
             ("password", "1234", json!("1234")),
@@ -215,6 +234,7 @@ mod tests {
             ("ttl", "7d", json!("7d")),
             ("rate", "", Value::Null),
             ("rate", "default", Value::Null),
+            ("node", "default", Value::Null),
             ("username", "default", json!("default")),
             ("lazy", "{ messages = 5 }", json!({"messages": 5})),
         ] {

@@ -19,6 +19,7 @@ use primer_bridge::{
 use serde_json::{Map, Value};
 
 use self::define::Define;
+pub(crate) use self::define::OF_REMOTE;
 use crate::control::{self, Target, missing_nodes};
 
 /// Commands about bridges.
@@ -158,12 +159,21 @@ impl Named {
 impl Define {
     fn send<C: Command>(&self, request: fn(String, Map<String, Value>) -> C, predicate: &str) -> anyhow::Result<()> {
         let name = &self.name;
+        self.target.check_login("The password for the remote is --remote-password")?;
         let keys = self.keys()?;
         if keys.is_empty() {
             bail!("no setting is given: add an address, --out, --in, --file, or another option of --help");
         }
-        control::show(&self.target, &request(name.clone(), keys), |_| {
+        let done = control::show(&self.target, &request(name.clone(), keys), |_| {
             format!("the bridge {name:?} {predicate}; `primer bridge test {name}` checks the connection\n")
+        });
+        let given = &self.target.given;
+        let may_mean_remote = given.username.is_some() || given.server().is_tls();
+        done.map_err(|error| match may_mean_remote && !error.is::<control::Refusal>() {
+            true => {
+                error.context("--username and --cafile are for this command; for the remote, begin them with --remote-")
+            }
+            false => error,
         })
     }
 }

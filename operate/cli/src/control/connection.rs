@@ -1,6 +1,6 @@
 //! Options that name a broker and a login, on the command line and in a [context](crate::context).
 
-use std::{ops::Not, path::PathBuf};
+use std::{env, ops::Not, path::PathBuf};
 
 use clap::Args;
 use primer_dial::{Server, Tls};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Connection {
     /// Host name or address of the broker [default: that of the current context, or else this machine].
-    #[arg(short = 'h', long, env = "PRIMER_HOST", help_heading = "Broker")]
+    #[arg(short = 'h', long, env = "PRIMER_HOST", value_parser = host, help_heading = "Broker")]
     pub(crate) host: Option<String>,
     /// Port of the broker [default: 1883, or 8883 with TLS].
     #[arg(short, long, env = "PRIMER_PORT", help_heading = "Broker")]
@@ -60,6 +60,22 @@ impl Connection {
         Self { host, cafile: Some(cafile), username, password, is_local: true, ..Self::default() }
     }
 
+    /// Marks a connection without a login to this machine as one that commands may manage through the socket.
+    pub(crate) fn marked_if_local(self) -> Self {
+        let is_loopback = matches!(self.host.as_deref(), Some("localhost" | "127.0.0.1" | "::1"));
+        Self { is_local: is_loopback && self.username.is_none(), ..self }
+    }
+
+    /// Leaves out an address from the environment. A context that the user names is more specific than that.
+    pub(crate) fn without_address_of_variables(self) -> Self {
+        let is_of = |variable, text: &str| env::var(variable).is_ok_and(|value| value == text);
+        Self {
+            host: self.host.filter(|host| !is_of("PRIMER_HOST", host)),
+            port: self.port.filter(|port| !is_of("PRIMER_PORT", &port.to_string())),
+            ..self
+        }
+    }
+
     /// Returns true if the options say where the broker is.
     pub(crate) const fn has_address(&self) -> bool {
         self.host.is_some() || self.port.is_some() || self.unix.is_some()
@@ -102,4 +118,10 @@ impl Connection {
         let tls = Tls { cafile, capath, os_certs: tls_use_os_certs, cert, key: cert_key, insecure, ..Tls::default() };
         Server { host, port, unix, tls, ..Server::default() }
     }
+}
+
+fn host(text: &str) -> Result<String, &'static str> {
+    // An IPv6 address has at least two colons.
+    let has_port = text.matches(':').count() == 1;
+    if has_port || text.contains('/') { Err("give the host alone, and the port with -p") } else { Ok(text.to_owned()) }
 }

@@ -48,7 +48,10 @@ pub(crate) struct Target {
 impl Target {
     /// Returns the options of the connection, and the name of the context that has completed them.
     pub(crate) fn connection(&self) -> anyhow::Result<(Connection, Option<String>)> {
-        let given = self.given.clone();
+        let mut given = self.given.clone();
+        if self.context.is_some() {
+            given = given.without_address_of_variables();
+        }
         // The login of the current context must not go to another broker.
         if self.context.is_none() && given.has_address() {
             return Ok((given, None));
@@ -56,6 +59,16 @@ impl Target {
         let contexts = Contexts::load()?;
         let Some(name) = self.context.as_deref().or(contexts.current()) else { return Ok((given, None)) };
         Ok((given.or(contexts.get(name)?), Some(name.to_owned())))
+    }
+
+    /// Refuses a password without a user, in a command that has a password of its own subject. `remedy` says how to
+    /// give that one.
+    pub(crate) fn check_login(&self, remedy: &str) -> anyhow::Result<()> {
+        let is_typed = self.given.password.is_some() && std::env::var_os("PRIMER_PASSWORD").is_none();
+        if is_typed && self.given.username.is_none() {
+            bail!("--password is for the login of this command, together with --username. {remedy}");
+        }
+        Ok(())
     }
 }
 

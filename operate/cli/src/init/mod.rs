@@ -164,9 +164,7 @@ impl<'i> Setup<'i> {
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
         match self.save_context(logins) {
-            Ok(()) => {
-                println!("\nThe context {:?} is saved: `primer pub` and `primer sub` need no options.", self.name);
-            }
+            Ok(name) => println!("\nThe context {name:?} is saved: `primer pub` and `primer sub` need no options."),
             Err(error) => println!("\nNo context is saved for `primer pub` and `primer sub`: {error:#}"),
         }
         if !site.is_closed().await? {
@@ -178,7 +176,7 @@ impl<'i> Setup<'i> {
         Ok(())
     }
 
-    fn save_context(&self, logins: Option<Logins>) -> anyhow::Result<()> {
+    fn save_context(&self, logins: Option<Logins>) -> anyhow::Result<String> {
         let cafile = std::path::absolute(self.directory.join("ca.crt"))?;
         let login = logins.map(|logins| ("admin".to_owned(), logins.admin));
         Contexts::load()?.add_as_current(&self.name, Connection::to_own_box(cafile, login))

@@ -38,7 +38,7 @@ impl FromStr for Start {
         let date = || unix_ms(text).or_else(|| unix_ms(&format!("{text}T00:00:00Z"))).or_else(|| zoned(text));
         let age = || duration_ms(text).map(Duration::from_millis);
         match text {
-            "earliest" => Ok(Self::Earliest),
+            "earliest" | "oldest" => Ok(Self::Earliest),
             "latest" => Ok(Self::Latest),
             "last" => Ok(Self::Last),
             _ if text.bytes().all(|byte| byte.is_ascii_digit()) => {
