@@ -39,6 +39,9 @@ pub(crate) async fn run(
     mut consumer: Consumer,
     mut stop: watch::Receiver<bool>,
 ) {
+    // The task of a rule that was removed and restored may still have a batch. If that one committed after a batch of
+    // this task, the stored state would go back.
+    let _running = member.running.lock().await;
     // Messages taken but not yet processed, in order. They are not returned to the queue, because a rule with
     // `at_most_once` would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();

@@ -32,6 +32,8 @@ pub(crate) struct Member {
     /// State as stored by the node.
     pub(crate) table: Table,
     pub(crate) state: Mutex<RuleState>,
+    /// Held by the task that runs the rule on its queue.
+    pub(crate) running: tokio::sync::Mutex<()>,
     pub(crate) stats: Counted,
     pub(crate) breaker: CircuitBreaker,
     pub(crate) history: Mutex<History>,
@@ -60,6 +62,7 @@ impl Member {
             read_at,
             table,
             state: Mutex::new(state),
+            running: tokio::sync::Mutex::default(),
             stats: Counted::default(),
             breaker: CircuitBreaker::default(),
             history: Mutex::default(),
