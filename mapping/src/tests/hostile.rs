@@ -5,11 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::time::{ClockId, clock_gettime};
+
 use super::{call, failure, load, message, run};
 use crate::{Content, Failure, FailureReason, Host, Limits, Msg, Ruleset, Stage, Verdict};
 
 /// Limits under which memory runs out before time does, although tests run unoptimised on busy machines.
 const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::QUEUED };
+
+/// Returns the processor time of this thread. It is the clock of the limit, and other tests do not advance it.
+fn processor_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a time after the start")
+}
 
 /// Returns the failure of a script under [`PATIENT`].
 fn slow_failure(body: &str) -> Failure {
@@ -49,10 +56,11 @@ fn each_limit_ends_the_call_with_its_reason() {
         ("throw \"enough\";", FailureReason::Error),
         ("msg = 5; ok", FailureReason::Result),
     ] {
-        let begun = Instant::now();
+        let before = processor_time();
         let failure = slow_failure(script);
         assert_eq!(failure.reason, reason, "{script}: {failure}");
-        assert!(begun.elapsed() < Duration::from_secs(60), "{script} took {:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(60), "{script} used {used:?}");
     }
 }
 
@@ -73,10 +81,11 @@ fn what_grows_slowly_ends_by_the_clock() {
         "let a = []; loop { a += [a]; }",
         "let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; }",
     ] {
-        let begun = Instant::now();
+        let before = processor_time();
         let failure = failure(script);
         assert!(failure.reason.is_limit(), "{script}: {failure}");
-        assert!(begun.elapsed() < Duration::from_secs(20), "{script} took {:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(20), "{script} used {used:?}");
     }
 }
 
@@ -268,10 +277,11 @@ fn slow_natives_end_by_the_clock() {
         "let s = \"[\" + repeat(\"1,\", 30000) + \"1]\"; loop { json(s); }",
         "let a = []; a.pad(60000, \"abc\"); loop { a.sort(); a.reverse(); let b = a == a; }",
     ] {
-        let begun = Instant::now();
+        let before = processor_time();
         let failure = failure(script);
         assert_eq!(failure.reason, FailureReason::Time, "{script}: {failure}");
-        assert!(begun.elapsed() < Duration::from_secs(5), "{script} took {:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(5), "{script} used {used:?}");
     }
 }
 
@@ -410,11 +420,12 @@ fn functions_that_call_others_end_in_time() {
         "let a = []; a.pad(60000, 1); a.index_of(a, -50000); ok",
     ] {
         let script = format!("{callbacks} rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});");
-        let begun = Instant::now();
+        let before = processor_time();
         let called = call(&load(&script).rules()[0], &message("a", "x"));
         let failure = called.result.expect_err(body);
         assert!(failure.reason.is_limit(), "{body}: {failure}");
-        assert!(begun.elapsed() < Duration::from_secs(60), "{body} took {:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used < Duration::from_secs(60), "{body} used {used:?}");
     }
 }
 
