@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0  [8]  "PrimerSt"
-//!  8  u8   format, 3
+//!  8  u8   format, 5
 //!  9  [7]  zero
 //! 16  u64  salt
 //! 24  u32  CRC-32C of bytes 0..24

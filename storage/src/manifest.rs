@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  0  [8]  "PrimerSg"
-//!  8  u8   format, 3
+//!  8  u8   format, 5
 //!  9  [7]  zero
 //! 16  u64  turn
 //! 24  u64  next sequence number at the time of writing

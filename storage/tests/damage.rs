@@ -6,7 +6,7 @@ use crate::sim::{
     Folder, Random, SimDisk,
     drive::{Driver, Found, open, small, wait},
 };
-use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::Destinations};
+use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::Destinations, offline::Reading};
 
 const MESSAGES: u64 = 120;
 
@@ -295,8 +295,8 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
 
 #[test]
 fn files_of_an_older_or_a_newer_format_are_left_alone() {
-    assert_left_alone(3);
-    assert_left_alone(5);
+    assert_left_alone(Reading::FORMAT - 1);
+    assert_left_alone(Reading::FORMAT + 1);
 }
 
 fn assert_left_alone(format: u8) {
@@ -331,7 +331,7 @@ fn assert_left_alone(format: u8) {
     for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::UnknownFormat { file: told, found, reads: 4 }) => {
+            Err(OpenError::UnknownFormat { file: told, found, reads: Reading::FORMAT }) => {
                 assert_eq!((&*told, found), (file, format));
             }
             other => panic!("{file}: {other:?}"),

@@ -3,8 +3,9 @@
 //! Public for tools that read or write a store while no broker runs, such as `primer-dump`. The format is versioned by
 //! the store (`docs/format.md`); the functions are not a stable interface.
 //!
-//! Numbers are little-endian. The length of a text (u32) precedes the text, except in the last field. Steady
-//! milliseconds are those of `primer::frontend::Clock`.
+//! An entry with several fields is a struct in the encoding of Protocol Buffers, whose readers skip unknown fields.
+//! Notes are packed by hand, because each message has one. Their numbers are little-endian, and the length of a text
+//! (u32) precedes the text, except in the last field. Steady milliseconds are those of `primer::frontend::Clock`.
 //!
 //! ```text
 //! queue name   "s" client identifier    a session
@@ -15,14 +16,13 @@
 //! entries of a session's queue
 //!   "e"              u32 session expiry in seconds
 //!   "g"              u64 end of the last connection, in steady milliseconds; absent during a connection
-//!   "w"              will: flags, u32 delay in seconds, u32 expiry in seconds, content
-//!   "u"              identity of the current or last client
-//!   "f" filter       subscription: flags (QoS, 4 no local, 8 retain as published, 0x30 retain handling, 0x40 an
-//!                    identifier follows), u32 identifier
+//!   "w"              `WillRecord`
+//!   "u"              `IdentityRecord` of the current or last client
+//!   "f" filter       `SubscriptionRecord`
 //!   "i" u16          QoS 2 publish of the client that waits for a PUBREL with this packet identifier: u32 CRC-32C of
 //!                    topic and payload, or nothing if the CRC is not known
 //!   "o" u16          QoS 2 publish to the client that waits for a PUBCOMP with this packet identifier: u64 order
-//!   "R"              in a cluster: u64 epoch, u64 time of the claim of the last connection here, u64 first writer
+//!   "R"              in a cluster: `ReplicaNote`
 //!   "D" u64          in a cluster: messages of this writer that are done (`Runs` in `docs/protocol.md`)
 //!   "M"              in a cluster: missing messages that another node is known to hold (`Runs`)
 //!   "S"              in a cluster: u64 position from which the messages are spare copies; all ones without any
@@ -37,30 +37,32 @@
 //!   delayed          flags, u64 due time in steady milliseconds; identity of the publisher, if its rights are checked
 //!                    when the message is due
 //!
-//! identity         flags (1 proven user name, 2 local, 4 certified, 8 operator, 0x10 the listener has a rule for
-//!                  clients without a user name, 0x20 the rule accepts such clients, 0x40 a user name follows,
-//!                  0x80 a grant follows), 16 bytes IPv6 address, client identifier; grant as JSON; user name
 //! content          as `primer::journal::content`
-//! flags            QoS in the two lowest bits, 4 retain, 0x80 the expiry is valid
+//! flags            QoS in the two lowest bits, 4 retain
 //! ```
 
-use std::{
-    net::{IpAddr, Ipv6Addr},
-    sync::Arc,
-};
+mod identity;
+mod subscription;
+mod will;
+
+use std::sync::Arc;
 
 pub use primer::journal::content::{head as content_head, message, parts};
 use primer::{
-    Start,
     cluster::{Stamp, replica::MessageId},
     frontend::Clock,
     journal::LoadedMessage,
-    log::{Anchor, Bookmark},
 };
 use primer_core::{address::SHARE, backlog::Stub, message::Message};
-use primer_mqtt::codec::packet::{PacketId, QoS, RetainHandling, SubscribeOptions};
+use primer_mqtt::codec::packet::{PacketId, QoS};
+use prost::Message as _;
 
-use crate::access::{Credential, Grant, Identity, Standing};
+pub use self::{
+    identity::{IdentityRecord, identity, read_identity},
+    subscription::{LogPosition, SubscriptionRecord},
+    will::WillRecord,
+};
+use crate::access::Identity;
 
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
@@ -101,20 +103,6 @@ const WAS_RETAINED: u8 = 128;
 
 /// Subscription identifiers that are written with a message: 16,000 would be 64 kB for a message of a few bytes.
 const IDS_MAX: usize = 64;
-const NO_LOCAL: u8 = 4;
-const AS_PUBLISHED: u8 = 8;
-const HANDLING_SHIFT: u8 = 4;
-const HAS_ID: u8 = 0x40;
-const HAS_EXPIRY: u8 = 0x80;
-
-const IS_PROVEN: u8 = 1;
-const IS_LOCAL: u8 = 2;
-const IS_CERTIFIED: u8 = 4;
-const IS_OPERATOR: u8 = 8;
-const ANONYMOUS_IS_SAID: u8 = 0x10;
-const ALLOWS_ANONYMOUS: u8 = 0x20;
-const HAS_USERNAME: u8 = 0x40;
-const HAS_GRANT: u8 = 0x80;
 
 /// Reader of the numbers and texts at the start of a value.
 #[derive(Debug, Clone, Copy)]
@@ -143,8 +131,7 @@ impl<'a> ValueReader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Removes and returns the next `len` bytes.
-    pub fn bytes(&mut self, len: usize) -> Option<&'a [u8]> {
+    fn bytes(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
@@ -164,7 +151,13 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
 /// Returns the QoS in the two lowest bits of a flags byte.
 #[must_use]
 pub const fn qos_of(flags: u8) -> Option<QoS> {
-    match flags & 3 {
+    qos_from(flags as u32 & 3)
+}
+
+/// Returns the QoS with this number.
+#[must_use]
+pub const fn qos_from(number: u32) -> Option<QoS> {
+    match number {
         0 => Some(QoS::AtMostOnce),
         1 => Some(QoS::AtLeastOnce),
         2 => Some(QoS::ExactlyOnce),
@@ -207,78 +200,6 @@ pub fn filter_key(whole: &str) -> Box<[u8]> {
 /// Returns the key of the row about a subscription, in a cluster.
 pub(crate) fn subscription_key(client_id: &str, whole: &str) -> String {
     format!("{client_id}\0{whole}")
-}
-
-/// Encodes the value of a subscription.
-#[must_use]
-pub fn subscription(options: SubscribeOptions, id: Option<u32>) -> Box<[u8]> {
-    let mut flags = options.qos as u8;
-    flags |= if options.no_local { NO_LOCAL } else { 0 };
-    flags |= if options.retain_as_published { AS_PUBLISHED } else { 0 };
-    flags |= (options.retain_handling as u8) << HANDLING_SHIFT;
-    let mut value = vec![flags];
-    if let Some(id) = id {
-        value[0] |= HAS_ID;
-        value.extend_from_slice(&id.to_le_bytes());
-    }
-    value.into()
-}
-
-/// Returns the value of a subscription, followed by its position in a log: u64 log or 0, u8 kind (0 earliest, 1 offset,
-/// 2 time, 3 last of each topic), u64 number. An anchor lies between the two: u64 offset, u64 time.
-#[must_use]
-pub fn log_subscription(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Box<[u8]> {
-    let Some(Bookmark { log, start, anchor }) = bookmark else { return subscription(options, id) };
-    let (kind, number) = match start {
-        Start::Offset(offset) => (1, offset),
-        Start::Time(unix_ms) => (2, unix_ms),
-        Start::Last => (3, 0),
-        _ => (0, 0),
-    };
-    let mut value = subscription(options, id).into_vec();
-    if let Some(Anchor { offset, unix_ms }) = anchor {
-        value.extend(offset.to_le_bytes());
-        value.extend(unix_ms.to_le_bytes());
-    }
-    [&*value, &log.unwrap_or(0).to_le_bytes(), &[kind], &number.to_le_bytes()].concat().into()
-}
-
-/// Reads the position in the value of a subscription to a log.
-#[must_use]
-pub fn read_bookmark(value: &[u8]) -> Option<Bookmark> {
-    let (front, position) = value.split_last_chunk::<17>()?;
-    let anchor = front.last_chunk::<16>().and_then(|bytes| {
-        let mut reader = ValueReader(bytes);
-        Some(Anchor { offset: reader.u64()?, unix_ms: reader.u64()? })
-    });
-    let mut reader = ValueReader(position);
-    let log = reader.u64()?;
-    let kind = reader.u8()?;
-    let number = reader.u64()?;
-    Some(Bookmark {
-        log: (log != 0).then_some(log),
-        start: *[Start::Earliest, Start::Offset(number), Start::Time(number), Start::Last].get(usize::from(kind))?,
-        anchor,
-    })
-}
-
-/// Reads the value of a subscription.
-#[must_use]
-pub fn read_subscription(value: &[u8]) -> Option<(SubscribeOptions, Option<u32>)> {
-    let mut reader = ValueReader(value);
-    let flags = reader.u8()?;
-    let options = SubscribeOptions {
-        qos: qos_of(flags)?,
-        no_local: flags & NO_LOCAL != 0,
-        retain_as_published: flags & AS_PUBLISHED != 0,
-        retain_handling: match flags >> HANDLING_SHIFT & 3 {
-            0 => RetainHandling::Always,
-            1 => RetainHandling::IfNew,
-            _ => RetainHandling::Never,
-        },
-    };
-    let id = if flags & HAS_ID == 0 { None } else { Some(reader.u32()?) };
-    Some((options, id))
 }
 
 /// Subscription identifiers of one delivery.
@@ -424,13 +345,16 @@ pub fn done_key(writer: u64) -> Box<[u8]> {
 }
 
 /// Stored data of a session's replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ReplicaNote {
     /// Epoch of the session.
+    #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// Time of the claim of the last connection at the local node; 0 if there was none.
+    #[prost(uint64, tag = "2")]
     pub served_ms: u64,
     /// Writer of the messages from before the cluster, whose notes have no identifiers.
+    #[prost(fixed64, tag = "3")]
     pub first_writer: u64,
 }
 
@@ -438,14 +362,13 @@ impl ReplicaNote {
     /// Encodes the note.
     #[must_use]
     pub fn to_bytes(self) -> Box<[u8]> {
-        [self.epoch, self.served_ms, self.first_writer].into_iter().flat_map(u64::to_le_bytes).collect()
+        self.encode_to_vec().into()
     }
 
     /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
-        let mut reader = ValueReader(value);
-        Some(Self { epoch: reader.u64()?, served_ms: reader.u64()?, first_writer: reader.u64()? })
+        Self::decode(value).ok()
     }
 }
 
@@ -499,107 +422,6 @@ pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, u64, &[u8])> {
     Some((qos_of(flags)?, flags & RETAIN != 0, reader.u64()?, reader.0))
 }
 
-/// Encodes an identity whose rights are checked after its connection has ended.
-#[must_use]
-pub fn identity(identity: &Identity) -> Vec<u8> {
-    let Identity {
-        client_id,
-        username,
-        peer,
-        standing,
-        is_local,
-        is_certified,
-        allow_anonymous,
-        is_operator,
-        grant,
-        ..
-    } = identity;
-    let flags = [
-        (IS_PROVEN, *standing == Standing::Proven),
-        (IS_LOCAL, *is_local),
-        (IS_CERTIFIED, *is_certified),
-        (IS_OPERATOR, *is_operator),
-        (ANONYMOUS_IS_SAID, allow_anonymous.is_some()),
-        (ALLOWS_ANONYMOUS, *allow_anonymous == Some(true)),
-        (HAS_USERNAME, username.is_some()),
-        (HAS_GRANT, grant.is_some()),
-    ];
-    let mut value = vec![flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()];
-    let address = match peer.ip() {
-        IpAddr::V4(address) => address.to_ipv6_mapped(),
-        IpAddr::V6(address) => address,
-    };
-    value.extend_from_slice(&address.octets());
-    put_text(&mut value, client_id);
-    grant.iter().for_each(|grant| put_text(&mut value, &grant.to_stored()));
-    value.extend_from_slice(username.as_deref().unwrap_or_default().as_bytes());
-    value
-}
-
-/// Reads an identity. The port of its address is 0, as ports are not stored.
-#[must_use]
-pub fn read_identity(value: &[u8]) -> Option<Identity> {
-    let mut reader = ValueReader(value);
-    let flags = reader.u8()?;
-    let is = |flag: u8| flags & flag != 0;
-    let address = Ipv6Addr::from(reader.array::<16>()?).to_canonical();
-    let client_id = reader.text()?.into();
-    let grant = is(HAS_GRANT).then(|| Arc::new(Grant::from_stored(reader.text().unwrap_or_default())));
-    let username = std::str::from_utf8(reader.0).ok().filter(|_| is(HAS_USERNAME)).map(Into::into);
-    Some(Identity {
-        client_id,
-        username,
-        peer: (address, 0).into(),
-        standing: if is(IS_PROVEN) { Standing::Proven } else { Standing::Claimed },
-        is_local: is(IS_LOCAL),
-        is_certified: is(IS_CERTIFIED),
-        allow_anonymous: is(ANONYMOUS_IS_SAID).then(|| is(ALLOWS_ANONYMOUS)),
-        is_operator: is(IS_OPERATOR),
-        credential: Credential::default(),
-        grant,
-    })
-}
-
-/// Fields of a will beside its message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WillTerms {
-    /// QoS of the publication.
-    pub qos: QoS,
-    /// Retain flag of the publication.
-    pub retain: bool,
-    /// Seconds between the end of the connection and the publication.
-    pub delay_s: u32,
-    /// Message expiry interval in seconds.
-    pub expiry_s: Option<u32>,
-}
-
-/// Encodes the value of a will.
-#[must_use]
-pub fn will(terms: &WillTerms, message: &Message) -> Box<[u8]> {
-    let flags =
-        terms.qos as u8 | if terms.retain { RETAIN } else { 0 } | if terms.expiry_s.is_some() { HAS_EXPIRY } else { 0 };
-    let mut value = vec![flags];
-    value.extend_from_slice(&terms.delay_s.to_le_bytes());
-    value.extend_from_slice(&terms.expiry_s.unwrap_or(0).to_le_bytes());
-    value.extend_from_slice(&content_head(message.topic(), message.properties()));
-    value.extend_from_slice(message.topic().as_bytes());
-    value.extend_from_slice(message.properties());
-    value.extend_from_slice(message.payload());
-    value.into()
-}
-
-/// Reads the value of a will.
-#[must_use]
-pub fn read_will(value: &[u8]) -> Option<(WillTerms, Message)> {
-    let mut reader = ValueReader(value);
-    let flags = reader.u8()?;
-    let delay_s = reader.u32()?;
-    let expiry_s = reader.u32()?;
-    let expiry_s = (flags & HAS_EXPIRY != 0).then_some(expiry_s);
-    let terms = WillTerms { qos: qos_of(flags)?, retain: flags & RETAIN != 0, delay_s, expiry_s };
-    Some((terms, message(reader.0, primer_core::message::NEVER_MS)?))
-}
-
 /// Decodes the message that the store has loaded for a stub.
 pub(crate) fn loaded_message(clock: &Clock, stub: &Stub, loaded: &LoadedMessage) -> Option<Message> {
     message(&loaded.content, stub.deadline_ms(clock.from_steady_ms(loaded.expires_unix_ms)))
@@ -607,23 +429,7 @@ pub(crate) fn loaded_message(clock: &Clock, stub: &Stub, loaded: &LoadedMessage)
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::{NEVER_MS, Parts};
-
     use super::*;
-
-    #[test]
-    fn subscriptions_come_back() {
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            for retain_handling in [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never] {
-                for (no_local, retain_as_published, id) in [(true, false, None), (false, true, Some(268_435_455))] {
-                    let options = SubscribeOptions { qos, no_local, retain_as_published, retain_handling };
-                    assert_eq!(read_subscription(&subscription(options, id)), Some((options, id)));
-                }
-            }
-        }
-        assert_eq!(read_subscription(&[3]), None);
-        assert_eq!(read_subscription(&[]), None);
-    }
 
     #[test]
     fn notes_come_back() {
@@ -643,42 +449,12 @@ mod tests {
     }
 
     #[test]
-    fn wills_and_contents_come_back() {
-        let message = Message::new(&Parts { topic: "é", properties: b"pp", payload: b"x", expires_at_ms: NEVER_MS });
-        let terms = WillTerms { qos: QoS::AtLeastOnce, retain: true, delay_s: 7, expiry_s: Some(0) };
-        let (read, copy) = read_will(&will(&terms, &message)).unwrap();
-        assert_eq!(read, terms);
-        assert_eq!((copy.topic(), copy.properties(), copy.payload()), ("é", &b"pp"[..], &b"x"[..]));
+    fn delayed_notes_come_back() {
         let note = delayed_note(QoS::ExactlyOnce, false, 9, None);
         assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, 9, &[][..])));
-    }
-
-    #[test]
-    fn identities_come_back() {
-        let addresses = ["10.0.0.7:0", "[2001:db8::1]:0"];
-        let names = [None, Some("")].into_iter().chain([Some("größe")]);
-        for (index, username) in names.enumerate() {
-            for allow_anonymous in [None, Some(false), Some(true)] {
-                let is = |place: usize| place == index;
-                let identity = Identity {
-                    client_id: "c-1".into(),
-                    username: username.map(Into::into),
-                    peer: addresses[index % 2].parse().unwrap(),
-                    standing: if is(0) { Standing::Proven } else { Standing::Claimed },
-                    is_local: is(1),
-                    credential: Credential::default(),
-                    is_certified: is(2),
-                    allow_anonymous,
-                    is_operator: is(0),
-                    grant: allow_anonymous.map(|_| Arc::new(Grant::new(crate::access::Issuer::Hook))),
-                };
-                let bytes = super::identity(&identity);
-                assert_eq!(read_identity(&bytes), Some(identity.clone()));
-                assert_eq!(read_identity(&bytes[..20]), None);
-                let note = delayed_note(QoS::AtLeastOnce, true, 7, Some(&identity));
-                let (qos, retain, due, who) = read_delayed_note(&note).unwrap();
-                assert_eq!((qos, retain, due, read_identity(who)), (QoS::AtLeastOnce, true, 7, Some(identity)));
-            }
-        }
+        let publisher = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());
+        let note = delayed_note(QoS::AtLeastOnce, true, 7, Some(&publisher));
+        let (qos, retain, due, who) = read_delayed_note(&note).unwrap();
+        assert_eq!((qos, retain, due, read_identity(who)), (QoS::AtLeastOnce, true, 7, Some(publisher)));
     }
 }

@@ -3,10 +3,10 @@
 //! Each line is an object with a single field, the kind of the line. A reader refuses unknown fields: ignoring them
 //! would lose data silently. Later additions raise the format number in the first line.
 
-use std::{borrow::Cow, fmt, net::IpAddr, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use base64::{Engine, display::Base64Display, engine::general_purpose::STANDARD};
-use primer_broker::access::{Grant, Identity, Standing};
+use primer_broker::schema::{IdentityRecord, SubscriptionRecord};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
@@ -15,10 +15,10 @@ use super::{
 };
 
 /// Format of the dump of one store.
-pub(super) const FORMAT: u32 = 6;
+pub(super) const FORMAT: u32 = 8;
 
 /// Format of the parts in a backup of a cluster.
-pub(super) const FORMAT_OF_PARTS: u32 = 7;
+pub(super) const FORMAT_OF_PARTS: u32 = 9;
 
 /// A line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,8 +92,9 @@ pub(super) struct Session<'a> {
     pub(super) gone_unix_ms: Option<u64>,
     /// Identity of the client on its current or last connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) by: Option<By>,
-    pub(super) subscriptions: Vec<Subscription>,
+    pub(super) by: Option<IdentityRecord>,
+    /// Subscriptions by topic filter, which `$share/GROUP/` precedes for a shared subscription.
+    pub(super) subscriptions: BTreeMap<String, SubscriptionRecord>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub(super) will: Option<Will<'a>>,
     /// QoS 2 publishes of the client that wait for its PUBREL.
@@ -105,21 +106,6 @@ pub(super) struct Session<'a> {
     /// In a part: epoch of the session, and time of its last connection at this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) served: Option<(u64, u64)>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Subscription {
-    /// Topic filter, preceded by `$share/GROUP/` for a shared subscription.
-    pub(super) filter: String,
-    pub(super) qos: u8,
-    pub(super) no_local: bool,
-    pub(super) retain_as_published: bool,
-    pub(super) retain_handling: u8,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) position: Option<LogPosition>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) id: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +149,7 @@ pub(super) struct Log<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) epoch: Option<u64>,
     #[serde(borrow)]
-    pub(super) entries: std::collections::BTreeMap<String, Base64<'a>>,
+    pub(super) entries: BTreeMap<String, Base64<'a>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -180,14 +166,6 @@ pub(super) struct Record<'a> {
     pub(super) publisher: Option<Cow<'a, str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<Base64<'a>>,
-}
-
-/// Position of a subscription in its log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum LogPosition {
-    Offset(u64),
-    TimeUnixMs(u64),
 }
 
 /// Properties that are forwarded to subscribers with the message.
@@ -245,83 +223,8 @@ pub(super) enum Destination {
         due_unix_ms: u64,
         /// Publisher, if its access rights are checked when the message is due.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        by: Option<By>,
+        by: Option<IdentityRecord>,
     },
-}
-
-/// Identity of an authenticated or anonymous client.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct By {
-    pub(super) client_id: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) user: Option<String>,
-    pub(super) address: IpAddr,
-    /// Facts about the client.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) is: Vec<Fact>,
-    /// Groups and rights from a token or from the hook.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) grant: Option<Box<Grant>>,
-}
-
-/// Fact about a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Fact {
-    /// The user name was verified.
-    Proven,
-    /// The user name was verified by a certificate.
-    Certified,
-    /// The client runs on the broker's machine.
-    Local,
-    /// The client is root or the broker's own user, on a listener that trusts them.
-    Operator,
-    /// The listener allows anonymous clients, or denies them (`AnonymousDenied`). Without either fact the broker's
-    /// setting counts.
-    AnonymousAllowed,
-    AnonymousDenied,
-}
-
-impl From<Identity> for By {
-    fn from(identity: Identity) -> Self {
-        let all = [
-            (Fact::Proven, identity.standing == Standing::Proven),
-            (Fact::Certified, identity.is_certified),
-            (Fact::Local, identity.is_local),
-            (Fact::Operator, identity.is_operator),
-            (Fact::AnonymousAllowed, identity.allow_anonymous == Some(true)),
-            (Fact::AnonymousDenied, identity.allow_anonymous == Some(false)),
-        ];
-        Self {
-            client_id: identity.client_id.to_string(),
-            user: identity.username.as_deref().map(Into::into),
-            address: identity.peer.ip(),
-            is: all.into_iter().filter(|(_, is_true)| *is_true).map(|(one, _)| one).collect(),
-            grant: identity.grant.map(|grant| Box::new(Arc::unwrap_or_clone(grant))),
-        }
-    }
-}
-
-impl From<&By> for Identity {
-    fn from(by: &By) -> Self {
-        let is = |one| by.is.contains(&one);
-        Self {
-            credential: Default::default(),
-            client_id: by.client_id.as_str().into(),
-            username: by.user.as_deref().map(Into::into),
-            peer: (by.address, 0).into(),
-            standing: if is(Fact::Proven) { Standing::Proven } else { Standing::Claimed },
-            is_local: is(Fact::Local),
-            is_certified: is(Fact::Certified),
-            allow_anonymous: match (is(Fact::AnonymousAllowed), is(Fact::AnonymousDenied)) {
-                (false, false) => None,
-                (is_allowed, _) => Some(is_allowed),
-            },
-            is_operator: is(Fact::Operator),
-            grant: by.grant.clone().map(Arc::from),
-        }
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

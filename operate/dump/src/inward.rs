@@ -9,18 +9,17 @@ use std::{
 };
 
 use primer::{
-    Start,
     journal::{Change, CommitId, DELAYED, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
-    log::{Bookmark, offline::LogImport},
+    log::offline::LogImport,
 };
-use primer_broker::schema::{self, WillTerms};
-use primer_core::{
-    message::{self, Parts},
-    text, topic,
+use primer_broker::{
+    access::Identity,
+    schema::{self, IdentityRecord, SubscriptionRecord, WillRecord},
 };
+use primer_core::{text, topic};
 use primer_mqtt::{
     codec::{
-        packet::{PacketId, QoS, RetainHandling, SubscribeOptions},
+        packet::{PacketId, QoS},
         properties::{self, PropertiesBuf, Property},
     },
     session::SESSION_NEVER_EXPIRES,
@@ -28,7 +27,7 @@ use primer_mqtt::{
 
 use super::{
     DumpError,
-    format::{Destination, LogPosition, Message, Properties, Session, Subscription, Will},
+    format::{Destination, Message, Properties, Session, Will},
     queue_inward,
 };
 
@@ -142,10 +141,11 @@ impl Inward {
             entries.push((schema::GONE_AT.into(), gone_unix_ms.to_le_bytes().into()));
         }
         if let Some(by) = &session.by {
-            entries.push((schema::USER.into(), schema::identity(&by.into()).into()));
+            entries.push((schema::USER.into(), schema::identity(&identity(by)?).into()));
         }
-        for one in &session.subscriptions {
-            entries.push((schema::filter_key(&one.filter), subscription(one)?));
+        for (filter, record) in &session.subscriptions {
+            check_subscription(filter, record)?;
+            entries.push((schema::filter_key(filter), record.to_bytes()));
         }
         if let Some(one) = &session.will {
             entries.push((schema::WILL.into(), will(one)?));
@@ -219,8 +219,8 @@ impl Inward {
                 Ok((self.retained, self.own(*position), note))
             }
             Destination::Delayed { position, qos, retain, due_unix_ms, by } => {
-                let note =
-                    schema::delayed_note(self::qos(*qos)?, *retain, *due_unix_ms, by.as_ref().map(Into::into).as_ref());
+                let by = by.as_ref().map(identity).transpose()?;
+                let note = schema::delayed_note(self::qos(*qos)?, *retain, *due_unix_ms, by.as_ref());
                 Ok((self.delayed, self.own(*position), note))
             }
         }
@@ -326,44 +326,43 @@ fn is_durable(store: &Store, commit: CommitId) -> bool {
     }
 }
 
-fn qos(number: u8) -> Result<QoS, Wrong> {
-    schema::qos_of(number).filter(|_| number < 3).ok_or_else(|| wrong(format!("QoS {number}"), "0, 1 or 2"))
+fn qos(number: impl Into<u32>) -> Result<QoS, Wrong> {
+    let number = number.into();
+    schema::qos_from(number).ok_or_else(|| wrong(format!("QoS {number}"), "0, 1 or 2"))
 }
 
 fn packet_id(number: u16) -> Result<PacketId, Wrong> {
     PacketId::new(number).ok_or_else(|| wrong("packet identifier 0", "1 to 65,535"))
 }
 
-fn subscription(one: &Subscription) -> Result<Box<[u8]>, Wrong> {
-    let Subscription { filter, no_local, retain_as_published, retain_handling, id, .. } = one;
+fn identity(record: &IdentityRecord) -> Result<Identity, Wrong> {
+    record.to_identity().ok_or_else(|| wrong(format!("the address {:?}", record.address), "an IP address"))
+}
+
+fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), Wrong> {
     if let Err(error) = topic::check_filter(filter) {
         return Err(wrong(format!("the filter {filter:?} {error}"), "a topic filter"));
     }
-    if id.is_some_and(|id| id == 0 || id > primer_mqtt::limits::VARINT_MAX) {
+    if record.id.is_some_and(|id| id == 0 || id > primer_mqtt::limits::VARINT_MAX) {
         return Err(wrong("a subscription identifier that no client can give", "1 to 268,435,455"));
     }
-    let retain_handling = match retain_handling {
-        0 => RetainHandling::Always,
-        1 => RetainHandling::IfNew,
-        2 => RetainHandling::Never,
-        other => return Err(wrong(format!("retain_handling {other}"), "0, 1 or 2")),
-    };
-    let no_local = *no_local;
-    let retain_as_published = *retain_as_published;
-    let options = SubscribeOptions { qos: qos(one.qos)?, no_local, retain_as_published, retain_handling };
-    let start = one.position.map(|position| match position {
-        LogPosition::Offset(offset) => Start::Offset(offset),
-        LogPosition::TimeUnixMs(unix_ms) => Start::Time(unix_ms),
-    });
-    Ok(schema::log_subscription(options, *id, start.map(Bookmark::at)))
+    if record.options().is_none() {
+        let says = format!("QoS {} with retain_handling {}", record.qos, record.retain_handling);
+        return Err(wrong(says, "0, 1 or 2 for each"));
+    }
+    Ok(())
 }
 
 fn will(one: &Will<'_>) -> Result<Box<[u8]>, Wrong> {
-    let topic = &*one.topic;
-    let properties = content(topic, &one.properties)?;
-    let parts = Parts { topic, properties: &properties, payload: &one.payload.0, expires_at_ms: message::NEVER_MS };
-    let terms = WillTerms { qos: qos(one.qos)?, retain: one.retain, delay_s: one.delay_s, expiry_s: one.expiry_s };
-    Ok(schema::will(&terms, &message::Message::new(&parts)))
+    let properties = content(&one.topic, &one.properties)?;
+    let record = WillRecord {
+        content: WillRecord::content(&one.topic, &properties, &one.payload.0),
+        qos: qos(one.qos)? as u32,
+        retain: one.retain,
+        delay_s: one.delay_s,
+        expiry_s: one.expiry_s,
+    };
+    Ok(record.to_bytes())
 }
 
 /// Checks a topic, and encodes properties.

@@ -6,18 +6,17 @@ use std::{
 };
 
 use primer::{
-    Start,
     cluster::replica::MessageId,
     frontend::FoundRows,
     journal::{DELAYED, QueueId, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,
 };
-use primer_broker::schema::{self, Ids, ReplicaNote};
+use primer_broker::schema::{self, IdentityRecord, Ids, ReplicaNote, SubscriptionRecord, WillRecord};
 use primer_core::{message::NEVER_MS, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
 use super::{
-    format::{Base64, Destination, LogPosition, Message, Properties, Session, Share, Subscription, Will},
+    format::{Base64, Destination, Message, Properties, Session, Share, Will},
     queue_outward,
 };
 
@@ -34,7 +33,7 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
         expiry_s: (expiry_s != SESSION_NEVER_EXPIRES).then_some(expiry_s),
         gone_unix_ms: number(schema::GONE_AT).and_then(|mut value| value.u64()),
         by: None,
-        subscriptions: Vec::new(),
+        subscriptions: BTreeMap::new(),
         will: None,
         received: Vec::new(),
         released: Vec::new(),
@@ -49,9 +48,9 @@ pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
                 _,
             )
             | (_, Some(&schema::DONE)) => Some(()),
-            (schema::USER, _) => schema::read_identity(value).map(|identity| session.by = Some(identity.into())),
+            (schema::USER, _) => IdentityRecord::read(value).map(|identity| session.by = Some(identity)),
             (schema::WILL, _) => will(value).map(|will| session.will = Some(will)),
-            (_, Some(&schema::FILTER)) => subscription(&key[1..], value).map(|one| session.subscriptions.push(one)),
+            (_, Some(&schema::FILTER)) => subscription(&key[1..], value).map(|one| session.subscriptions.extend([one])),
             (_, Some(&schema::INBOUND)) => schema::packet_id_of(key).map(|id| session.received.push(id.get())),
             (_, Some(&schema::OUTBOUND)) => schema::packet_id_of(key).map(|id| {
                 released.insert(schema::ValueReader(value).u64().unwrap_or(0), id.get());
@@ -92,22 +91,11 @@ pub(super) fn client_id(queue: &QueueState) -> Option<&str> {
     std::str::from_utf8(queue.name.strip_prefix(&[schema::SESSION])?).ok()
 }
 
-fn subscription(filter: &[u8], value: &[u8]) -> Option<Subscription> {
+fn subscription(filter: &[u8], value: &[u8]) -> Option<(String, SubscriptionRecord)> {
     let filter = std::str::from_utf8(filter).ok()?.to_owned();
-    let (options, id) = schema::read_subscription(value)?;
-    Some(Subscription {
-        filter,
-        qos: options.qos as u8,
-        no_local: options.no_local,
-        retain_as_published: options.retain_as_published,
-        retain_handling: options.retain_handling as u8,
-        position: schema::read_bookmark(value).map(|bookmark| match bookmark.start {
-            Start::Offset(offset) => LogPosition::Offset(offset),
-            Start::Time(unix_ms) => LogPosition::TimeUnixMs(unix_ms),
-            _ => LogPosition::TimeUnixMs(0),
-        }),
-        id,
-    })
+    // A merge passes the record on without JSON, and a merged log is a new log as well.
+    let record = SubscriptionRecord { log: None, anchor: None, ..SubscriptionRecord::read(value)? };
+    Some((filter, record))
 }
 
 /// Returns the identifiers of the subscriptions that match a message.
@@ -115,23 +103,22 @@ fn ids_of(queue: &QueueState, stored: &Stored<'_>) -> Option<Vec<u32>> {
     let message = schema::message(stored.content, NEVER_MS)?;
     let matching = queue.entries.iter().filter_map(|(key, value)| {
         let filter = std::str::from_utf8(key.strip_prefix(&[schema::FILTER])?).ok()?;
-        let (_, id) = schema::read_subscription(value)?;
-        id.filter(|_| topic::matches(filter, message.topic()))
+        SubscriptionRecord::read(value)?.id.filter(|_| topic::matches(filter, message.topic()))
     });
     Some(matching.collect())
 }
 
 fn will(value: &[u8]) -> Option<Will<'static>> {
-    let (terms, message) = schema::read_will(value)?;
-    let properties = properties(message.properties())?;
+    let WillRecord { content, qos, retain, delay_s, expiry_s } = WillRecord::read(value)?;
+    let parts = schema::parts(&content, NEVER_MS)?;
     Some(Will {
-        topic: message.topic().to_owned(),
-        payload: Base64(Cow::Owned(message.payload().to_vec())),
-        properties: properties.into_owned(),
-        qos: terms.qos as u8,
-        retain: terms.retain,
-        delay_s: terms.delay_s,
-        expiry_s: terms.expiry_s,
+        topic: parts.topic.to_owned(),
+        payload: Base64(Cow::Owned(parts.payload.to_vec())),
+        properties: properties(parts.properties)?.into_owned(),
+        qos: schema::qos_from(qos)? as u8,
+        retain,
+        delay_s,
+        expiry_s,
     })
 }
 
@@ -146,7 +133,7 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Des
         }
         DELAYED => {
             let (qos, retain, due_unix_ms, by) = schema::read_delayed_note(stored.note)?;
-            let by = schema::read_identity(by).map(Into::into);
+            let by = IdentityRecord::read(by);
             Some(Destination::Delayed { position, qos: qos as u8, retain, due_unix_ms, by })
         }
         [queues::QUEUE, ..] => queue_outward::place(queue_outward::name(queue)?, stored).map(Destination::Queue),

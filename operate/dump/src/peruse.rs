@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn messages_of_queues_and_retained_ones_are_given_with_all_that_is_known() {
         let dump = concat!(
-            r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#,
+            r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#,
             "\n",
             r#"{"queue":{"name":"q","paused":false,"next":0,"groups":[]}}"#,
             "\n",

@@ -72,25 +72,32 @@ fn a_dump_that_was_altered_is_refused() {
 #[ignore = "slow"]
 fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     let place = ScratchDir::new("dump");
-    let header = r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#;
+    let header = r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#;
     let session = |id: &str| {
-        format!(r#"{{"session":{{"client_id":"{id}","expiry_s":null,"gone_unix_ms":1,"subscriptions":[]}}}}"#)
+        format!(r#"{{"session":{{"client_id":"{id}","expiry_s":null,"gone_unix_ms":1,"subscriptions":{{}}}}}}"#)
     };
     let message = |to: &str| format!(r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{to}]}}}}"#);
     let to_session = |id: &str, qos: u8| {
         message(&format!(r#"{{"session":{{"client_id":"{id}","position":0,"qos":{qos},"retain":false}}}}"#))
     };
     let retained = message(r#"{"retained":{"position":0,"qos":1}}"#);
+    let options = r#"{"qos":1,"no_local":false,"retain_as_published":false,"retain_handling":0}"#;
+    let subscriber = session("a").replace("{}", &format!(r#"{{"f":{options}}}"#));
+    let stranger = session("a").replace("{}", r#"{},"by":{"client_id":"a","address":"nowhere"}"#);
     for (lines, texts) in [
         (vec!["hello"], vec!["no dump of Primer", "`hello`"]),
         (vec!["{}"], vec!["no dump of Primer", "expected {\"primer_dump\""]),
-        (vec![&*header.replace("6,", "5,")], vec!["format 5", "reads only"]),
-        (vec![&*header.replace("6,", "8,")], vec!["format 8", "reads only"]),
+        (vec![&*header.replace("8,", "7,")], vec!["format 7", "reads only"]),
+        (vec![&*header.replace("8,", "10,")], vec!["format 10", "reads only"]),
         (vec![header, &session(r"a\tb")], vec!["line 2", "client_id", "control characters"]),
         (vec![header, &retained.replace(r#""t""#, r#""a\tb""#)], vec!["line 2", "topic name"]),
         (vec![header, "garbage"], vec!["line 2", "expected", "JSON"]),
         (vec![header, "{\"what\":1}"], vec!["line 2", "unknown variant `what`"]),
         (vec![header, &session("a"), &session("a")], vec!["line 3", "\"a\"", "once in a dump"]),
+        (vec![header, &subscriber.replace(r#""f""#, r##""#/f""##)], vec!["line 2", "topic filter"]),
+        (vec![header, &subscriber.replace(r#""qos":1"#, r#""qos":3"#)], vec!["line 2", "QoS 3", "0, 1 or 2"]),
+        (vec![header, &subscriber.replace(r#""qos""#, r#""log""#)], vec!["line 2", "unknown field `log`"]),
+        (vec![header, &stranger], vec!["line 2", "nowhere", "IP address"]),
         (vec![header, &session("")], vec!["line 2", "client_id"]),
         (vec![header, &to_session("a", 1)], vec!["line 2", "no session of \"a\"", "expected a session"]),
         (vec![header, &session("a"), &to_session("a", 3)], vec!["line 3", "QoS 3", "0, 1 or 2"]),

@@ -53,8 +53,8 @@ fn write_dump(path: &std::path::Path, messages: u64, payload_bytes: usize) {
         text.write_all(line.as_bytes()).expect("a line");
         crc.value()
     };
-    put("{\"primer_dump\":{\"format\":6,\"program\":\"0\",\"time\":\"\",\"incarnation\":3}}\n", true);
-    let session = "{\"session\":{\"client_id\":\"s\",\"expiry_s\":null,\"gone_unix_ms\":1,\"subscriptions\":[]}}\n";
+    put("{\"primer_dump\":{\"format\":8,\"program\":\"0\",\"time\":\"\",\"incarnation\":3}}\n", true);
+    let session = "{\"session\":{\"client_id\":\"s\",\"expiry_s\":null,\"gone_unix_ms\":1,\"subscriptions\":{}}}\n";
     put(session, true);
     let payload = "QUJD".repeat(payload_bytes / 3);
     let mut value = 0;

@@ -7,7 +7,7 @@ use crate::dump::fixture::{content, durable, primer, primer_with, serve, stop};
 
 /// Builds a dump from a header, the lines, and a last line with the given counts.
 pub(crate) fn made_up(body: &[&str], end: &str) -> Vec<u8> {
-    let header = r#"{"primer_dump":{"format":6,"program":"0","time":"","incarnation":0}}"#;
+    let header = r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#;
     let body = [&[header], body].concat().join("\n") + "\n";
     let crc = crc32c(body.as_bytes());
     format!(r#"{body}{{"end":{{{end},"left_out":0,"crc32c":"{crc:08x}"}}}}"#).into_bytes()
@@ -74,7 +74,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
 fn a_dump_that_another_program_has_written_is_restored() {
     let place = ScratchDir::new("dump");
     let lines = [
-        r#"{"session":{"client_id":"s","expiry_s":null,"gone_unix_ms":1,"subscriptions":[]}}"#,
+        r#"{"session":{"client_id":"s","expiry_s":null,"gone_unix_ms":1,"subscriptions":{}}}"#,
         concat!(
             r#"{"message":{"sequence":7,"topic":"t","payload":"b2xk","to":["#,
             r#"{"session":{"client_id":"s","position":3,"qos":1,"retain":false}},"#,

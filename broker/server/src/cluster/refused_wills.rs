@@ -4,42 +4,27 @@
 use std::sync::Arc;
 
 use primer::cluster::{Cluster, NodeId, replica::Candidate};
+use prost::Message;
 
 use super::sessions::{rows::Rows, wills};
 use crate::{
     hub::Hub,
     publish::{batch::Batch, recovery, uncommitted::Due},
-    schema,
     session::will::{StoredWill, Will},
 };
 
 /// Will of a client of the sender.
-///
-/// ```text
-/// u16 length of the client identifier (little-endian), client identifier, will as in the store
-/// ```
-#[derive(Debug)]
+#[derive(Clone, Message)]
 struct RefusedWill {
-    client_id: Arc<str>,
-    will: Box<Will>,
+    #[prost(string, tag = "1")]
+    client_id: String,
+    /// The will as in the store.
+    #[prost(bytes = "vec", tag = "2")]
+    will: Vec<u8>,
 }
 
 /// Call with a [`RefusedWill`]. A node that replies is going to publish the will.
 pub(super) const TAKE_WILL: &str = "$cluster/will";
-
-impl RefusedWill {
-    fn to_bytes(&self) -> Vec<u8> {
-        let len = u16::try_from(self.client_id.len()).expect("a client identifier is a string of MQTT");
-        [&len.to_le_bytes()[..], self.client_id.as_bytes(), &self.will.to_stored()].concat()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let mut value = schema::ValueReader(bytes);
-        let len = u16::from_le_bytes(value.array()?);
-        let client_id = std::str::from_utf8(value.bytes(len.into())?).ok()?.into();
-        Some(Self { client_id, will: Box::new(Will::from_stored(value.0)?) })
-    }
-}
 
 /// Sends the waiting wills to a node with a sound disk, if the local disk takes no writes, or if the node is about to
 /// stop and cannot publish them.
@@ -63,27 +48,28 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
         let will = due.will.take().filter(|_| !due.is_outdated(&hub));
         if let Some(will) = will {
             due.row.into_iter().for_each(|stamp| wills::release(&rows, &due.client_id, stamp));
-            let request = RefusedWill { client_id: Arc::clone(&due.client_id), will };
-            primer::system::spawn(send(Arc::clone(&hub), cluster.clone(), node, request));
+            primer::system::spawn(send(Arc::clone(&hub), cluster.clone(), node, Arc::clone(&due.client_id), will));
         }
         due.again(&hub, batch); // only the removal from the store is left
     }
 }
 
-async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, request: RefusedWill) {
+async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, will: Box<Will>) {
     // The request could overtake the row that has released the will, and the other node would drop the will.
     if let Some(known) = cluster.routes_known() {
         // Nodes never refuse a row.
         let _ = known.wait().await;
     }
-    if cluster.call_bytes(to, TAKE_WILL, request.to_bytes()).await.is_err() {
-        keep(&hub, request);
+    let request = RefusedWill { client_id: client_id.to_string(), will: will.to_stored().into() };
+    if cluster.call_bytes(to, TAKE_WILL, request.encode_to_vec()).await.is_err() {
+        keep(&hub, client_id, will);
     }
 }
 
 /// Takes over a will, which the housekeeper then publishes.
 pub(super) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
-    keep(hub, RefusedWill::from_bytes(request)?);
+    let RefusedWill { client_id, will } = RefusedWill::decode(request).ok()?;
+    keep(hub, client_id.into(), Box::new(Will::from_stored(&will)?));
     hub.timers_changed.notify_one();
     Some(Vec::new())
 }
@@ -92,7 +78,7 @@ pub(super) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
 ///
 /// After a take-over, the same will can wait at both nodes. The sender has taken it out of the row, which has made the
 /// local one outdated.
-fn keep(hub: &Hub, RefusedWill { client_id, will }: RefusedWill) {
+fn keep(hub: &Hub, client_id: Arc<str>, will: Box<Will>) {
     let _order = Rows::lock(hub);
     let due = match hub.waiting_wills.remove(&client_id) {
         Some(local) if local.will.is_some() && !local.is_outdated(hub) => local,

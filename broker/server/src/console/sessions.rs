@@ -20,7 +20,7 @@ use crate::{
     access::{Identity, Reading},
     cluster::sessions::rows::Rows,
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
-    schema,
+    schema::{self, SubscriptionRecord},
     session::{
         SessionState, SharedSession, end,
         log_feed::{LogFeed, Selection},
@@ -139,8 +139,8 @@ impl Console {
             let mut some = session.lock().subscriptions.after("");
             while let Some(last) = some.last() {
                 for filter in &some {
-                    if let Some((options, _)) = stored_subscription::get(&self.hub, &session, filter)
-                        .and_then(|value| schema::read_subscription(&value))
+                    if let Some(options) = stored_subscription::get(&self.hub, &session, filter)
+                        .and_then(|value| SubscriptionRecord::read(&value)?.options())
                     {
                         visit(SubscriptionInfo { client: &session.client_id, filter, options });
                     }
@@ -232,8 +232,8 @@ impl Console {
                 let _ = known.wait().await;
             }
         }
-        let mut bookmark =
-            stored_subscription::get(hub, &session, whole).and_then(|value| schema::read_bookmark(&value));
+        let mut bookmark = stored_subscription::get(hub, &session, whole)
+            .and_then(|value| SubscriptionRecord::read(&value)?.bookmark());
         if let (Some(FilterAddress::Log { name, group, from, form }), None) =
             (options.and(hub.address_of(whole)), bookmark)
         {
@@ -243,7 +243,7 @@ impl Console {
                     .bookmark,
             );
         }
-        let value = options.map(|options| schema::log_subscription(options, None, bookmark));
+        let value = options.map(|options| SubscriptionRecord::new(options, None, bookmark).to_bytes());
         let is_new = !session.lock().subscriptions.contains(whole);
         let confirmation = {
             let rows = Rows::lock(hub);

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     access::{Decider, Identity},
-    schema,
+    schema::SubscriptionRecord,
     sys::denials::Denials,
 };
 
@@ -187,7 +187,7 @@ impl Feed {
             retain_as_published: false,
             retain_handling: RetainHandling::Always,
         };
-        schema::log_subscription(options, self.id, self.log.as_ref().map(|log| log.bookmark))
+        SubscriptionRecord::new(options, self.id, self.log.as_ref().map(|log| log.bookmark)).to_bytes()
     }
 
     /// Adds the way of acknowledging to the options of a worker.

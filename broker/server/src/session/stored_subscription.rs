@@ -7,7 +7,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     hub::Hub,
-    schema::{self, Share},
+    schema::{self, Share, SubscriptionRecord},
     session::{
         SharedSession, Subscription,
         log_feed::{LogFeed, Selection},
@@ -21,17 +21,19 @@ pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box
     let (filter, group) = split(whole);
     let routed = hub.plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
     routed
-        .map(|(options, id)| schema::subscription(options, id))
+        .map(|(options, id)| SubscriptionRecord::new(options, id, None).to_bytes())
         .or_else(|| session.lock().consuming.as_ref()?.stored(whole))
 }
 
 /// Adds a subscription that is in the store already.
 pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: &[u8]) {
-    let Some((options, id)) = schema::read_subscription(value) else { return };
+    let Some(record) = SubscriptionRecord::read(value) else { return };
+    let Some(options) = record.options() else { return };
+    let id = record.id;
     let (filter, group) = split(whole);
     let address = hub.address_of(whole);
     let mut state = session.lock();
-    match (address, schema::read_bookmark(value)) {
+    match (address, record.bookmark()) {
         (Some(FilterAddress::Queue { form, .. }), _) => {
             state.consuming.get_or_insert_default().add(whole, form, options.qos, id);
         }

@@ -31,7 +31,7 @@ use crate::{
         FILTERS_PER_LOCK_MAX, LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SHARE_NAME_BYTES_MAX, SUBSCRIPTION_BYTES,
         SUBSCRIPTIONS_MAX,
     },
-    schema::{self, Share},
+    schema::{self, Share, SubscriptionRecord},
     session::{
         SessionState, SharedSession, Subscription, browse,
         feed::Unserved,
@@ -139,7 +139,7 @@ impl Wanted<'_> {
 
     fn to_stored(&self, session: &SharedSession, id: Option<u32>) -> Box<[u8]> {
         let of_log = self.is_log().then(|| session.lock().consuming.as_ref()?.stored(self.whole));
-        of_log.flatten().unwrap_or_else(|| schema::subscription(self.options, id))
+        of_log.flatten().unwrap_or_else(|| SubscriptionRecord::new(self.options, id, None).to_bytes())
     }
 
     const fn is_log(&self) -> bool {

@@ -28,7 +28,7 @@ use crate::{
         targets,
         uncommitted::Due,
     },
-    schema::{self, WillTerms},
+    schema::{self, WillRecord},
 };
 
 /// Part of the store that is removed when the will is published.
@@ -115,14 +115,16 @@ pub(crate) struct Will {
 impl Will {
     /// Returns the will as an entry for the store.
     pub(crate) fn to_stored(&self) -> Box<[u8]> {
-        let Self { qos, retain, delay_s, expiry_s, .. } = *self;
-        schema::will(&WillTerms { qos, retain, delay_s, expiry_s }, &self.message)
+        let Self { qos, retain, delay_s, expiry_s, ref message, .. } = *self;
+        let content = WillRecord::content(message.topic(), message.properties(), message.payload());
+        WillRecord { content, qos: qos as u32, retain, delay_s, expiry_s }.to_bytes()
     }
 
     /// Reads a will from an entry of the store.
     pub(crate) fn from_stored(value: &[u8]) -> Option<Self> {
-        let (terms, message) = schema::read_will(value)?;
-        let WillTerms { qos, retain, delay_s, expiry_s } = terms;
+        let WillRecord { content, qos, retain, delay_s, expiry_s } = WillRecord::read(value)?;
+        let message = schema::message(&content, NEVER_MS)?;
+        let qos = schema::qos_from(qos)?;
         Some(Self { message, expiry_s, qos, retain, user: None, delay_s, change: RetainedChange::RecoveredWill })
     }
 

@@ -12,11 +12,13 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use primer_broker::schema::SubscriptionRecord;
+
 pub use self::file::DatabaseError;
 use self::file::{Database, Delivery, Phase};
 use super::{
     dump::Writer,
-    format::{Base64, Destination, Message, Properties, Session, Subscription},
+    format::{Base64, Destination, Message, Properties, Session},
 };
 
 /// Prefix of the client identifier under which a bridge of mosquitto keeps its own session.
@@ -114,14 +116,15 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
     // A session from an older format has the expiry 0, and mosquitto keeps it for ever.
     let expiry_s = Some(session.expiry_s).filter(|seconds| (1..u32::MAX).contains(seconds));
     let gone_unix_s = session.ends_unix_s.zip(expiry_s).map(|(end, expiry_s)| end.saturating_sub(expiry_s.into()));
-    let subscription = |one: &file::Subscription<'_>| Subscription {
-        filter: one.filter.to_owned(),
-        qos: one.qos,
-        no_local: one.options & 0b100 != 0,
-        retain_as_published: one.options & 0b1000 != 0,
-        retain_handling: 0,
-        position: None,
-        id: one.id,
+    let subscription = |one: &file::Subscription<'_>| {
+        let record = SubscriptionRecord {
+            qos: one.qos.into(),
+            no_local: one.options & 0b100 != 0,
+            retain_as_published: one.options & 0b1000 != 0,
+            id: one.id,
+            ..SubscriptionRecord::default()
+        };
+        (one.filter.to_owned(), record)
     };
     let released = session.deliveries.iter().filter(|one| one.phase == Phase::Released);
     Session {

@@ -42,11 +42,13 @@ pub enum Evidence {
 
 /// Record by which a reader notices that its offsets have come to mean other records. That happens after a node has
 /// gone on alone from an old image of its disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Anchor {
     /// Offset of the record.
+    #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// Time at which the log has taken the record, in milliseconds since 1970.
+    #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
 }
 

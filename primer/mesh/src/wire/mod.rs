@@ -46,7 +46,7 @@ pub enum WireError {
 
 /// Version of the protocol. Nodes of different versions refuse each other. A new kind of frame or row that other nodes
 /// may ignore needs no new version.
-pub const VERSION: u8 = 6;
+pub const VERSION: u8 = 7;
 
 /// First bytes of each direction of a connection. The version follows.
 const NAME: &[u8; 7] = b"PrimerM";
