@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use primer::{
-    DeadLetter, GroupOptions, Mode, Order,
+    DeadLetter,
     frontend::name,
     journal::{Change, Intervals, QueueId, Whereabouts, queues},
 };
@@ -148,14 +148,15 @@ impl Inward {
             self.change(Change::Put { queue, key: key.into(), value });
         }
         for Identifier { id, until_unix_ms, position } in &line.ids {
-            let value = queues::id_value(*until_unix_ms, *position);
+            let value = queues::IdRecord { until_steady_ms: *until_unix_ms, position: *position }.to_bytes();
             self.change(Change::Put { queue, key: queues::id_key(&id.0), value });
             self.write()?;
         }
         let mut groups = BTreeMap::new();
         for group in &line.groups {
             let id = self.define(queues::group_name(queue, &group.name));
-            let value = queues::options(options(group), group.from);
+            let GroupLine { at_most_once, by_key, from, .. } = *group;
+            let value = queues::GroupRecord { at_most_once, by_key, from }.to_bytes();
             self.change(Change::Put { queue: id, key: queues::OPTIONS.into(), value });
             for (position, tag) in &group.deliveries {
                 self.change(Change::Lease { queue: id, position: *position, tag: *tag, ticket: None });
@@ -212,13 +213,6 @@ fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<Wants> {
             Wants { group: id, from: group.from, done }
         })
         .collect()
-}
-
-fn options(group: &GroupLine) -> GroupOptions {
-    GroupOptions {
-        mode: if group.at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce },
-        order: if group.by_key { Order::ByKey } else { Order::Any },
-    }
 }
 
 fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), Wrong> {

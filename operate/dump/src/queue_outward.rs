@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use primer::{
-    Mode, Order,
-    journal::{Intervals, QueueId, QueueState, StoreState, Stored, queues},
+use primer::journal::{
+    Intervals, QueueId, QueueState, StoreState, Stored,
+    queues::{self, GroupRecord, IdRecord},
 };
 
 use super::queue_lines::{Dead, GroupLine, Identifier, Queue, QueuePlace, Sent, Text};
@@ -41,9 +41,9 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
                 Some(())
             }
             (_, Some((&queues::ID, id))) if !id.is_empty() => {
-                let known = queues::read_id(value);
-                known.map(|(until_unix_ms, position)| {
-                    queue.ids.push(Identifier { id: Text(id.into()), until_unix_ms, position });
+                let known = IdRecord::read(value);
+                known.map(|IdRecord { until_steady_ms, position }| {
+                    queue.ids.push(Identifier { id: Text(id.into()), until_unix_ms: until_steady_ms, position });
                 })
             }
             _ => None,
@@ -55,14 +55,14 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
         gone.insert(0, last);
     }
     for (name, group) in groups {
-        let options = group.entries.get(queues::OPTIONS).and_then(queues::read_options);
+        let options = group.entries.get(queues::OPTIONS).and_then(GroupRecord::read);
         left_out += u64::from(options.is_none());
         // A broker uses the default options for a group with a damaged entry.
-        let (options, from) = options.unwrap_or_default();
+        let GroupRecord { at_most_once, by_key, from } = options.unwrap_or_default();
         queue.groups.push(GroupLine {
             name: (*name).to_owned(),
-            at_most_once: options.mode == Mode::AtMostOnce,
-            by_key: options.order == Order::ByKey,
+            at_most_once,
+            by_key,
             from,
             done: done(group, from, &gone),
             deliveries: deliveries(state, group),

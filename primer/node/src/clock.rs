@@ -65,16 +65,20 @@ struct Boot {
 }
 
 /// A moment by all clocks, in milliseconds since 1970. The next process continues from the stamp in the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Stamp {
     /// Steady time.
+    #[prost(uint64, tag = "1")]
     pub steady_ms: u64,
     /// Time of the wall clock.
+    #[prost(uint64, tag = "2")]
     pub wall_ms: u64,
     /// Cluster time.
+    #[prost(uint64, tag = "3")]
     pub cluster_ms: u64,
     /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, has
     /// been set back since, or is behind the cluster. Its correction must not count as time without a process.
+    #[prost(uint64, tag = "4")]
     pub lag_ms: u64,
 }
 
@@ -304,18 +308,6 @@ fn lag_ms(expected_ms: u64, wall_ms: u64) -> Option<u64> {
 }
 
 impl Stamp {
-    /// Encodes the stamp for the store.
-    pub(crate) fn to_bytes(self) -> Box<[u8]> {
-        [self.steady_ms, self.wall_ms, self.cluster_ms, self.lag_ms].map(u64::to_le_bytes).concat().into()
-    }
-
-    /// Decodes the bytes written by [`to_bytes`](Self::to_bytes).
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (numbers, _) = bytes.as_chunks();
-        let [steady_ms, wall_ms, cluster_ms, lag_ms] = numbers.first_chunk()?.map(u64::from_le_bytes);
-        Some(Self { steady_ms, wall_ms, cluster_ms, lag_ms })
-    }
-
     /// Converts steady time to the wall clock of this stamp, for other machines. A known lag of that clock is added,
     /// or the deadlines in a backup would have passed already.
     #[must_use]
@@ -470,7 +462,6 @@ mod tests {
         assert!(later(TODAY_MS).is_set_since(last) && later(0).is_set_since(last));
         assert!(Stamp { lag_ms: HOUR_MS, ..last }.is_set_since(last), "the cluster has shown that the clock is late");
         let stamp = later(TODAY_MS);
-        assert_eq!(Stamp::from_bytes(&stamp.to_bytes()), Some(stamp));
         assert_eq!(stamp.to_wall_ms(3 * HOUR_MS), TODAY_MS + HOUR_MS);
     }
 }

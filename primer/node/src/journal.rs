@@ -24,6 +24,7 @@ pub use primer_storage::{
     limits::BUDGET_BYTES_MIN,
     offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
 };
+use prost::Message as _;
 
 use crate::{
     budget::Budget,
@@ -353,14 +354,14 @@ impl Journal {
 const TIME: &[u8] = b"t";
 
 fn stamp(queue: QueueId, now: Stamp) -> Change {
-    Change::Put { queue, key: TIME.into(), value: now.to_bytes() }
+    Change::Put { queue, key: TIME.into(), value: now.encode_to_vec().into() }
 }
 
 /// Returns the time at which the store was last written, if recorded.
 #[must_use]
 pub fn stamp_of(state: &StoreState) -> Option<Stamp> {
     let (_, own) = state.queues().find(|(_, queue)| &*queue.name == RETAINED)?;
-    Stamp::from_bytes(own.entries.get(TIME)?)
+    Stamp::decode(own.entries.get(TIME)?).ok()
 }
 
 /// Name of the internal queue of retained messages.

@@ -5,11 +5,9 @@
 //! the value as it travels between nodes, or nothing for a deletion
 //! ```
 //!
-//! Beside them, the history of each writer is under a zero byte and the writer (u32, little-endian):
-//!
-//! ```text
-//! u64 time up to which the feed has had all rows, u64 time of the latest forgotten deletion (little-endian)
-//! ```
+//! Beside them, each [`SavedWriter`] is under a zero byte and the writer (u32, little-endian).
+
+use prost::Message as _;
 
 use super::content::Common;
 use crate::{feed::SavedWriter, id::Stamp, wire::Content as _};
@@ -34,6 +32,9 @@ impl SavedRow {
     /// Decodes an entry. Returns `None` if the entry is no row.
     #[must_use]
     pub fn read(key: &[u8], entry: &[u8]) -> Option<Self> {
+        if key.starts_with(&[WRITER]) {
+            return None;
+        }
         let (stamp, rest) = Stamp::read(entry)?;
         let (saved, encoded) = rest.split_first_chunk()?;
         let value = if encoded.is_empty() { None } else { Some(Common::decode(0, encoded)?) };
@@ -54,18 +55,17 @@ impl SavedRow {
 /// Decodes the history of a writer. Returns `None` for any other entry.
 #[must_use]
 pub fn read_writer(key: &[u8], entry: &[u8]) -> Option<SavedWriter> {
-    let writer = u32::from_le_bytes(key.strip_prefix(&[WRITER])?.try_into().ok()?);
-    let (had, forgotten) = entry.split_first_chunk()?;
-    let forgotten_ms = u64::from_le_bytes(forgotten.try_into().ok()?);
-    Some(SavedWriter { writer, had_ms: u64::from_le_bytes(*had), forgotten_ms })
+    if !key.starts_with(&[WRITER]) {
+        return None;
+    }
+    SavedWriter::decode(entry).ok()
 }
 
 /// Returns the key and the value of the entry with the history of a writer.
 #[must_use]
 pub fn writer_entry(history: SavedWriter) -> (Box<[u8]>, Box<[u8]>) {
     let key = [&[WRITER][..], &history.writer.to_le_bytes()].concat();
-    let value = [history.had_ms.to_le_bytes(), history.forgotten_ms.to_le_bytes()].concat();
-    (key.into(), value.into())
+    (key.into(), history.encode_to_vec().into())
 }
 
 #[cfg(test)]
@@ -82,7 +82,8 @@ mod tests {
             assert_eq!(SavedRow::read(&key, &entry), Some(row));
             assert_eq!(read_writer(&key, &entry), None);
         }
-        let history = SavedWriter { writer: 1, had_ms: 2, forgotten_ms: 3 };
+        // With these times, the entry is as long as that of a row.
+        let history = SavedWriter { writer: 1, had_ms: u64::MAX, forgotten_ms: u64::MAX };
         let (key, entry) = writer_entry(history);
         assert_eq!(read_writer(&key, &entry), Some(history));
         assert_eq!(SavedRow::read(&key, &entry), None);

@@ -18,13 +18,16 @@ pub type Writer = u32;
 pub type WriterTimes = BTreeMap<Writer, u64>;
 
 /// History of one writer, as the host saves it and as other nodes get it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct SavedWriter {
     /// The writer.
+    #[prost(fixed32, tag = "1")]
     pub writer: Writer,
     /// Time up to which the feed has had all rows of the writer.
+    #[prost(uint64, tag = "2")]
     pub had_ms: u64,
     /// Time of the writer's latest deletion that the feed has forgotten.
+    #[prost(uint64, tag = "3")]
     pub forgotten_ms: u64,
 }
 

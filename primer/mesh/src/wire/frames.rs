@@ -10,11 +10,11 @@ use super::{
     heads::{
         AnnounceHead, AnswerHead, BeatHead, DifferenceHead, EdgeHead, HelloHead, KnownHead, ListHead, MarksHead,
         MessageHead, MulticastHead, NumberHead, ReadersHead, ReceiverHead, RelayHead, ReturnedHead, RowHead, RowsHead,
-        RuleHead, ScopeHead, SeenHead, WriterHead,
+        RuleHead, ScopeHead, SeenHead,
     },
 };
 use crate::{
-    feed::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
+    feed::{Batch, Difference, Known, List, Row, Seen},
     forwards::{Forward, Reply},
     frame::{Frame, Multicast, Times},
     id::{Mark, NodeId, Origin, Stamp},
@@ -330,22 +330,19 @@ const NO_MARK: Mark = Mark { origin: Origin { node: NodeId(0), term: 0 }, number
 
 fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -> DifferenceHead {
     let Difference { rows, seen, has_more, forgotten, forgotten_ms, list, writers, restored } = difference;
-    let writer = |SavedWriter { writer, had_ms, forgotten_ms }| WriterHead { writer, had_ms, forgotten_ms };
     DifferenceHead {
         rows: row_heads(now_ms, rows, NO_MARK),
         known: Some(KnownHead { seen: seen_heads(seen), forgotten: seen_heads(forgotten) }),
         has_more: *has_more,
         forgotten_ms: *forgotten_ms,
         list: list.as_ref().map(list_head),
-        writers: writers.iter().copied().map(writer).collect(),
+        writers: writers.clone(),
         restored: restored.clone(),
     }
 }
 
 fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
     let DifferenceHead { rows, known, has_more, forgotten_ms, list, writers, restored } = head;
-    let writer = |WriterHead { writer, had_ms, forgotten_ms }| SavedWriter { writer, had_ms, forgotten_ms };
-    let writers = writers.into_iter().map(writer).collect();
     let Known { seen, forgotten } = known_of(known.unwrap_or_default());
     let list = match list {
         Some(list) => Some(list_of(list)?),

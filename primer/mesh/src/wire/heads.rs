@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use crate::feed::SavedWriter;
+
 /// Number up to which the rows of an origin were seen.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct SeenHead {
@@ -147,19 +149,9 @@ pub(super) struct DifferenceHead {
     #[prost(message, optional, tag = "5")]
     pub(super) list: Option<ListHead>,
     #[prost(message, repeated, tag = "6")]
-    pub(super) writers: Vec<WriterHead>,
+    pub(super) writers: Vec<SavedWriter>,
     #[prost(btree_map = "fixed32, uint64", tag = "7")]
     pub(super) restored: BTreeMap<u32, u64>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(super) struct WriterHead {
-    #[prost(fixed32, tag = "1")]
-    pub(super) writer: u32,
-    #[prost(uint64, tag = "2")]
-    pub(super) had_ms: u64,
-    #[prost(uint64, tag = "3")]
-    pub(super) forgotten_ms: u64,
 }
 
 /// Subscribers at the receiver that get a message. The content of the frame is the message.

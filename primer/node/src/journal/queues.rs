@@ -4,7 +4,7 @@
 pub use crate::queue::{
     item::Extra,
     record::{
-        DEFINITION, GROUP, ID, Note, OPTIONS, PAUSED, QUEUE, REASONS, REPLICA, group_name, id_key, id_value, options,
-        queue_name, read_group_name, read_id, read_note, read_options, write_note,
+        DEFINITION, GROUP, GroupRecord, ID, IdRecord, Note, OPTIONS, PAUSED, QUEUE, REASONS, REPLICA, group_name,
+        id_key, queue_name, read_group_name, read_note, write_note,
     },
 };

@@ -61,7 +61,9 @@ impl QueueState {
         for (group, id) in &kept.groups {
             let idle = idle.iter().find(|idle| idle.group == *group);
             let is_noted = |idle: &&Idle| now_ms.saturating_sub(idle.since_ms) >= NOTED_MS;
-            let value = idle.filter(is_noted).map(|idle| record::idle(idle.since_ms, idle.has_worked));
+            let value = idle.filter(is_noted).map(|idle| {
+                record::IdleRecord { since_steady_ms: idle.since_ms, has_worked: idle.has_worked }.to_bytes()
+            });
             let queue = *id;
             let key = record::IDLE.into();
             match value {

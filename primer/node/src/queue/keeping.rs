@@ -56,7 +56,7 @@ impl QueueState {
         kept.groups.insert(group, id);
         self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
         let key = record::OPTIONS.into();
-        let value = record::options(options, from);
+        let value = record::GroupRecord::new(options, from).to_bytes();
         self.draft.change(Change::Put { queue: id, key, value });
     }
 
@@ -74,10 +74,8 @@ impl QueueState {
     /// durable.
     pub(super) fn keep_id(&mut self, inner: &Inner, now_ms: u64, id: &[u8], position: Position) {
         if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
-            let value = record::id_value(
-                inner.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX),
-                position.0,
-            );
+            let until_steady_ms = inner.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX);
+            let value = record::IdRecord { until_steady_ms, position: position.0 }.to_bytes();
             self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
         }
     }

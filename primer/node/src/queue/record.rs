@@ -8,10 +8,10 @@
 //!   "d"        definition as JSON, if set for this queue
 //!   "p"        present while the queue is paused
 //!   "r"        in a cluster: u64 writer of the messages without a `MessageId`, `primer_mesh::queue::Summary`
-//!   "i" id     message identifier: u64 expiry (steady time), u64 position
+//!   "i" id     message identifier: `IdRecord`
 //! entries of a group
-//!   "o"        u8 flags: 1 at most once, 2 by key; u64 first position that the group receives
-//!   "s"        present while the group is idle: u8 1 if it ever acknowledged a message, u64 since when (steady time)
+//!   "o"        `GroupRecord`
+//!   "s"        present while the group is idle: `IdleRecord`
 //!
 //! note of a message
 //!   u8 priority, u8 flags, u64 publishing time (milliseconds since 1970)
@@ -21,13 +21,15 @@
 //!   16 dead letter: string queue, string group, u8 reason, u32 deliveries, u64 time (milliseconds since 1970)
 //!   at the end, in a cluster: message ID (u64 writer, u64 number)
 //! ```
-//! Numbers are little-endian. A string is preceded by its length (u32). Steady time is explained in [`crate::clock`].
+//! The records are in the encoding of Protocol Buffers. Notes are packed by hand, because each message has one: numbers
+//! are little-endian, and a string is preceded by its length (u32). Steady time is explained in [`crate::clock`].
 //! [`crate::journal::content`] specifies the content of a message.
 
 use std::sync::Arc;
 
 use primer_core::queue::{GroupOptions, Mode, Order};
 use primer_mesh::replica::MessageId;
+use prost::Message as _;
 
 use super::item::{DeadLetter, Extra, Sent};
 use crate::journal::QueueId;
@@ -61,9 +63,6 @@ const USER: u8 = 128;
 const RETAINED: u8 = 1;
 const TAPPED: u8 = 2;
 
-const ONCE: u8 = 1;
-const BY_KEY: u8 = 2;
-
 /// Reason of a message that a transaction gave up.
 pub(crate) const RULE: &str = REASONS[3];
 
@@ -96,47 +95,91 @@ pub fn id_key(id: &[u8]) -> Box<[u8]> {
     [&[ID], id].concat().into()
 }
 
-/// Encodes the expiry of a message identifier and the position of its message.
-#[must_use]
-pub fn id_value(until_unix_ms: u64, position: u64) -> Box<[u8]> {
-    [until_unix_ms.to_le_bytes(), position.to_le_bytes()].concat().into()
+/// Message identifier that a queue remembers, to detect duplicates.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct IdRecord {
+    /// Time at which the queue forgets the identifier.
+    #[prost(uint64, tag = "1")]
+    pub until_steady_ms: u64,
+    /// Current or former position of the message.
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
 }
 
-/// Decodes the expiry and the position encoded by [`id_value`].
-#[must_use]
-pub fn read_id(value: &[u8]) -> Option<(u64, u64)> {
-    let mut reader = RecordReader(value);
-    Some((reader.u64()?, reader.u64()?))
+impl IdRecord {
+    /// Decodes a record; `None` if the bytes are invalid.
+    #[must_use]
+    pub fn read(value: &[u8]) -> Option<Self> {
+        Self::decode(value).ok()
+    }
+
+    /// Encodes the record.
+    #[must_use]
+    pub fn to_bytes(self) -> Box<[u8]> {
+        self.encode_to_vec().into()
+    }
 }
 
-/// Encodes the options of a group and the first position that the group receives.
-#[must_use]
-pub fn options(options: GroupOptions, from: u64) -> Box<[u8]> {
-    let mut flags = if options.mode == Mode::AtMostOnce { ONCE } else { 0 };
-    flags |= if options.order == Order::ByKey { BY_KEY } else { 0 };
-    [&[flags][..], &from.to_le_bytes()].concat().into()
+/// Options of a group.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct GroupRecord {
+    /// True for [`Mode::AtMostOnce`].
+    #[prost(bool, tag = "1")]
+    pub at_most_once: bool,
+    /// True for [`Order::ByKey`].
+    #[prost(bool, tag = "2")]
+    pub by_key: bool,
+    /// First position that the group receives.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
 }
 
-/// Decodes the options and the position encoded by [`options`].
-#[must_use]
-pub fn read_options(value: &[u8]) -> Option<(GroupOptions, u64)> {
-    let mut reader = RecordReader(value);
-    let flags = reader.u8()?;
-    let mode = if flags & ONCE == 0 { Mode::AtLeastOnce } else { Mode::AtMostOnce };
-    let order = if flags & BY_KEY == 0 { Order::Any } else { Order::ByKey };
-    Some((GroupOptions { mode, order }, reader.u64()?))
+impl GroupRecord {
+    pub(crate) fn new(options: GroupOptions, from: u64) -> Self {
+        Self { at_most_once: options.mode == Mode::AtMostOnce, by_key: options.order == Order::ByKey, from }
+    }
+
+    /// Decodes a record; `None` if the bytes are invalid.
+    #[must_use]
+    pub fn read(value: &[u8]) -> Option<Self> {
+        Self::decode(value).ok()
+    }
+
+    /// Encodes the record.
+    #[must_use]
+    pub fn to_bytes(self) -> Box<[u8]> {
+        self.encode_to_vec().into()
+    }
+
+    pub(crate) const fn options(&self) -> GroupOptions {
+        GroupOptions {
+            mode: if self.at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce },
+            order: if self.by_key { Order::ByKey } else { Order::Any },
+        }
+    }
 }
 
-/// Encodes since when a group has been idle, and whether it has ever acknowledged a message.
-pub(crate) fn idle(since_steady_ms: u64, has_worked: bool) -> Box<[u8]> {
-    [&[u8::from(has_worked)][..], &since_steady_ms.to_le_bytes()].concat().into()
+/// State of a group that has no consumer.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct IdleRecord {
+    /// Time since which the group has had no consumer.
+    #[prost(uint64, tag = "1")]
+    pub(crate) since_steady_ms: u64,
+    /// True if the group has ever acknowledged a message.
+    #[prost(bool, tag = "2")]
+    pub(crate) has_worked: bool,
 }
 
-/// Decodes the time and the flag encoded by [`idle`].
-pub(crate) fn read_idle(value: &[u8]) -> Option<(u64, bool)> {
-    let mut reader = RecordReader(value);
-    let has_worked = reader.u8()? != 0;
-    Some((reader.u64()?, has_worked))
+impl IdleRecord {
+    /// Decodes a record; `None` if the bytes are invalid.
+    pub(crate) fn read(value: &[u8]) -> Option<Self> {
+        Self::decode(value).ok()
+    }
+
+    /// Encodes the record.
+    pub(crate) fn to_bytes(self) -> Box<[u8]> {
+        self.encode_to_vec().into()
+    }
 }
 
 /// Writes the note of a message in a queue.
@@ -348,8 +391,16 @@ mod tests {
         note(&mut bytes, 4, 5, &Extra::default(), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
+    }
+
+    #[test]
+    fn the_tags_of_entries_stay() {
         let wanted = GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey };
-        assert_eq!(read_options(&options(wanted, 9)), Some((wanted, 9)));
-        assert_eq!(read_id(&id_value(3, 4)), Some((3, 4)));
+        let group = GroupRecord::new(wanted, 9);
+        assert_eq!(*group.to_bytes(), *b"\x08\x01\x10\x01\x18\x09");
+        assert_eq!(GroupRecord::read(&group.to_bytes()).map(|read| (read.options(), read.from)), Some((wanted, 9)));
+        assert_eq!(GroupRecord::read(&[]).map(|read| read.options()), Some(GroupOptions::default()));
+        assert_eq!(IdRecord::read(b"\x08\x03\x10\x04"), Some(IdRecord { until_steady_ms: 3, position: 4 }));
+        assert_eq!(IdleRecord::read(b"\x08\x03\x10\x01"), Some(IdleRecord { since_steady_ms: 3, has_worked: true }));
     }
 }

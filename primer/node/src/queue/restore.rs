@@ -14,7 +14,7 @@ use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
 
 use super::{
     item::{self, Shared},
-    record::{self, Note},
+    record::{self, GroupRecord, IdRecord, IdleRecord, Note},
     shared_queue::{SharedQueue, StoredQueue},
 };
 use crate::{
@@ -66,9 +66,9 @@ impl FoundQueue {
         let mut groups = BTreeMap::new();
         for (id, known) in group_ids.into_iter().filter_map(|id| Some((id, state.queue(id)?))) {
             let Some((_, name)) = record::read_group_name(&known.name) else { continue };
-            let (options, from) = known.entries.get(record::OPTIONS).and_then(record::read_options).unwrap_or_default();
-            let Some((group, _)) = machine.add_group(name, options, false) else { continue };
-            groups.insert(group, FoundGroup { id, from });
+            let stored = known.entries.get(record::OPTIONS).and_then(GroupRecord::read).unwrap_or_default();
+            let Some((group, _)) = machine.add_group(name, stored.options(), false) else { continue };
+            groups.insert(group, FoundGroup { id, from: stored.from });
             for (position, attempts) in &known.leases {
                 machine.restore_attempts(group, Position(*position), u32::from(*attempts));
             }
@@ -239,15 +239,16 @@ fn restore_one(
         let mut kept = StoredQueue::new(kept_id, next);
         for (group, FoundGroup { id: queue, .. }, known) in groups() {
             kept.groups.insert(group, *queue);
-            let Some((since, has_worked)) = known.entries.get(record::IDLE).and_then(record::read_idle) else {
+            let idle = known.entries.get(record::IDLE).and_then(IdleRecord::read);
+            let Some(IdleRecord { since_steady_ms, has_worked }) = idle else {
                 // The group had a consumer until the process ended, or shortly before.
                 state.machine.restore_idle(Idle { group, since_ms: steady_ms, has_worked: true });
                 continue;
             };
             // A wall clock that is ahead must not end a group with its messages.
-            let since_ms = since + inner.clock.doubtful_off_ms();
-            if since_ms != since {
-                let value = record::idle(since_ms, has_worked);
+            let since_ms = since_steady_ms + inner.clock.doubtful_off_ms();
+            if since_ms != since_steady_ms {
+                let value = IdleRecord { since_steady_ms: since_ms, has_worked }.to_bytes();
                 state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
             }
             state.machine.restore_idle(Idle { group, since_ms, has_worked });
@@ -255,7 +256,7 @@ fn restore_one(
         }
         for (key, value) in known.entries.iter() {
             if let Some((&record::ID, id)) = key.split_first()
-                && let Some((until_unix_ms, position)) = record::read_id(value)
+                && let Some(IdRecord { until_steady_ms, position }) = IdRecord::read(value)
                 && key.len() > 1
             {
                 let is_here = finished.contains(position) || state.machine.get(Position(position)).is_some();
@@ -265,7 +266,7 @@ fn restore_one(
                     state.draft.change(Change::Remove { queue: kept_id, key: key.into() });
                     continue;
                 }
-                let until_ms = now_ms.saturating_add(until_unix_ms.saturating_sub(steady_ms));
+                let until_ms = now_ms.saturating_add(until_steady_ms.saturating_sub(steady_ms));
                 state.machine.restore_id(until_ms, id, Position(position));
             }
         }

@@ -149,7 +149,7 @@ impl QueueState {
     /// Creates a group at all nodes, without the messages that the group does not get here.
     pub(crate) fn share_group(&mut self, inner: &Inner, group: GroupId) {
         if let Some(replicated) = &mut self.replicated {
-            let encode = |options| record::options(options, 0).into();
+            let encode = |options| record::GroupRecord::new(options, 0).to_bytes().into();
             replicated.add_group(inner.clock.cluster_ms(), &self.machine, group, encode);
         }
     }
@@ -189,7 +189,7 @@ impl QueueState {
     /// Applies the result of a merge to the queue, its consumers and the store.
     pub(super) fn apply(&mut self, inner: &Inner, changes: &Changes, wakers: &mut Vec<Waker>) {
         let Some(replicated) = &mut self.replicated else { return };
-        let read_options = |bytes: &[u8]| record::read_options(bytes).unwrap_or_default().0;
+        let read_options = |bytes: &[u8]| record::GroupRecord::read(bytes).unwrap_or_default().options();
         for change in replicated.apply(&mut self.machine, changes, read_options) {
             match change {
                 GroupChange::Added { group, name, options } => self.keep_group(inner, group, &name, options, 0),
