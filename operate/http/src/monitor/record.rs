@@ -1,10 +1,10 @@
 //! Records of the file `HISTORY`. Numbers are LEB128, and *bytes* have their length in front.
 //!
 //! ```text
-//! file    "PrimerHi", u8 version (1), records
+//! file    "PrimerHi", u8 version (2), records
 //! record  bytes: a zlib stream, with its checksum, of the body
 //! body    bytes: JSON with `incidents` (newest first) and `alarms` (oldest first); frames (oldest first)
-//! frame   end in milliseconds since 1970, length in milliseconds, bits of the subjects with rows left out, bytes: rows
+//! frame   bytes: a `Frame` in the encoding of Protocol Buffers
 //! row     key of the chart, three counts, three levels
 //! ```
 
@@ -13,6 +13,7 @@ use std::io::{self, Read, Write};
 use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
 use primer_broker::inspect::model::Incident;
 use primer_core::row::{Reader, Writer};
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
 use crate::limits::HISTORY_READ_BYTES_MAX;
 
 /// Beginning of the file.
-pub(super) const HEAD: &[u8] = b"PrimerHi\x01";
+pub(super) const HEAD: &[u8] = b"PrimerHi\x02";
 
 /// Content of one save.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -34,14 +35,18 @@ pub(super) struct Record {
 }
 
 /// Values of all charts for one interval. The rows stay encoded in memory, where each takes about 12 bytes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Frame {
+    #[prost(uint64, tag = "1")]
     pub(super) end_unix_ms: u64,
     /// At least 1.
+    #[prost(uint64, tag = "2")]
     pub(super) interval_ms: u64,
     /// Bits of the subjects that had too many rows.
+    #[prost(uint64, tag = "3")]
     pub(super) cut_subjects: u64,
-    rows: Box<[u8]>,
+    #[prost(bytes = "vec", tag = "4")]
+    rows: Vec<u8>,
 }
 
 impl Record {
@@ -49,7 +54,7 @@ impl Record {
         let mut body = Writer::default();
         body.bytes(&serde_json::to_vec(self)?);
         for frame in &self.frames {
-            body.number(frame.end_unix_ms).number(frame.interval_ms).number(frame.cut_subjects).bytes(&frame.rows);
+            body.bytes(&frame.encode_to_vec());
         }
         let mut encoder = ZlibEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&body.0)?;
@@ -65,12 +70,8 @@ impl Record {
         let mut body = Reader(&body);
         let mut record: Self = serde_json::from_slice(body.bytes()?).ok()?;
         while !body.0.is_empty() {
-            record.frames.push(Frame {
-                end_unix_ms: body.number()?,
-                interval_ms: body.number()?.max(1),
-                cut_subjects: body.number()?,
-                rows: body.bytes()?.into(),
-            });
+            let frame = Frame::decode(body.bytes()?).ok()?;
+            record.frames.push(Frame { interval_ms: frame.interval_ms.max(1), ..frame });
         }
         Some(record)
     }
@@ -84,7 +85,8 @@ impl Frame {
                 bytes.number(number);
             }
         }
-        Self { end_unix_ms, interval_ms: interval_ms.max(1), cut_subjects, rows: bytes.0.into() }
+        bytes.0.shrink_to_fit();
+        Self { end_unix_ms, interval_ms: interval_ms.max(1), cut_subjects, rows: bytes.0 }
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = (ChartKey, Values)> {
