@@ -7,7 +7,6 @@ mod arrivals;
 pub(crate) mod client_ids;
 pub mod commands;
 mod corrections;
-mod delayed;
 pub(crate) mod handler;
 mod heal_reports;
 pub(crate) mod options;
@@ -37,6 +36,7 @@ use crate::{
     hub::Hub,
     inspect::model::AuditKind,
     limits::{DRAIN_PATIENCE, STORE_PATIENCE},
+    publish::delayed,
     restored,
     sys::events,
 };

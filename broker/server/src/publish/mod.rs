@@ -4,6 +4,7 @@ pub(crate) mod ack_collector;
 pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod bridged;
+pub(crate) mod delayed;
 mod delaying;
 pub(crate) mod enqueue;
 pub(crate) mod fanout;

@@ -17,7 +17,7 @@ const BATCH_MAX: u32 = 256;
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs until the broker stops.
-pub(super) async fn run(hub: Arc<Hub>) {
+pub(crate) async fn run(hub: Arc<Hub>) {
     let options = ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX) };
     while !hub.is_stopping() {
         let mut consumer = hub
