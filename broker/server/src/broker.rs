@@ -183,6 +183,7 @@ impl Broker {
         let tasks = vec![
             primer::system::spawn(readiness::watch(Arc::clone(&front))),
             primer::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
+            primer::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
             primer::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
             primer::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || watched.listeners.all())),
         ];

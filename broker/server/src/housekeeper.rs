@@ -1,4 +1,4 @@
-//! Background work at set times: delayed messages, wills, ends of sessions, expiry, `$SYS`.
+//! Background work at set times: wills, ends of sessions, expiry, `$SYS`.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -37,7 +37,7 @@ pub(crate) async fn supervise(hub: Arc<Hub>) {
 /// Runs until the broker stops.
 async fn run(hub: Arc<Hub>) {
     if let Some(cluster) = hub.plane.node.cluster() {
-        cluster.ready().await; // wills and delayed messages may have subscribers at other nodes
+        cluster.ready().await; // wills may have subscribers at other nodes
     }
     let mut sys = Sys::new(&hub);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
@@ -66,7 +66,6 @@ async fn run(hub: Arc<Hub>) {
         let mut batch = Batch::of_task(&hub);
         hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
         recovery::look(&hub, &mut batch);
-        recovery::publish_due(&hub, &mut batch);
         run_timers(&hub, &mut batch);
         wake_silent(&hub, batch.now_ms);
         expire_retained(&hub, &mut batch);
@@ -115,10 +114,9 @@ fn next_turn(hub: &Hub, latest: Instant) -> Instant {
 
 fn next_deadline(hub: &Hub) -> Option<u64> {
     let timer = hub.timers.lock().next();
-    let delayed = hub.plane.delayed.next_due_ms().filter(|_| recovery::may_publish(hub));
     let retained = hub.plane.retained.next_expiry_ms();
     let silence = hub.keep_alives.lock().next_ms();
-    timer.into_iter().chain(delayed).chain(retained).chain(silence).min()
+    timer.into_iter().chain(retained).chain(silence).min()
 }
 
 /// Logs when the store has a problem, and when the problem is over.

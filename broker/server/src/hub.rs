@@ -16,15 +16,9 @@ use parking_lot::Mutex;
 use primer::{
     cluster::NodeId,
     frontend::{DataPlane, name},
-    journal::{Report, StoredMessage, Sync},
+    journal::{Report, Sync},
 };
-use primer_core::{
-    address::FilterAddress,
-    backlog::Bounds,
-    commit::{Accepted, Refused},
-    deadlines::Deadlines,
-    message::Message,
-};
+use primer_core::{address::FilterAddress, backlog::Bounds, deadlines::Deadlines};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use tokio::sync::{Notify, Semaphore};
 
@@ -62,18 +56,6 @@ use crate::{
     },
 };
 
-/// A message that is published later (`$delayed/SECONDS/TOPIC`).
-#[derive(Debug)]
-pub(crate) struct Later {
-    pub(crate) message: Message,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    /// Place of the message in the store.
-    pub(crate) kept: Option<StoredMessage>,
-    /// Identity of the publisher, if its rights are checked when the message is due.
-    pub(crate) by: Option<Arc<Identity>>,
-}
-
 /// Task of the housekeeper at a set time.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Timer {
@@ -97,7 +79,7 @@ pub(crate) struct Hub {
     pub(crate) is_witness: bool,
     /// Limits of each session's queue.
     pub(crate) queue_bounds: ArcSwap<Bounds>,
-    pub(crate) plane: DataPlane<Subscription, Later>,
+    pub(crate) plane: DataPlane<Subscription>,
     pub(crate) registry: Registry,
     pub(crate) counters: Counters,
     pub(crate) connections: Gauge,
@@ -338,9 +320,9 @@ impl Hub {
         rules.filter(|(filter, _)| primer_core::topic::matches(filter, topic)).map(|(_, sync)| *sync).max()
     }
 
-    /// Returns the number of delayed messages, with those of the cluster.
+    /// Returns the number of delayed messages, in the whole cluster.
     pub(crate) fn delayed(&self) -> usize {
-        self.plane.delayed.len() + self.plane.node.find_queue(name::DELAYED).map_or(0, |queue| queue.info().messages)
+        self.plane.node.find_queue(name::DELAYED).map_or(0, |queue| queue.info().messages)
     }
 
     /// Returns true if neither the authenticator nor the registry has anything against an admitted client.
@@ -474,16 +456,6 @@ impl Hub {
 
     pub(crate) fn disarm(&self, timer: &Timer) {
         self.timers.lock().cancel(timer);
-    }
-
-    /// Holds a message until `due_ms`. With `is_known`, the message was accepted before, and the budget does not apply.
-    pub(crate) fn hold(&self, due_ms: u64, later: Later, is_known: bool) -> Result<Accepted, Refused> {
-        let bytes = later.message.len() + later.by.as_ref().map_or(0, |by| by.bytes());
-        let (accepted, is_first) = self.plane.delayed.hold(&self.plane.budget, due_ms, bytes, is_known, later)?;
-        if is_first {
-            self.timers_changed.notify_one();
-        }
-        Ok(accepted)
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -1,5 +1,5 @@
 //! Restores the state of the last process from the store: sessions with their subscriptions, messages, exchanges and
-//! wills; retained messages; delayed messages. The restore is complete before a listener opens.
+//! wills; retained messages. The restore is complete before a listener opens.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,8 +17,7 @@ use primer::{
     drops::Reason,
     frontend::{Clock, FoundQueues, Journal, RetainedMessage},
     journal::{
-        self, Change, DELAYED, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored,
-        Whereabouts,
+        self, Change, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored, Whereabouts,
     },
 };
 use primer_core::{
@@ -28,9 +27,8 @@ use primer_core::{
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
 use crate::{
-    access::Identity,
     cluster::retained,
-    hub::{Hub, Later, Timer},
+    hub::{Hub, Timer},
     publish::uncommitted::Due,
     schema::{self, Ids, ReplicaNote},
     session::{
@@ -44,7 +42,7 @@ use crate::{
     },
 };
 
-/// A message of an internal queue of the node.
+/// A retained message.
 struct Own {
     position: u64,
     at: Whereabouts,
@@ -91,7 +89,6 @@ impl FoundMessages {
 pub(crate) struct Found {
     sessions: HashMap<QueueId, FoundMessages>,
     retained: Vec<Own>,
-    delayed: Vec<Own>,
     /// Number of messages that this broker cannot decode or has no room for.
     left_out: u64,
 }
@@ -122,14 +119,9 @@ impl Found {
             let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
             Some(Own { position: stored.position, at, note: stored.note.to_vec(), message })
         };
-        let own_queue = match &*queue.name {
-            RETAINED => Some(&mut self.retained),
-            DELAYED => Some(&mut self.delayed),
-            _ => None,
-        };
-        if let Some(own_queue) = own_queue {
+        if &*queue.name == RETAINED {
             match own() {
-                Some(own) => own_queue.push(own),
+                Some(own) => self.retained.push(own),
                 None => self.left_out += 1,
             }
             return;
@@ -150,7 +142,6 @@ impl Found {
     pub(crate) fn restore(mut self, hub: &Hub, journal: &Journal, state: &StoreState) -> Vec<Due> {
         let mut draft = Draft::default();
         self.restore_retained(hub, journal, &mut draft);
-        self.restore_delayed(hub, journal);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();
         let mut leftovers = Vec::new();
         let newest: BTreeMap<_, _> = state.queues().map(|(queue, known)| (known.name.clone(), queue)).collect();
@@ -233,31 +224,6 @@ impl Found {
                     }
                 }
                 Err(_no_room) => self.left_out += 1,
-            }
-        }
-    }
-
-    fn restore_delayed(&mut self, hub: &Hub, journal: &Journal) {
-        // All messages that became due while no process ran are due now. Sorting restores their order.
-        let due = |own: &Own| schema::read_delayed_note(&own.note).map(|(_, _, due_unix_ms, _)| due_unix_ms);
-        let mut publishers: HashMap<Vec<u8>, Arc<Identity>> = HashMap::new();
-        self.delayed.sort_unstable_by_key(|own| (due(own), own.position));
-        for own in self.delayed.drain(..) {
-            journal.delayed.take(own.position);
-            let Some((qos, retain, due_unix_ms, by)) = schema::read_delayed_note(&own.note) else {
-                self.left_out += 1;
-                continue;
-            };
-            let kept = Some(journal::StoredMessage { position: own.position, at: own.at });
-            let due_ms = hub.plane.clock.from_steady_ms(Some(due_unix_ms));
-            let by = match publishers.get(by) {
-                Some(known) => Some(Arc::clone(known)),
-                None => schema::read_identity(by)
-                    .map(|identity| Arc::clone(publishers.entry(by.to_vec()).or_insert_with(|| Arc::new(identity)))),
-            };
-            let held = hub.hold(due_ms, Later { message: own.message, qos, retain, kept, by }, true);
-            if held.is_err() {
-                self.left_out += 1;
             }
         }
     }

@@ -11,7 +11,6 @@
 //! queue name   "s" client identifier    a session
 //!              "c" client identifier    a will whose session ends with the connection: entries "w" and "u"
 //!              "r"                      the retained messages
-//!              "d"                      the delayed messages
 //!
 //! entries of a session's queue
 //!   "e"              u32 session expiry in seconds
@@ -34,8 +33,8 @@
 //!                    group, filter; with flag 64 at the end: u64 writer, u64 number; flag 128 in a cluster:
 //!                    the publisher has set the retain flag
 //!   retained         flags; in a cluster also u64 time of the publish in milliseconds since 1970, u64 node
-//!   delayed          flags, u64 due time in steady milliseconds; identity of the publisher, if its rights are checked
-//!                    when the message is due
+//!
+//! key in the queue `$delayed`: flags; identity of the publisher, if its rights are checked when the message is due
 //!
 //! content          as `primer::journal::content`
 //! flags            QoS in the two lowest bits, 4 retain
@@ -47,7 +46,6 @@ mod will;
 
 use std::sync::Arc;
 
-pub use primer::journal::content::{head as content_head, message, parts};
 use primer::{
     cluster::{Stamp, replica::MessageId},
     frontend::Clock,
@@ -57,13 +55,14 @@ use primer_core::{address::SHARE, backlog::Stub, message::Message};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 use prost::Message as _;
 
+use crate::access::Identity;
+
 pub use self::{
     identity::{IdentityRecord, identity, read_identity},
     subscription::{LogPosition, SubscriptionRecord},
     will::WillRecord,
 };
-use crate::access::Identity;
-
+pub use primer::journal::content::{head as content_head, message, parts};
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
 /// First byte of the name of a queue that holds a will whose session ends with the connection.
@@ -405,21 +404,20 @@ pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
 /// Encodes the note of a delayed message. `identity` is the publisher if its rights are checked again when the message
 /// is due.
 #[must_use]
-pub fn delayed_note(qos: QoS, retain: bool, due_unix_ms: u64, identity: Option<&Identity>) -> Vec<u8> {
-    let mut note = primer::frontend::delayed_note(qos as u8, retain, due_unix_ms);
+pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<u8> {
+    let mut note = primer::frontend::delayed_note(qos as u8, retain);
     if let Some(identity) = identity {
         note.extend_from_slice(&self::identity(identity));
     }
     note
 }
 
-/// Reads the note of a delayed message: QoS, retain flag, due time in steady milliseconds, and the encoded identity,
-/// which may be empty.
+/// Reads the note of a delayed message: QoS, retain flag, and the encoded identity, which may be empty.
 #[must_use]
-pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, u64, &[u8])> {
+pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, &[u8])> {
     let mut reader = ValueReader(note);
     let flags = reader.u8()?;
-    Some((qos_of(flags)?, flags & RETAIN != 0, reader.u64()?, reader.0))
+    Some((qos_of(flags)?, flags & RETAIN != 0, reader.0))
 }
 
 /// Decodes the message that the store has loaded for a stub.
@@ -450,11 +448,11 @@ mod tests {
 
     #[test]
     fn delayed_notes_come_back() {
-        let note = delayed_note(QoS::ExactlyOnce, false, 9, None);
-        assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, 9, &[][..])));
+        let note = delayed_note(QoS::ExactlyOnce, false, None);
+        assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, &[][..])));
         let publisher = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());
-        let note = delayed_note(QoS::AtLeastOnce, true, 7, Some(&publisher));
-        let (qos, retain, due, who) = read_delayed_note(&note).unwrap();
-        assert_eq!((qos, retain, due, read_identity(who)), (QoS::AtLeastOnce, true, 7, Some(publisher)));
+        let note = delayed_note(QoS::AtLeastOnce, true, Some(&publisher));
+        let (qos, retain, who) = read_delayed_note(&note).unwrap();
+        assert_eq!((qos, retain, read_identity(who)), (QoS::AtLeastOnce, true, Some(publisher)));
     }
 }

@@ -308,7 +308,7 @@ fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
 fn only_here(count: usize) -> String {
     match count {
         0 => String::new(),
-        _ => format!("{count} messages in local queues, or delayed before the cluster, have no copy\n"),
+        _ => format!("{count} messages in local queues have no copy\n"),
     }
 }
 

@@ -153,7 +153,6 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     println!("  in sessions  {:>14}  {} of them in flight", survey.queued, survey.in_flight);
     println!("  in queues    {:>14}", survey.in_named_queues);
     println!("  retained     {:>14}", survey.retained);
-    println!("  delayed      {:>14}", survey.delayed);
     if let Some(oldest) = &survey.oldest {
         println!("oldest message {:>14}  {}, in {}", oldest.sequence, oldest.topic, oldest.queue);
     }

@@ -38,7 +38,6 @@ impl Deadlines {
         self.shift(&mut message.expires_unix_ms);
         for to in &mut message.to {
             match to {
-                Destination::Delayed { due_unix_ms, .. } => self.shift([due_unix_ms]),
                 Destination::Queue(place) => self.shift(place.due_unix_ms.iter_mut().chain(&mut place.expires_unix_ms)),
                 Destination::Session { .. } | Destination::Retained { .. } => {}
             }

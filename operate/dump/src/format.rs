@@ -216,15 +216,6 @@ pub(super) enum Destination {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stamp: Option<(u64, u64)>,
     },
-    Delayed {
-        position: u64,
-        qos: u8,
-        retain: bool,
-        due_unix_ms: u64,
-        /// Publisher, if its access rights are checked when the message is due.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        by: Option<IdentityRecord>,
-    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use std::{
 };
 
 use primer::{
-    journal::{Change, CommitId, DELAYED, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
+    journal::{Change, CommitId, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
     log::offline::LogImport,
 };
 use primer_broker::{
@@ -60,8 +60,7 @@ pub(super) struct Inward {
     pub(super) tables: HashSet<Box<str>>,
     pub(super) keyed_tables: HashMap<Box<str>, KeyedTarget>,
     retained: QueueId,
-    delayed: QueueId,
-    /// Offset of the positions of retained and delayed messages; `own_next` is the lowest free position.
+    /// Offset of the positions of retained messages; `own_next` is the lowest free position.
     own_from: u64,
     own_next: u64,
     /// Topics of retained messages; only for a merge.
@@ -86,24 +85,18 @@ struct Target {
 impl Inward {
     pub(super) fn new(store: Store, keeps_topics: bool) -> Self {
         let mut draft = Draft::default();
-        let mut own = |name: &[u8]| {
-            let queue = store.new_queue();
-            draft.change(Change::Define { queue, name: name.into() });
-            queue
-        };
-        let retained = own(RETAINED);
-        let delayed = own(DELAYED);
+        let retained = store.new_queue();
+        draft.change(Change::Define { queue: retained, name: RETAINED.into() });
         Self {
             store,
             draft,
-            changes: 2,
+            changes: 1,
             on_the_way: VecDeque::new(),
             sessions: HashMap::new(),
             queues: HashMap::new(),
             tables: HashSet::new(),
             keyed_tables: HashMap::new(),
             retained,
-            delayed,
             own_from: 0,
             own_next: 0,
             topics: keeps_topics.then(HashSet::new),
@@ -217,11 +210,6 @@ impl Inward {
             Destination::Retained { position, qos, .. } => {
                 let note = schema::retained_note(self::qos(*qos)?, None);
                 Ok((self.retained, self.own(*position), note))
-            }
-            Destination::Delayed { position, qos, retain, due_unix_ms, by } => {
-                let by = by.as_ref().map(identity).transpose()?;
-                let note = schema::delayed_note(self::qos(*qos)?, *retain, *due_unix_ms, by.as_ref());
-                Ok((self.delayed, self.own(*position), note))
             }
         }
     }

@@ -46,8 +46,7 @@ pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Resu
 /// Adds the contents of `existing` to the new store. A session of the dump replaces the session with the same client
 /// identifier and all its messages, a table replaces the table with the same name and all its entries, a row replaces
 /// the row with the same table and key, and a retained message replaces the retained message of the same topic. All
-/// delayed messages are kept, and all `queues` with their messages, which precede those of the dump. The accounts
-/// were united before.
+/// `queues` are kept with their messages, which precede those of the dump. The accounts were united before.
 pub(super) fn merge(
     existing: &mut Reading,
     queues: &Queues,
@@ -99,7 +98,7 @@ pub(super) fn merge(
         message.to.retain(|one| match one {
             Destination::Session { client_id, .. } => !replaced.contains(client_id),
             Destination::Retained { .. } => !is_newer,
-            Destination::Delayed { .. } | Destination::Queue(_) => true,
+            Destination::Queue(_) => true,
         });
         if message.to.is_empty() || failed.is_some() {
             return;

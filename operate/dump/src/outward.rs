@@ -8,7 +8,7 @@ use std::{
 use primer::{
     cluster::replica::MessageId,
     frontend::FoundRows,
-    journal::{DELAYED, QueueId, QueueState, RETAINED, StoreState, Stored, queues},
+    journal::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,
 };
 use primer_broker::schema::{self, IdentityRecord, Ids, ReplicaNote, SubscriptionRecord, WillRecord};
@@ -131,11 +131,6 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Des
             let qos = stored.note.first().copied().and_then(schema::qos_of)? as u8;
             Some(Destination::Retained { position, qos, stamp: None })
         }
-        DELAYED => {
-            let (qos, retain, due_unix_ms, by) = schema::read_delayed_note(stored.note)?;
-            let by = IdentityRecord::read(by);
-            Some(Destination::Delayed { position, qos: qos as u8, retain, due_unix_ms, by })
-        }
         [queues::QUEUE, ..] => queue_outward::place(queue_outward::name(queue)?, stored).map(Destination::Queue),
         _ => {
             let client_id = client_id(queue)?.to_owned();
@@ -181,7 +176,6 @@ fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
         Destination::Retained { stamp, .. } => {
             *stamp = schema::retained_stamp(stored.note).map(|stamp| (stamp.unix_ms, stamp.node.0));
         }
-        Destination::Delayed { .. } => {}
     }
 }
 

@@ -79,7 +79,7 @@ pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) ->
             match to {
                 Destination::Queue(place) => places.push(perused(place)),
                 Destination::Retained { qos, .. } => retained = Some(qos),
-                Destination::Session { .. } | Destination::Delayed { .. } => {}
+                Destination::Session { .. } => {}
             }
         }
         if retained.is_none() && places.is_empty() {
@@ -160,8 +160,8 @@ mod tests {
             r#""sent":{"qos":2,"retain":true,"hops":3},"dead":{"queue":"o","group":"","reason":"rule","#,
             r#""deliveries":2,"died_unix_ms":1}}}]}}"#,
             "\n",
-            r#"{"message":{"sequence":2,"topic":"d","payload":"","to":[{"delayed":{"position":0,"qos":1,"#,
-            r#""retain":false,"due_unix_ms":1}}]}}"#,
+            r#"{"message":{"sequence":2,"topic":"d","payload":"","to":[{"session":{"client_id":"c","position":0,"#,
+            r#""qos":1,"retain":false}}]}}"#,
             "\n",
         );
         let end = format!(

@@ -4,7 +4,7 @@ use std::{collections::HashMap, path::Path};
 
 use primer::{
     frontend::FoundRows,
-    journal::{DELAYED, FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
+    journal::{FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
     log::FoundBatches,
 };
 use primer_broker::schema;
@@ -53,8 +53,6 @@ pub struct Survey {
     pub in_logs: u64,
     /// Number of retained messages.
     pub retained: u64,
-    /// Number of delayed messages.
-    pub delayed: u64,
     /// The oldest message.
     pub oldest: Option<Oldest>,
     /// The largest queues of all kinds, up to the requested number.
@@ -96,7 +94,7 @@ pub struct Oldest {
 /// A queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Queue {
-    /// `session CLIENT`, `queue NAME`, `retained` or `delayed`.
+    /// `session CLIENT`, `queue NAME` or `retained`.
     pub name: String,
     /// Number of messages in the queue.
     pub messages: u64,
@@ -172,7 +170,6 @@ pub fn survey(
     for (id, queue) in &queues {
         match reading.state().queue(*id).map(|state| &*state.name) {
             Some(RETAINED) => survey.retained += queue.messages,
-            Some(DELAYED) => survey.delayed += queue.messages,
             Some([queues::QUEUE, ..]) => survey.in_named_queues += queue.messages,
             _ => survey.queued += queue.messages,
         }
@@ -194,7 +191,6 @@ fn name_of(state: &StoreState, id: QueueId) -> String {
     let Some(queue) = state.queue(id) else { return String::new() };
     match &*queue.name {
         RETAINED => "retained".to_owned(),
-        DELAYED => "delayed".to_owned(),
         [queues::QUEUE, ..] => format!("queue {}", queue_outward::name(queue).unwrap_or("?")),
         _ => format!("session {}", outward::client_id(queue).unwrap_or("?")),
     }

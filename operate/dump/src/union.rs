@@ -38,7 +38,7 @@ pub(super) struct Union {
     retained: HashMap<String, (Option<(u64, u64)>, usize)>,
     tables: HashSet<String>,
     rows: HashSet<(String, String)>,
-    /// Next position for a retained or a delayed message.
+    /// Next position for a retained message.
     own_next: u64,
 }
 
@@ -122,7 +122,6 @@ impl Union {
                             *newest = (stamp, part);
                         }
                     }
-                    Destination::Delayed { .. } => {}
                 }),
                 _ => {}
             }
@@ -156,7 +155,7 @@ impl Union {
             Destination::Retained { .. } if self.retained.get(topic).is_none_or(|newest| newest.1 != part) => {
                 return false;
             }
-            Destination::Retained { position, .. } | Destination::Delayed { position, .. } => {
+            Destination::Retained { position, .. } => {
                 *position = self.own_next;
                 self.own_next += 1;
                 return true;
@@ -202,7 +201,7 @@ impl Union {
                 (self.sessions.get_mut(client_id), *message_id, position)
             }
             Destination::Queue(place) => (self.queues.get_mut(&place.name), place.message_id, &mut place.position),
-            Destination::Retained { .. } | Destination::Delayed { .. } => return false,
+            Destination::Retained { .. } => return false,
         };
         let Some(replica) = replica.filter(|replica| replica.part != part) else { return false };
         let is_missing = replica.take(message_id);

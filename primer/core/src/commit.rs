@@ -39,7 +39,7 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    /// Creates the proof. Called by the state machines that hold messages: queues, retained store and delayed store.
+    /// Creates the proof. Called by the state machines that hold messages: queues and the retained store.
     pub(crate) const fn new() -> Self {
         Self { _only_here: () }
     }

@@ -11,7 +11,6 @@ pub mod backlog;
 pub mod backoff;
 pub mod commit;
 pub mod deadlines;
-pub mod delayed;
 pub mod limits;
 pub mod message;
 pub mod message_bytes;

@@ -13,7 +13,7 @@ use primer_core::limits::SHARE_FACTOR;
 #[derive(Debug)]
 pub struct Budget {
     used: AtomicUsize,
-    /// Part of `used` for messages that wait for a consumer or a replacement: queues, retained and delayed messages.
+    /// Part of `used` for messages that wait for a consumer or a replacement: queues and retained messages.
     kept: AtomicUsize,
     /// Bytes on the disk of those messages, as far as they cannot be evicted.
     stored: AtomicU64,
@@ -77,7 +77,7 @@ impl Budget {
         self.excess(self.used()) > 0
     }
 
-    /// Returns true if the node should store no further messages in queues, retained or delayed. All stored messages
+    /// Returns true if the node should store no further messages in queues or as retained. All stored messages
     /// together have one share.
     #[must_use]
     pub fn lacks_room_to_keep(&self) -> bool {
@@ -111,7 +111,7 @@ impl Budget {
         self.stored.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of queues, retained and delayed messages.
+    /// Returns the bytes of queues and retained messages.
     pub(crate) fn kept(&self) -> usize {
         self.kept.load(Ordering::Relaxed)
     }

@@ -1,11 +1,10 @@
-//! Data plane of a frontend: the node, with the subscriptions of network clients, retained messages and delayed
-//! messages.
+//! Data plane of a frontend: the node, with the subscriptions of network clients and the retained messages.
 
 use std::sync::Arc;
 
 use crate::{
-    budget::Budget, clock::Clock, delayed::DelayedStore, drops::Drops, journal::Journal, node::Node,
-    retained_store::RetainedStore, routes::Routes,
+    budget::Budget, clock::Clock, drops::Drops, journal::Journal, node::Node, retained_store::RetainedStore,
+    routes::Routes,
 };
 
 /// Limits of a node.
@@ -25,10 +24,9 @@ impl Default for NodeOptions {
     }
 }
 
-/// Node as a frontend uses it. `S` is the frontend's data of a subscription, `D` the frontend's data of a delayed
-/// message.
+/// Node as a frontend uses it. `S` is the frontend's data of a subscription.
 #[derive(Debug)]
-pub struct DataPlane<S, D> {
+pub struct DataPlane<S> {
     /// Node with its queues.
     pub node: Node,
     /// Clock of the node.
@@ -39,13 +37,11 @@ pub struct DataPlane<S, D> {
     pub routes: Routes<S>,
     /// Retained messages.
     pub retained: RetainedStore,
-    /// Delayed messages.
-    pub delayed: DelayedStore<D>,
     /// Counters of undelivered messages by reason.
     pub drops: Arc<Drops>,
 }
 
-impl<S, D> DataPlane<S, D> {
+impl<S> DataPlane<S> {
     /// Creates an empty node in memory. [`Backend::run`](crate::frontend::Backend::run) starts the node.
     #[must_use]
     pub fn new(options: &NodeOptions) -> Self {
@@ -55,7 +51,6 @@ impl<S, D> DataPlane<S, D> {
             budget: Arc::clone(&queues.inner.budget),
             routes: Routes::default(),
             retained: RetainedStore::new(options.retained_topics_max),
-            delayed: DelayedStore::new(options.delayed_max),
             drops: Arc::clone(&queues.inner.drops),
             node: queues,
         }

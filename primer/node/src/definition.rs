@@ -18,7 +18,7 @@ use crate::{
     setting,
 };
 
-/// High watermark of the delayed messages of a cluster. Each has its due time in memory.
+/// High watermark of the delayed messages. Each has its due time in memory.
 const DELAYED_MAX: usize = 1_000_000;
 
 /// Nodes of a cluster that hold a queue. In JSON and TOML, a number or `"all"`.

@@ -49,7 +49,7 @@ reasons! {
     Overloaded, "overloaded", "More was published than the node's disk takes; the publisher was told.";
     Evicted, "evicted", "Trimmed from a queue because the node's disk budget was spent.";
     Damaged, "damaged", "Its record on the disk was damaged.";
-    StoreFull, "store_full", "The retained or the delayed store was full.";
+    StoreFull, "store_full", "The limit of retained or of delayed messages was reached.";
     NotAuthorized, "not_authorized", "The publisher may not publish to the topic.";
     NotReadable, "not_readable", "The consumer may not read the topic, or not any more.";
     RejectedByConsumer, "rejected_by_consumer", "The consumer answered with an error.";

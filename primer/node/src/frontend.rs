@@ -18,7 +18,7 @@ pub use crate::{
         execute, read_request, refuse, within,
     },
     data_plane::{DataPlane, NodeOptions},
-    delayed::{DelayedStore, delayed_note},
+    delayed::delayed_note,
     drops::Drops,
     ingress::{Admission, Arriving, Ingress, Product, Undo},
     journal::{Journal, Room},
@@ -170,7 +170,7 @@ impl<'n> Backend<'n> {
         }
     }
 
-    /// Returns the queue in which a frontend keeps delayed publishes while the node is in a cluster.
+    /// Returns the queue in which a frontend keeps delayed publishes.
     ///
     /// # Errors
     /// Fails if the node has too many queues.

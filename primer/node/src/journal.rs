@@ -36,7 +36,7 @@ pub use crate::{
     table_name::{TABLE_STAMP, read_table_name, table_name},
 };
 
-/// Internal queue of the node, for its retained or its delayed messages.
+/// Internal queue of the node, for its retained messages.
 #[derive(Debug)]
 pub struct OwnQueue {
     /// Number of the queue in the store.
@@ -129,7 +129,7 @@ pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
     Span { all, count: run.count }
 }
 
-/// Durable store of a node, with the node's clock and internal queues.
+/// Durable store of a node, with the node's clock and its queue of retained messages.
 #[derive(Debug)]
 pub struct Journal {
     store: Store,
@@ -147,8 +147,6 @@ pub struct Journal {
     stall_detector: Mutex<StallDetector<CommitId>>,
     /// Queue of the retained messages.
     pub retained: OwnQueue,
-    /// Queue of the delayed messages.
-    pub delayed: OwnQueue,
 }
 
 impl Journal {
@@ -164,7 +162,7 @@ impl Journal {
         visit: &mut dyn FnMut(&StoreState, Shown<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
         // The store's state lists only positions of messages that are gone; positions in use are collected here.
-        let mut taken = [(RETAINED, 0), (DELAYED, 0)];
+        let mut retained_below = 0;
         let mut has_time = false;
         let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
@@ -176,27 +174,21 @@ impl Journal {
                 Shown::Message(stored) => Run::of(&stored, Outline::default()),
                 Shown::Run(run) => run,
             };
-            let name = state.queue(run.queue).map(|queue| &*queue.name);
-            if let Some((_, next)) = taken.iter_mut().find(|(own, _)| name == Some(own)) {
-                *next = run.position.saturating_add(run.count.into()).max(*next);
+            if state.queue(run.queue).is_some_and(|queue| &*queue.name == RETAINED) {
+                retained_below = run.position.saturating_add(run.count.into()).max(retained_below);
             }
             restored_below = restored_below.max(run.sequence + u64::from(run.count) + u64::from(run.slack));
             visit(state, shown);
         })?;
         let mut draft = Draft::default();
-        let mut own = |(name, taken): (&[u8], u64)| {
-            let known = state.queues().find(|(_, queue)| &*queue.name == name);
-            let id = known.map_or_else(
-                || {
-                    let queue = store.new_queue();
-                    draft.change(Change::Define { queue, name: name.into() });
-                    queue
-                },
-                |(id, _)| id,
-            );
-            OwnQueue::new(id, known.map_or(0, |(_, queue)| queue.next_free()).max(taken))
+        let known = state.queues().find(|(_, queue)| &*queue.name == RETAINED);
+        let retained = if let Some((id, queue)) = known {
+            OwnQueue::new(id, queue.next_free().max(retained_below))
+        } else {
+            let queue = store.new_queue();
+            draft.change(Change::Define { queue, name: RETAINED.into() });
+            OwnQueue::new(queue, 0)
         };
-        let [retained, delayed] = taken.map(&mut own);
         if !has_time {
             stamp_of(&state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
         }
@@ -217,7 +209,6 @@ impl Journal {
                 is_hung: Watched::default(),
                 stall_detector: Mutex::default(),
                 retained,
-                delayed,
             },
             state,
             report,
@@ -290,8 +281,8 @@ impl Journal {
         self.is_hung.wait_for(|is_hung| *is_hung).await;
     }
 
-    /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, retained messages
-    /// and delayed messages. Together they have one share of the disk, which leaves room for all other messages.
+    /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, and retained
+    /// messages. Together they have one share of the disk, which leaves room for all other messages.
     ///
     /// # Errors
     /// Returns the reason why such messages are refused.
@@ -366,8 +357,6 @@ pub fn stamp_of(state: &StoreState) -> Option<Stamp> {
 
 /// Name of the internal queue of retained messages.
 pub const RETAINED: &[u8] = b"r";
-/// Name of the internal queue of delayed messages.
-pub const DELAYED: &[u8] = b"d";
 
 const fn refused(refusal: Refusal) -> Refused {
     match refusal {

@@ -307,7 +307,7 @@ impl Message {
     pub(crate) fn push_options(&self, built: &Stored, definition: &Definition) -> PushOptions {
         if let Some(delay_ms) = self.broker_delay_ms {
             let mut options = PushOptions { delay_ms, ..PushOptions::default() };
-            options.extra.key = Some(delayed_note(self.sent.qos, self.sent.retain, 0).into());
+            options.extra.key = Some(delayed_note(self.sent.qos, self.sent.retain).into());
             options.extra.sent = self.sent;
             return options;
         }

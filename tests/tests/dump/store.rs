@@ -80,9 +80,14 @@ fn stats_tell_what_was_put_in() {
     let data = place.arg("data");
     small_store(&data, "s", 12);
     let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
-    for (name, number) in
-        [("sessions", 1), ("subscriptions", 1), ("messages", 14), ("queued", 13), ("retained", 2), ("delayed", 0)]
-    {
+    for (name, number) in [
+        ("sessions", 1),
+        ("subscriptions", 1),
+        ("messages", 14),
+        ("queued", 13),
+        ("retained", 2),
+        ("in_named_queues", 0),
+    ] {
         assert_eq!(stats[name], number, "{name} in {stats}");
     }
     assert_eq!(stats["queues"][0]["name"], "session s");

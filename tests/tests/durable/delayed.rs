@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{prop, publish};
-use primer_harness::{Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version, ran::against};
 
 use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
 
@@ -36,6 +36,49 @@ fn delayed_messages_come_when_they_are_due_or_with_the_next_start() {
         bounce(&mut broker, stop);
         fetch(broker.addr(), version, "away", 0);
     }
+}
+
+/// The order also holds for more messages than one commit takes, and than the queue reads from the disk at once.
+#[test]
+#[ignore = "slow"]
+fn a_backlog_comes_in_the_order_of_its_due_times() {
+    const COUNT: usize = 600;
+    const EARLY_DELAY: Duration = Duration::from_secs(2);
+    const LATE_DELAY: Duration = Duration::from_secs(4);
+    let mut broker = broker();
+    sleeper(broker.addr(), Version::V5, "away", "backlog", 1);
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    let text = |number: usize| format!("{number:01000}");
+    let begun = Instant::now();
+    for number in 1..=COUNT {
+        let topic = format!("$delayed/{}/backlog", LATE_DELAY.as_secs());
+        publisher.send(&publish(Version::V5, &topic, text(number).as_bytes()).qos(1, number as u16).build());
+    }
+    (0..COUNT).for_each(|_| assert!(publisher.recv_other(EARLY_DELAY).is_some(), "a PUBACK"));
+    publisher.publish("$delayed/600/backlog", "not due", 1);
+    publisher.publish(&format!("$delayed/{}/backlog", EARLY_DELAY.as_secs()), text(0), 1);
+    end(&mut broker, Stop::Kill);
+    assert!(begun.elapsed() < LATE_DELAY - EARLY_DELAY, "the publishes took too long for this test");
+    std::thread::sleep(LATE_DELAY);
+    broker.start_again();
+    let messages = lasting(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
+    let numbers: Vec<usize> = messages.iter().map(|message| message.text().parse().expect("a number")).collect();
+    assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>());
+}
+
+/// The queue `$delayed` exists only from the first delayed message on.
+#[test]
+fn a_broker_without_delayed_messages_has_no_queue_for_them() {
+    let names = |broker: &Broker| {
+        let list = against(broker, "queue ls --json").json();
+        list["queues"].as_array().expect("queues").iter().map(|queue| queue["name"].clone()).collect::<Vec<_>>()
+    };
+    let mut broker = broker();
+    settle(&broker);
+    bounce(&mut broker, Stop::Kill);
+    assert!(names(&broker).is_empty());
+    assert_eq!(Client::v5(broker.addr(), "publisher").publish("$delayed/600/t", "x", 1), 0);
+    assert_eq!(names(&broker), ["$delayed"]);
 }
 
 /// A delayed message moves to the queue in one step, so it is delivered exactly once, whenever the broker is killed.

@@ -74,8 +74,8 @@ fn check_nothing_stays(hub: &Hub) -> Result<(), String> {
     match only_here(hub) {
         0 => Ok(()),
         count => Err(format!(
-            "{count} messages in local queues, or delayed before the join, are only at this node: consume or purge \
-             them first. To give them up, stop this node, and run `primer cluster forget` at another one"
+            "{count} messages in local queues are only at this node: consume or purge them first. To give them \
+             up, stop this node, and run `primer cluster forget` at another one"
         )),
     }
 }
@@ -112,13 +112,12 @@ async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, Co
 fn only_here(hub: &Hub) -> usize {
     let infos = hub.plane.node.infos().into_iter();
     let local = infos.filter(|queue| queue.definition.local && !queue.name.starts_with(OUTBOX));
-    hub.plane.delayed.len() + local.map(|queue| queue.messages).sum::<usize>()
+    local.map(|queue| queue.messages).sum()
 }
 
-/// Returns true if any message waits in a queue or a session, or for its time.
+/// Returns true if any message waits in a queue or a session.
 fn has_messages(hub: &Hub) -> bool {
-    hub.delayed() > 0
-        || hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
+    hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
         || hub.registry.all().iter().any(|session| !session.lock().queue.is_empty())
 }
 

@@ -21,7 +21,7 @@ use std::{future::ready, io, sync::Arc};
 
 use primer::{
     cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, replica::wire::Notice},
-    frontend::{CommandError, name, stored},
+    frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };
 pub use primer::{
@@ -36,7 +36,6 @@ use crate::{
     hub::Hub,
     inspect::model::AuditKind,
     limits::{DRAIN_PATIENCE, STORE_PATIENCE},
-    publish::delayed,
     restored,
     sys::events,
 };
@@ -140,14 +139,10 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the tasks of a broker in a cluster. A lone broker may still have delayed messages of a former cluster.
+/// Starts the tasks of a broker in a cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     new_node::start(hub);
     sessions::ticks::start(hub);
-    let cluster = hub.plane.node.cluster().filter(|_| hub.replication.is_on());
-    if cluster.is_some() || hub.plane.node.find_queue(name::DELAYED).is_some() {
-        primer::system::spawn(delayed::run(Arc::clone(hub)));
-    }
 }
 
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {

@@ -1,63 +1,166 @@
-//! Publication of the delayed messages of a cluster, which wait in the queue `$delayed`. One node publishes them.
-//! Programs without a broker put their publishes into the same queue, without a delay.
+//! Publication of delayed messages, which wait in the queue `$delayed`. In a cluster, one node publishes them, and
+//! programs without a broker put their publishes into the same queue, without a delay.
+//!
+//! Like any queue, `$delayed` is neither listed nor stored before its first message.
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{ConsumeOptions, Delivery, Transaction, frontend::name};
+use primer::{
+    ConsumeOptions, Consumer, Delivery, Queue, Transaction,
+    cluster::Cluster,
+    drops::{Reason, reason_of},
+    error::QueueError,
+    frontend::name,
+};
+use primer_core::commit::Refused;
+use tokio::time::{sleep, timeout};
 
 use crate::{
-    hub::{Hub, Later},
-    publish::{batch::Batch, recovery},
+    hub::Hub,
+    publish::{
+        batch::{Batch, Publication},
+        pipeline::{self, Via},
+        recovery,
+    },
     schema,
 };
 
 /// Maximum number of messages in one commit.
-const BATCH_MAX: u32 = 256;
+const BATCH_MAX: usize = 256;
+/// Maximum number of overdue messages that are sorted together. Each acknowledgement out of turn costs time in
+/// proportion to the number of leases.
+const SORTED_MAX: usize = 65_536;
+/// Divisor of the free memory for the messages that are sorted together.
+const SORTED_MEMORY_PART: usize = 4;
+/// Time for which due messages wait for further ones that the queue reads from the disk.
+const READ_PATIENCE: Duration = Duration::from_secs(1);
 /// Pause after a failure, or after the deletion of the queue.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs until the broker stops.
 pub(crate) async fn run(hub: Arc<Hub>) {
-    let options = ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX) };
     while !hub.is_stopping() {
-        let mut consumer = hub
-            .plane
-            .node
-            .backend()
-            .delayed_queue()
-            .and_then(|queue| queue.group(name::DEFAULT_GROUP)?.consume_with(options));
-        while let Ok(consumer) = &mut consumer {
-            let due = consumer.next_batch(BATCH_MAX as usize).await;
-            if due.is_empty()
-                || hub.is_stopping()
-                || !recovery::may_publish(&hub)
-                || publish(&hub, due).commit().await.is_err()
-            {
-                break;
-            }
+        if let Err(error) = serve(&hub).await {
+            tracing::debug!(%error, "delayed messages cannot be consumed");
         }
-        drop(consumer); // another node takes over meanwhile
-        tokio::time::sleep(AGAIN).await;
+        sleep(AGAIN).await; // in a cluster, another node takes over meanwhile
     }
 }
 
-fn publish(hub: &Arc<Hub>, due: Vec<Delivery>) -> Transaction {
+/// Publishes due messages until a commit fails, the queue is deleted, or the broker stops.
+async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
+    let options =
+        ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX as u32) };
+    let may_publish = || !hub.is_stopping() && recovery::may_publish(hub);
+    if !may_publish() {
+        return Ok(());
+    }
+    let queue = hub.plane.node.backend().delayed_queue()?;
+    let mut consumer = queue.group(name::DEFAULT_GROUP)?.consume_with(options)?;
+    loop {
+        let mut due = consumer.next_batch(BATCH_MAX).await;
+        if due.is_empty() {
+            return Ok(());
+        }
+        add_overdue(hub, &queue, &mut consumer, &mut due).await;
+        let mut due = by_due_time(due).into_iter();
+        while due.len() > 0 {
+            let is_published = may_publish() && publish_turn(hub, &mut due).commit().await.is_ok();
+            // The next leader has the remaining messages as well.
+            if !is_published || due.len() > 0 && !consumer.is_active() {
+                drop(consumer);
+                // A lease may have ended meanwhile.
+                due.for_each(|delivery| drop(delivery.release()));
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Adds all further messages that are due, because the queue delivers a backlog in the order of arrival.
+async fn add_overdue(hub: &Hub, queue: &Queue, consumer: &mut Consumer, due: &mut Vec<Delivery>) {
+    if count_due(queue) <= due.len() {
+        return;
+    }
+    let bytes_max = hub.plane.budget.free() / SORTED_MEMORY_PART;
+    let mut bytes = bytes_of(due);
+    while due.len() < SORTED_MAX && bytes < bytes_max {
+        // With more credit, the queue also finds out which of the following messages are not due yet.
+        consumer.set_prefetch((due.len() + BATCH_MAX) as u32);
+        if count_due(queue) <= due.len() {
+            break;
+        }
+        let more = timeout(READ_PATIENCE, consumer.next_batch(BATCH_MAX)).await.unwrap_or_default();
+        if more.is_empty() {
+            break;
+        }
+        bytes += bytes_of(&more);
+        due.extend(more);
+    }
+    consumer.set_prefetch(BATCH_MAX as u32);
+}
+
+/// Returns the number of messages that do not wait for their time. Only the leader of the queue knows; others get 0.
+fn count_due(queue: &Queue) -> usize {
+    let info = queue.info();
+    if info.leader != queue.node().cluster().map(Cluster::node) {
+        return 0;
+    }
+    let group = info.groups.iter().find(|group| group.name == name::DEFAULT_GROUP);
+    group.map_or(0, |group| group.figures.pending.saturating_sub(group.figures.waiting))
+}
+
+fn bytes_of(deliveries: &[Delivery]) -> usize {
+    deliveries.iter().map(|delivery| delivery.message().len()).sum()
+}
+
+/// Sorts messages by their due times. A message that was due on arrival has none, and overtakes no earlier message.
+fn by_due_time(due: Vec<Delivery>) -> Vec<Delivery> {
+    let mut latest_ms = 0;
+    let mut timed = Vec::with_capacity(due.len());
+    for delivery in due {
+        let due_ms = delivery.due_unix_ms().unwrap_or(latest_ms);
+        latest_ms = latest_ms.max(due_ms);
+        timed.push((due_ms, delivery));
+    }
+    timed.sort_by_key(|(due_ms, _)| *due_ms);
+    timed.into_iter().map(|(_, delivery)| delivery).collect()
+}
+
+/// Publishes the next messages, up to the work of one turn. They leave the queue with the returned transaction.
+pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) -> Transaction {
     let mut transaction = hub.plane.node.transaction();
     let mut batch = Batch::of_task(hub);
-    for delivery in due {
-        if let Some((qos, retain, _, by)) = delivery.key().and_then(schema::read_delayed_note) {
-            let later = Later {
-                message: delivery.message().clone(),
-                qos,
-                retain,
-                kept: None,
-                by: schema::read_identity(by).map(Arc::new),
-            };
-            recovery::publish_later(hub, &mut batch, &later);
-        }
+    for delivery in due.take(BATCH_MAX) {
+        publish(hub, &mut batch, &delivery);
         transaction.ack(delivery);
+        if batch.is_heavy() {
+            break;
+        }
     }
     batch.join(hub, transaction.along());
     batch.finish(hub);
     transaction
+}
+
+/// Publishes a message, unless it has expired or its publisher has lost the right to publish it.
+fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
+    let Some((qos, retain, by)) = delivery.key().and_then(schema::read_delayed_note) else {
+        return hub.plane.drops.add(Reason::Damaged, 1);
+    };
+    let message = delivery.message();
+    if message.is_expired(batch.now_ms) {
+        return hub.plane.drops.add(Reason::Expired, 1);
+    }
+    let by = schema::read_identity(by);
+    if let Some(by) = by.as_ref().filter(|by| !hub.may_still_publish(by, message.topic(), qos, retain)) {
+        let client = by.client_id.escape_debug();
+        let topic = message.topic().escape_debug();
+        let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
+        hub.denials.tell(batch.now_ms, what);
+        return hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
+    }
+    let user = by.as_ref().and_then(|by| by.username.as_ref());
+    let publication = Publication { user, ..Publication::of_message(message, qos, retain, batch.now_ms) };
+    pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
 }

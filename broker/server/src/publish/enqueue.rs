@@ -145,13 +145,12 @@ fn refused(hub: &Hub, why: Refused) -> Delivered {
     Delivered::Queued(Err(why))
 }
 
-/// Gives a delayed publish to the cluster's queue for such messages. `note` has the options of the publish.
+/// Gives a delayed publish to the queue `$delayed`. `how` has the delay, and the note with the options of the publish.
 pub(crate) fn enqueue_delayed(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    delay_ms: u64,
-    note: Vec<u8>,
+    how: Offering<'_>,
 ) -> Result<Answers, Refused> {
     batch.next_burst();
     let queue = hub
@@ -163,14 +162,7 @@ pub(crate) fn enqueue_delayed(
         .filter(|_| hub.delayed() < hub.options.load().node.delayed_max)
         .ok_or(Refused::StoreFull)?;
     let burst = Burst::one(publication);
-    let given = give(
-        hub,
-        batch,
-        burst,
-        0,
-        &queue,
-        Offering { delay_ms: Some(delay_ms), note: Some(note), ..Offering::default() },
-    );
+    let given = give(hub, batch, burst, 0, &queue, how);
     batch.store(hub, burst);
     Ok([given?, await_copies(batch, publication.qos, &queue, 1)])
 }

@@ -123,7 +123,7 @@ pub(crate) fn route(
         {
             push_shown(hub, batch, from, &publications, &mut collector);
         }
-        // A client that has proven nothing reaches neither the rules nor the delayed store.
+        // A client that has proven nothing reaches neither the rules nor the queue of delayed messages.
         Ok(_) if identity.is_provisioning() => served::serve(hub, batch, burst, &mut collector, give_to_topic),
         Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {

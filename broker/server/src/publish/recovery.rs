@@ -1,22 +1,20 @@
-//! Publication of due messages, and recovery after failed commits.
+//! Publication of due wills, and recovery after failed commits.
 
 use std::sync::Arc;
 
 use primer::{
     cluster::replica::claim,
-    drops::{Reason, reason_of},
     journal::{Change, Journal, Move, Whereabouts},
 };
-use primer_core::commit::Refused;
 
 use crate::{
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
     },
-    hub::{Hub, Later},
+    hub::Hub,
     publish::{
-        batch::{Batch, Publication},
+        batch::Batch,
         pipeline::{self, Via},
         uncommitted::{Due, Moved, Replaced},
     },
@@ -24,68 +22,12 @@ use crate::{
     session::{SessionState, handover, will::StoredWill},
 };
 
-/// Maximum number of messages that are published in one turn.
+/// Maximum number of wills that are published in one turn.
 const TURN_MAX: usize = 1024;
-
-/// Milliseconds until the next attempt to publish a delayed message.
-const AGAIN_MS: u64 = 1000;
 
 /// Returns true if due messages can be published now.
 pub(crate) fn may_publish(hub: &Hub) -> bool {
     hub.plane.journal().is_none_or(|journal| journal.admits().is_ok())
-}
-
-/// Publishes delayed messages that are due, up to the work of one turn. The housekeeper publishes the rest later.
-pub(crate) fn publish_due(hub: &Hub, batch: &mut Batch<'_>) {
-    if !may_publish(hub) {
-        return; // the store wakes the housekeeper when its state changes
-    }
-    let mut moved = Vec::new();
-    for _ in 0..TURN_MAX {
-        if batch.is_heavy() {
-            break; // the rest stays due
-        }
-        let due = hub.plane.delayed.pop_due(&hub.plane.budget, batch.now_ms);
-        let Some(later) = due else { break };
-        let is_published = publish_later(hub, batch, &later);
-        if let (Some(kept), Some(journal)) = (later.kept.clone(), hub.plane.journal()) {
-            match is_published {
-                false => batch.draft.change(kept.gone(journal.delayed.id)),
-                true => batch.draft.when_durable(kept.moves(journal.delayed.id)),
-            }
-        }
-
-        moved.extend(is_published.then_some(later));
-    }
-    if !moved.is_empty() && hub.plane.journal().is_some() {
-        batch.moves(hub, Moved::Delayed(moved));
-    }
-}
-
-/// Publishes a delayed message that is due. Returns false if the message has expired or is not allowed any more.
-pub(crate) fn publish_later(hub: &Hub, batch: &mut Batch<'_>, later: &Later) -> bool {
-    if later.message.is_expired(batch.now_ms) {
-        hub.plane.drops.add(Reason::Expired, 1);
-        return false;
-    }
-    if !is_allowed(hub, later) {
-        let client = later.by.as_ref().map(|by| by.client_id.escape_debug().to_string()).unwrap_or_default();
-        let topic = later.message.topic().escape_debug();
-        let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
-        hub.denials.tell(batch.now_ms, what);
-        hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
-        return false;
-    }
-    let user = later.by.as_ref().and_then(|by| by.username.as_ref());
-    let publication =
-        Publication { user, ..Publication::of_message(&later.message, later.qos, later.retain, batch.now_ms) };
-    pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
-    true
-}
-
-/// Returns true if the publisher of a delayed message still has the right to publish it.
-fn is_allowed(hub: &Hub, later: &Later) -> bool {
-    later.by.as_ref().is_none_or(|by| hub.may_still_publish(by, later.message.topic(), later.qos, later.retain))
 }
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.
@@ -108,7 +50,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
             Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),
             _ if is_durable => {}
             Moved::Remembered(undo) => undo.run(),
-            moved if may_publish || matches!(moved, Moved::Delayed(_)) => again.push((false, moved)),
+            moved if may_publish => again.push((false, moved)),
             Moved::Will(due) if due.will.is_some() => refused.push(due),
             moved => moves.postpone(id, moved),
         }
@@ -152,20 +94,9 @@ fn is_connected(hub: &Hub, client_id: &str) -> bool {
 fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
     match moved {
         Moved::Retained(_) | Moved::Remembered(_) => {}
-        Moved::Delayed(moved) => hold_again(hub, batch, moved),
         Moved::Will(due) => due.again(hub, batch),
         Moved::Shared(handed_on) => handover::hand_on_again(hub, batch, handed_on),
         Moved::Leftover(rest) => rest.go_on(hub, is_durable),
-    }
-}
-
-/// Holds delayed messages for a little longer after a failed commit. The store still has the messages.
-fn hold_again(hub: &Hub, batch: &mut Batch<'_>, moved: Vec<Later>) {
-    tracing::warn!(messages = moved.len(), "delayed messages could not be published and are held back again");
-    let left_out = moved.into_iter().filter_map(|later| hub.hold(batch.now_ms + AGAIN_MS, later, true).err()).count();
-    if left_out > 0 {
-        tracing::error!(left_out, "delayed messages have no room in memory: they come with the next start");
-        hub.plane.drops.add(Reason::MemoryFull, left_out as u64);
     }
 }
 

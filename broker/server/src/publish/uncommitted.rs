@@ -1,5 +1,5 @@
 //! Moves of data within one commit, which are reverted if the commit fails: replaced retained messages, published
-//! delayed messages and wills, messages handed on by ended sessions, and notes of mapping rules about a publish.
+//! wills, messages handed on by ended sessions, and notes of mapping rules about a publish.
 //!
 //! The store reverts the stored part (`Move`), this module the part in memory. Replacements of retained messages are
 //! recorded under the lock of the list, so that the list has every uncommitted replacement of a topic.
@@ -20,7 +20,7 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    hub::{Hub, Later, alarm},
+    hub::{Hub, alarm},
     publish::batch::Batch,
     schema::Share,
     session::will::{StoredWill, Will},
@@ -43,7 +43,6 @@ pub(crate) struct Moves {
 #[derive(Debug)]
 pub(crate) enum Moved {
     Retained(Replaced),
-    Delayed(Vec<Later>),
     Will(Due),
     /// Messages handed on from the memory of an ended session.
     Shared(Vec<HandedOn>),

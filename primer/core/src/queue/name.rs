@@ -17,7 +17,7 @@ pub const DEAD: &str = "$dead/";
 /// Prefix of the queues with the dead letters of logs.
 pub const DEAD_OF_LOG: &str = "$dead/$log/";
 
-/// Queue of the delayed publishes in a cluster. Clients and programs cannot use the name.
+/// Queue of the delayed publishes. Clients and programs cannot use the name.
 pub const DELAYED: &str = "$delayed";
 
 /// Prefix of the queues in which a node keeps records while their log is out of reach.

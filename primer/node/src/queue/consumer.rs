@@ -190,6 +190,12 @@ impl Consumer {
         shared_queue.with(&node.inner, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
     }
 
+    /// Changes the number of messages that the consumer may hold. Messages above a lower number stay with the consumer.
+    pub fn set_prefetch(&self, messages: u32) {
+        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(&node.inner, |state, _| state.set_prefetch(*group, *consumer, messages));
+    }
+
     fn deliver(&self, parcel: Parcel) -> Delivery {
         Delivery::new(&self.place, parcel)
     }

@@ -110,6 +110,8 @@ pub struct Offering<'a> {
     /// Data of the frontend, which replaces the message's key, identifier and priority.
     /// For [`Backend::delayed_queue`](crate::frontend::Backend::delayed_queue).
     pub note: Option<Vec<u8>>,
+    /// True if the frontend has checked memory and disk, and has found room beyond the share of the queues.
+    pub has_reserve: bool,
     /// True for a message without a waiting publisher, such as a will. Missing copies then cause no refusal.
     pub accepts_under_replication: bool,
     /// Terms for a message whose properties are meant for another broker, and not for this queue.
@@ -439,6 +441,7 @@ impl Queue {
             delay_ms,
             letter,
             note,
+            has_reserve,
             accepts_under_replication,
             in_transit,
             is_tapped,
@@ -472,7 +475,7 @@ impl Queue {
             unix_ms,
             time_unix_ms: None,
             ticket,
-            is_own: false,
+            is_own: has_reserve,
             accepts_under_replication,
             copy_of: None,
         };

@@ -167,8 +167,8 @@ pub(crate) struct Offer<'a> {
     /// Publishing time; `None` for now.
     pub(crate) time_unix_ms: Option<u64>,
     pub(crate) ticket: Option<&'a Arc<Ticket>>,
-    /// True if the message moves within the node. Such a message is accepted regardless of memory, and also while the
-    /// node stops.
+    /// True if the message moves within the node, or has room in a reserve. Such a message is accepted regardless of
+    /// memory, and also while the node stops.
     pub(crate) is_own: bool,
     /// ID of a message that another node has accepted, and the rest of its deduplication window. The watermarks do not
     /// apply.

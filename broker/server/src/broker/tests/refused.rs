@@ -4,7 +4,10 @@
 
 use std::{path::Path, time::Instant};
 
-use primer::journal::{self, Change, Destinations, Draft, QueueId, Ticket, Want};
+use primer::{
+    frontend::Offering,
+    journal::{self, Change, Destinations, Draft, QueueId, Ticket, Want},
+};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
     queue::{Position, Stub},
@@ -15,8 +18,7 @@ use primer_mqtt::codec::packet::{QoS, SubscribeOptions, Will as WillPacket};
 use super::super::*;
 use crate::{
     access::{Anonymous, Open},
-    hub::Later,
-    publish::{batch::Publication, pipeline, recovery, uncommitted::Due},
+    publish::{batch::Publication, delayed, enqueue, pipeline, recovery, uncommitted::Due},
     schema::{self, Share},
     session::{
         SharedSession, StoredRest, Subscription, end, handover,
@@ -47,13 +49,13 @@ fn message(topic: &str, payload: &str) -> Message {
     Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS })
 }
 
-/// Makes the batch's commit fail.
-fn spoil(batch: &mut Batch<'_>) {
+/// Makes the draft's commit fail.
+fn spoil(draft: &mut Draft) {
     let mut destinations = Destinations::default();
     destinations.push(QueueId(u32::MAX), 0, b"");
     let ticket = Arc::new(Ticket::new());
     ticket.add();
-    batch.draft.message(ticket, &destinations, None, &[&vec![0; 4 << 20]]);
+    draft.message(ticket, &destinations, None, &[&vec![0; 4 << 20]]);
 }
 
 fn publish(hub: &Hub, batch: &mut Batch<'_>, message: &Message) {
@@ -70,7 +72,7 @@ async fn retain(hub: &Hub, texts: &[&str], is_refused: bool) {
 
 async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
     if is_refused {
-        spoil(&mut batch);
+        spoil(&mut batch.draft);
     }
     let (group, _) = batch.submit(hub).unwrap();
     batch.finish(hub);
@@ -143,44 +145,59 @@ async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before()
     stop(broker).await;
 }
 
-/// Due messages that the store refuses are published a second later, or after the next start.
+/// A will that the store refuses is published again.
+#[tokio::test]
+async fn a_will_is_published_again() {
+    let place = ScratchDir::new("refused");
+    let broker = start(&place);
+    let hub = &broker.hub;
+    let will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") })));
+    let mut batch = Batch::begin(hub);
+    Due::new("gone".into(), will, StoredWill::Nothing).publish(hub, &mut batch);
+    end(hub, batch, true).await;
+    until("it is published", || hub.uncommitted.is_settled() && retained(hub) == ["due"]).await;
+    stop(broker).await;
+    let broker = start(&place);
+    assert_eq!(retained(&broker.hub), ["due"]);
+    stop(broker).await;
+}
+
+/// A due message that the store refuses is published with the next attempt, or after the next start.
 #[tokio::test]
 #[ignore = "slow"]
-async fn delayed_messages_and_wills_are_published_again() {
+async fn a_delayed_message_is_published_again() {
     for waits in [true, false] {
         let place = ScratchDir::new("refused");
         let broker = start(&place);
         let hub = &broker.hub;
-        let journal = hub.plane.journal().unwrap();
-        // A stored delayed message, which is due now and is to be retained.
-        let mut batch = Batch::begin(hub);
-        let kept = journal::StoredMessage::with(journal.delayed.next(), &batch.ticket(0));
-        let note = schema::delayed_note(QoS::AtLeastOnce, true, 0, None);
-        batch.next_burst();
-        batch.own_destination(0, journal.delayed.id, kept.position, &note);
         let delayed = message("delayed", "due");
-        let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
-        batch.store(hub, crate::publish::batch::Burst::one(&publication));
-        end(hub, batch, false).await;
-        let later = Later { message: delayed, qos: QoS::AtLeastOnce, retain: true, kept: Some(kept), by: None };
-        let (_proof_for_nobody, _) = hub.plane.delayed.hold(&hub.plane.budget, 0, 1, false, later).unwrap();
-        // A will that is only in memory.
-        let will = WillPacket { topic: "will", ..will_of("due") };
-        let will = Some(Box::new(Will::from_connect(&will)));
         let mut batch = Batch::begin(hub);
-        recovery::publish_due(hub, &mut batch);
-        Due::new("gone".into(), will, StoredWill::Nothing).publish(hub, &mut batch);
-        end(hub, batch, true).await;
+        let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
+        let note = Some(schema::delayed_note(QoS::AtLeastOnce, true, None));
+        let how = Offering { delay_ms: Some(0), note, ..Offering::default() };
+        // The broker's own consumer leaves, so that the test can spoil the first attempt.
+        broker.tasks.iter().for_each(JoinHandle::abort);
+        tokio::task::yield_now().await;
+        assert!(enqueue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
+        end(hub, batch, false).await;
+
+        let queue = hub.plane.node.backend().delayed_queue().unwrap();
+        let due = queue.consume(1).unwrap().next_batch(1).await;
+        let mut transaction = delayed::publish_turn(hub, due.into_iter());
+        spoil(&mut transaction.along().draft);
+        drop(transaction.commit().await.unwrap_err());
+        recovery::look(hub, &mut Batch::begin(hub));
+        assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
         if waits {
-            let is_done = || hub.uncommitted.is_settled() && hub.plane.delayed.next_due_ms().is_none();
-            until("both are published", || is_done() && retained(hub).len() == 2).await;
+            let consumer = tokio::spawn(delayed::run(Arc::clone(hub)));
+            until("it is published", || hub.delayed() == 0).await;
+            consumer.abort();
         }
         stop(broker).await;
         let broker = start(&place);
         let hub = &broker.hub;
-        // The will belongs to a session in memory, so it may end with the process that did not publish it.
-        until("it is published", || retained(hub).len() > usize::from(waits)).await;
-        until("it is published once", || hub.plane.delayed.next_due_ms().is_none()).await;
+        assert_eq!(hub.delayed(), usize::from(!waits), "it is published once");
+        until("it is retained", || hub.delayed() == 0 && retained(hub) == ["due"]).await;
         stop(broker).await;
     }
 }
@@ -258,7 +275,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
         sender.send(loaded).unwrap();
     });
     let mut batch = Batch::begin(hub);
-    spoil(&mut batch);
+    spoil(&mut batch.draft);
     handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());
     until("the refusal is noticed", || hub.uncommitted.is_settled()).await;
     // The message is loaded again, and no move is open meanwhile. The loader does its work in order.
