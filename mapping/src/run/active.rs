@@ -10,9 +10,9 @@ use primer::error::TableError;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Shared, group,
+    Shared, common_scripts, group,
     ingress::Guards,
-    library::{self, From, Library},
+    library::{From, Library},
     member::Member,
     rule_queue::{self, RuleQueue},
 };
@@ -201,11 +201,13 @@ impl Active {
     }
 
     fn accept(&mut self, shared: &Shared, one: Candidate, switched: &mut Switched) {
-        let text = one.text().map(str::to_owned);
+        // First, so that a crash in between leaves the new text in the shared table for the next start.
+        let sharing = match one.request {
+            ScriptRequest::Common(_) | ScriptRequest::CommonGone => Ok(()),
+            ScriptRequest::FileGone if !self.library.ends_with_its_file(&one.name) => Ok(()),
+            _ => common_scripts::share(&shared.node, &one.name, one.text()),
+        };
         let Candidate { name, request } = one;
-        if !matches!(request, ScriptRequest::Common(_) | ScriptRequest::CommonGone) {
-            shared.node.backend().share(library::COMMON, &name, text.as_deref().map(str::as_bytes));
-        }
         let (number, kept) = match request {
             ScriptRequest::Common(text) => {
                 let (number, kept) =
@@ -224,7 +226,7 @@ impl Active {
             Some(number) => switched.loaded.push((name, number)),
             None => switched.removed.push(name),
         }
-        if let Err(error) = kept {
+        if let Err(error) = kept.and(sharing) {
             tracing::error!(%error, "{UNKEPT}");
             switched.unkept = Some(error);
         }

@@ -1,50 +1,55 @@
 //! Scripts, which are the same at all nodes of a cluster.
+//!
+//! ```text
+//! shared table "rules/active"
+//!   NAME   text of the active version; empty after a removal in a cluster
+//! ```
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use primer::CommonValues;
+use primer::{Node, Table, TableWatcher, error::TableError};
 
 use super::{
     Shared,
     active::{Candidate, ScriptRequest},
-    library::COMMON,
 };
 
-/// Scripts of a node for the other nodes.
-#[derive(Debug)]
-pub(super) struct CommonScripts(pub(super) Weak<Shared>);
+/// Returns the table with the active scripts.
+pub(super) fn table(node: &Node) -> Table {
+    node.shared_table("rules/active")
+}
 
-impl CommonValues for CommonScripts {
-    fn all(&self) -> Vec<(String, Vec<u8>)> {
-        let Some(shared) = self.0.upgrade() else { return Vec::new() };
-        let scripts = shared.active.lock().library.active();
-        scripts.into_iter().map(|(name, text)| (name, text.into_bytes())).collect()
+/// Gives a script to all nodes, or removes it there.
+pub(super) fn share(node: &Node, name: &str, text: Option<&str>) -> Result<(), TableError> {
+    // In a cluster a removal leaves an entry, because a watcher skips a key that has come and gone since its last read.
+    let removed = node.cluster().map(|_| "");
+    table(node).set(name, text.or(removed).map(str::as_bytes)).map(drop)
+}
+
+/// Takes over the scripts of other nodes until the rules end.
+pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
+    loop {
+        let name = changes.next().await.key;
+        let Some(shared) = shared.upgrade() else { return };
+        // Compiling may take a while.
+        if primer::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
+            tracing::error!("taking over a script of another node has panicked");
+        }
     }
+}
 
-    /// Compiles the script on another thread, because that may take a while.
-    fn changed(&self, key: &str) {
-        let Some(shared) = self.0.upgrade() else { return };
-        let name = key.to_owned();
-        let runtime = shared.runtime.clone();
-        let _context = runtime.enter();
-        let compiling = primer::system::spawn_blocking(move || {
-            let mut active = shared.active.lock();
-            // Read under the lock, so that the last of several changes counts.
-            let text = shared
-                .node
-                .backend()
-                .common_value(COMMON, &name)
-                .map(|text| String::from_utf8_lossy(&text).into_owned());
-            if active.library.active().get(&name) == text.as_ref() {
-                return;
-            }
-            let request = text.map_or(ScriptRequest::CommonGone, ScriptRequest::Common);
-            let switched = active.switch(&shared, vec![Candidate { name: name.clone(), request }]);
-            match switched.failed.first() {
-                Some((_, why)) => tracing::error!("Cannot load the script {name} from another node:\n{why}"),
-                None => tracing::info!("Took over the script {name}, as the cluster has it now"),
-            }
-        });
-        drop(compiling); // goes on by itself
+fn take_over(shared: &Arc<Shared>, name: &str) {
+    let mut active = shared.active.lock();
+    // Read under the lock, so that a later change at this node is not undone.
+    let value = table(&shared.node).get(name).unwrap_or_default();
+    let text = String::from_utf8_lossy(&value);
+    if active.library.active_text(name).unwrap_or_default() == text {
+        return;
+    }
+    let request = if text.is_empty() { ScriptRequest::CommonGone } else { ScriptRequest::Common(text.into_owned()) };
+    let switched = active.switch(shared, vec![Candidate { name: name.to_owned(), request }]);
+    match switched.failed.first() {
+        Some((_, why)) => tracing::error!("Cannot load the script {name} from another node:\n{why}"),
+        None => tracing::info!("Took over the script {name}, as the cluster has it now"),
     }
 }

@@ -16,9 +16,6 @@ use crate::{
     functions::fnv,
 };
 
-/// Name of the scripts among the values that all nodes of a cluster have.
-pub(super) const COMMON: &str = "rules";
-
 /// Maximum number of versions kept for a script. Fewer are kept if the table is full.
 pub(crate) const VERSIONS_MAX: usize = 10;
 
@@ -86,6 +83,12 @@ impl Library {
             Some((name.clone(), version.text.clone()))
         });
         active.collect()
+    }
+
+    /// Returns the text of the active version of a script.
+    pub(crate) fn active_text(&self, name: &str) -> Option<&str> {
+        let script = self.scripts.get(name)?;
+        script.version(script.standing.active?).map(|version| version.text.as_str())
     }
 
     /// Returns true if the text of a file has changed since it was last read.

@@ -84,6 +84,8 @@ const LOOK: Duration = Duration::from_millis(500);
 pub struct Mapping {
     shared: Arc<Shared>,
     watch: tokio::task::JoinHandle<()>,
+    /// Task that takes over the scripts of other nodes.
+    follower: tokio::task::JoinHandle<()>,
 }
 
 /// Data shared by all rules of a node.
@@ -158,10 +160,10 @@ impl Mapping {
         recent::serve(&shared);
         cluster_state::serve(&shared);
         cluster_trace::serve(&shared);
-        node.backend()
-            .set_common_values(library::COMMON, Arc::new(common_scripts::CommonScripts(Arc::downgrade(&shared))));
+        let changes = common_scripts::table(node).watch("");
+        let follower = primer::system::spawn(common_scripts::follow(Arc::downgrade(&shared), changes));
         let watch = primer::system::spawn(watch(Arc::downgrade(&shared)));
-        Self { shared, watch }
+        Self { shared, watch, follower }
     }
 
     /// Activates a text as the new version of a script. The version stays active over restarts, until the file of the
@@ -186,6 +188,7 @@ impl Mapping {
     /// until this value is dropped.
     pub async fn stop(&self) {
         self.watch.abort();
+        self.follower.abort();
         let stopping = self.shared.active.lock().stop();
         for task in stopping {
             // The panic handler has reported a panic of the task.
@@ -197,6 +200,7 @@ impl Mapping {
 impl Drop for Mapping {
     fn drop(&mut self) {
         self.watch.abort();
+        self.follower.abort();
         drop(self.shared.active.lock().stop());
         self.shared.guards.clear();
     }

@@ -3,6 +3,7 @@
 use std::{borrow::Cow, collections::HashSet};
 
 use primer::{
+    frontend::QUEUE_DEFINITIONS,
     journal::{Change, QueueState, StoreState, read_table_name, table_name},
     limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
@@ -88,9 +89,11 @@ impl Table<'_> {
 }
 
 /// Returns the tables of a store, each with its number of invalid entries. Tables without entries are skipped, since
-/// the broker creates a table on first use.
+/// the broker creates a table on first use. So is the cluster's table of definitions, which the broker fills from its
+/// queues.
 pub(super) fn tables(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
-    state.queues().filter(|(_, queue)| !queue.entries.is_empty()).filter_map(|(_, queue)| table_of(queue))
+    let all = state.queues().filter(|(_, queue)| !queue.entries.is_empty()).filter_map(|(_, queue)| table_of(queue));
+    all.filter(|(table, _)| table.name != QUEUE_DEFINITIONS)
 }
 
 /// Returns the tables of a store that have data. The hold of an earlier restore is none.

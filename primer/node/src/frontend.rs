@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 pub use primer_core::queue::name;
+pub use primer_mesh::endpoint::content::QUEUE_DEFINITIONS;
 use serde_json::{Map, Value};
 
 pub use crate::{
@@ -44,11 +45,7 @@ use crate::{
     journal, log,
     node::Node,
     queue::{self, QueueError},
-    queue_commands::{
-        self,
-        common_queues::{self, CommonQueues},
-    },
-    room,
+    queue_commands, room,
 };
 
 /// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.
@@ -107,7 +104,6 @@ impl<'n> Backend<'n> {
     pub fn run(self) -> Result<(), QueueError> {
         let runtime = tokio::runtime::Handle::current();
         self.node.inner.run_on(runtime.clone());
-        self.set_common_values(common_queues::TABLE, Arc::new(CommonQueues(Arc::downgrade(&self.node.inner))));
         for name in self.node.inner.registry.defined() {
             self.node.queue(&name)?;
         }

@@ -14,7 +14,6 @@ use crate::{
     clock::Clock,
     cluster::{Channels, Cluster, saved_rows::SavedRows},
     commands::CommandHandlers,
-    common_values::Commons,
     drops::Drops,
     ingress::Ingress,
     journal::Journal,
@@ -49,7 +48,8 @@ pub(crate) struct Inner {
     cluster: OnceLock<Cluster>,
     pub(crate) saved_rows: Mutex<SavedRows>,
     pub(crate) channels: Channels,
-    pub(crate) commons: Commons,
+    /// Locked while a queue takes over its definition from the cluster.
+    pub(crate) definition_order: Mutex<()>,
     pub(crate) logs: OnceLock<Box<dyn LogPort>>,
     /// True if any log is bound to topics.
     pub(crate) has_bound_logs: AtomicBool,
@@ -79,7 +79,7 @@ impl Inner {
             cluster: OnceLock::new(),
             saved_rows: Mutex::default(),
             channels: Channels::default(),
-            commons: Commons::default(),
+            definition_order: Mutex::default(),
             logs: OnceLock::new(),
             has_bound_logs: AtomicBool::new(false),
             replicator: Arc::default(),

@@ -1,18 +1,11 @@
-//! A node as part of a cluster: joining, and named values that are the same at all nodes.
-//!
-//! Definitions of queues and scripts of rules are such values. A component of the node registers its values
-//! ([`Backend::set_common_values`]), and tells the cluster when it has changed one ([`Backend::share`]). The values are
-//! rows of the replicated table, which the component follows.
+//! A node as part of a cluster: joining, and the delivery of the rows and messages of other nodes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Weak},
-};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use primer_core::address::REPLY;
 use primer_mesh::{
-    endpoint::content::{KEYED, TABLES},
+    endpoint::content::{KEYED, QUEUE_DEFINITIONS, TABLES},
     replica::intake::NOT_HELD_CODE,
 };
 
@@ -22,7 +15,6 @@ use crate::{
         Arrived, Cluster, ClusterOptions, NodeId, OWN_TABLE, Transport,
         host::{Departure, Host},
     },
-    common_values::CommonValues,
     drops::Reason,
     inner::Inner,
     log,
@@ -48,39 +40,27 @@ impl Node {
         term
     }
 
-    /// Writes the values of a component to the cluster, and passes later values of the cluster to the component.
-    ///
-    /// A value without a row is from before the cluster, and loses against every change in the cluster.
-    fn announce(&self, cluster: &Cluster, table: &'static str, values: &dyn CommonValues) {
-        let own: BTreeMap<String, Vec<u8>> = values.all().into_iter().collect();
-        own.iter().for_each(|(key, value)| cluster.put(table, key, Some(value), cluster.first_stamp()));
-        let keys: BTreeSet<String> = own.keys().cloned().chain(cluster.keys(table)).collect();
-        for key in keys.iter().filter(|key| self.backend().common_value(table, key).as_ref() != own.get(*key)) {
-            self.change(cluster, table, key);
+    /// Passes a row of the cluster to its shared or keyed table.
+    fn change(&self, cluster: &Cluster, kind: &str, row_key: &str) {
+        let Some((name, key)) = row_key.split_once('\0') else { return };
+        match kind {
+            TABLES => self.change_table(cluster, name, key),
+            KEYED => self.backend().keyed_table(name).take_row(cluster, key),
+            _ => {}
         }
     }
 
-    /// Passes a value of the cluster to its component.
-    fn change(&self, cluster: &Cluster, table: &str, key: &str) {
-        if let Some((name, key)) = key.split_once('\0').filter(|_| table == TABLES) {
-            self.table(name).take_row(key);
-            if let Some(frontend) = self.inner.frontend() {
-                frontend.change_table(name);
-            }
-            if name == replicator::DELETED && self.find_queue(key).is_some_and(|queue| !queue.definition().local) {
-                self.follow_deletion(key); // a queue without a definition of its own has no other row
-            }
-            return;
+    fn change_table(&self, cluster: &Cluster, name: &str, key: &str) {
+        self.table(name).take_row(key);
+        if let Some(frontend) = self.inner.frontend() {
+            frontend.change_table(name);
         }
-        if let Some((name, key)) = key.split_once('\0').filter(|_| table == KEYED) {
-            return self.backend().keyed_table(name).take_row(cluster, key);
+        // Not by a watcher: the messages that follow the row need the definition.
+        if name == QUEUE_DEFINITIONS {
+            self.follow_definition(cluster, key);
         }
-        let commons = &self.inner.commons;
-        // The feed has chosen the last writer. Each call reads the present row under this lock, so the component ends
-        // with the winner in whatever order the calls come.
-        let _order_guard = commons.changing();
-        if let Some(values) = commons.get(table).filter(|_| cluster.value(table, key).is_some()) {
-            values.changed(key);
+        if name == replicator::DELETED && self.find_queue(key).is_some_and(|queue| !queue.definition().local) {
+            self.follow_deletion(key); // a queue without a definition of its own has no other row
         }
     }
 }
@@ -124,9 +104,8 @@ impl Backend<'_> {
     /// Panics outside of a tokio runtime.
     pub fn run_cluster(self) {
         let Some(cluster) = self.node.cluster() else { return };
-        let all = self.node.inner.commons.all();
-        all.into_iter().for_each(|(table, values)| self.node.announce(cluster, table, &*values));
         self.node.announce_tables();
+        self.node.announce_definitions(cluster);
         self.node.announce_keyed_tables();
         self.node.run_replication(cluster);
         let node = self.node.clone();
@@ -134,34 +113,6 @@ impl Backend<'_> {
             // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
             let _ = node.sync().await;
         });
-    }
-
-    /// Registers values that are the same at all nodes of a cluster.
-    pub fn set_common_values(self, table: &'static str, values: Arc<dyn CommonValues>) {
-        let announced = self.node.cluster().map(|cluster| (cluster, Arc::clone(&values)));
-        self.node.inner.commons.set(table, values);
-        if let Some((cluster, values)) = announced {
-            self.node.announce(cluster, table, &*values);
-        }
-    }
-
-    /// Returns a value of the cluster; `None` if the value was deleted, or without a cluster.
-    #[must_use]
-    pub fn common_value(self, table: &str, key: &str) -> Option<Vec<u8>> {
-        self.node.cluster()?.value(table, key)?.0.map(Vec::from)
-    }
-
-    /// Changes a value at all nodes, after this node has changed it. Deletes the value if `value` is `None`.
-    ///
-    /// Without a cluster, the change takes effect when the node joins, unless the cluster has a later change by then.
-    pub fn share(self, table: &'static str, key: &str, value: Option<&[u8]>) {
-        if let Some(cluster) = self.node.cluster() {
-            cluster.put_now(table, key, value);
-            // A change by another node may have arrived since this node has made its own.
-            self.node.change(cluster, table, key);
-        } else if let Some(journal) = self.journal() {
-            self.node.inner.saved_rows.lock().revise(journal, table, key, value);
-        }
     }
 }
 

@@ -10,7 +10,6 @@ mod calls;
 mod clock;
 pub mod cluster;
 mod commands;
-mod common_values;
 mod data_plane;
 mod definition;
 mod delayed;
@@ -56,7 +55,6 @@ pub use self::journal::Options as StoreOptions;
 pub use self::{
     broadcast::{Broadcast, BroadcastHandler},
     builder::Builder,
-    common_values::CommonValues,
     definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,

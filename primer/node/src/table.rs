@@ -14,7 +14,7 @@ use std::{
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use primer_mesh::endpoint::content::TABLES;
+use primer_mesh::endpoint::content::{TABLES, table_key};
 
 use crate::{
     cluster::{Cluster, Stamp},
@@ -277,6 +277,8 @@ impl Table {
         let mut draft = Draft::default();
         if let Some(cluster) = cluster {
             self.follow_row(cluster, &mut content, key, &mut draft);
+        } else if content.is_shared {
+            self.restamp_alone(&mut content, key, &mut draft);
         }
         // The present value, because another change may have come in between.
         let present = content.entries.get(key).map(|value| &**value);
@@ -403,6 +405,14 @@ impl Table {
         }
     }
 
+    /// Gives the cluster a value from before the cluster, which loses against every change in the cluster.
+    pub(crate) fn share_if_new(&self, key: &str, value: &[u8]) {
+        if let Some(cluster) = self.cluster() {
+            cluster.put(TABLES, &self.row_key(key), Some(value), cluster.first_stamp());
+            self.take_row(key);
+        }
+    }
+
     /// Takes over the cluster's value of an entry, or its deletion, and stores it with its stamp.
     pub(crate) fn take_row(&self, key: &str) {
         let Some(cluster) = self.node.cluster() else { return };
@@ -425,7 +435,7 @@ impl Table {
     /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
     /// lock makes late and repeated calls harmless.
     fn follow_row(&self, cluster: &Cluster, content: &mut Content, key: &str, draft: &mut Draft) {
-        let (value, stamp) = cluster.value(TABLES, &self.row_key(key)).unzip();
+        let (value, stamp) = cluster.table_row(&self.shared.name, key).unzip();
         if stamp.is_none() && !content.stamps.contains_key(key) {
             return; // the entry has never been in the cluster
         }
@@ -436,6 +446,15 @@ impl Table {
             content.foreign_changes += 1;
         }
         self.restamp(content, key, stamp.filter(|_| value.is_some()), draft);
+    }
+
+    /// Dates a change that the node makes while it is in no cluster just after the row that it replaces, if any. The
+    /// change thus loses against each change that the node has missed, and against no other.
+    fn restamp_alone(&self, content: &mut Content, key: &str, draft: &mut Draft) {
+        let deleted = self.node.inner.saved_rows.lock().found_stamp(TABLES, &self.row_key(key));
+        if let Some(last) = content.stamps.get(key).copied().max(deleted) {
+            self.restamp(content, key, Some(last.after(last)), draft);
+        }
     }
 
     fn replace(&self, content: &mut Content, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
@@ -475,6 +494,6 @@ impl Table {
     }
 
     fn row_key(&self, key: &str) -> String {
-        format!("{}\0{key}", self.shared.name)
+        table_key(&self.shared.name, key)
     }
 }

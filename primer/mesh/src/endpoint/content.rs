@@ -3,8 +3,8 @@
 //! ```text
 //! message   u8 flags (QoS in the two lowest bits, 4 retain, 8 an expiry follows), u64 milliseconds until the expiry,
 //!           content as in `primer_core::message_bytes`
-//! value     u8 table, content: "m" JSON of `Member`; "t" a retained message; "c" a value of a component; "s" a row
-//!           about a session; others are passed on
+//! value     u8 table, content: "m" JSON of `Member`; "t" a retained message; "c" an entry of a shared or keyed
+//!           table; "s" a row about a session; others are passed on
 //! ```
 
 use primer_core::{
@@ -107,7 +107,7 @@ pub enum Common {
     Member(Box<Member>),
     /// Retained message of a topic.
     Retained(Forwarded),
-    /// Value of a component, such as the definition of a queue.
+    /// Entry of a shared or a keyed table.
     Text(Box<[u8]>),
     /// Row about a session, whose stamp is a claim.
     Session(Box<[u8]>),
@@ -152,24 +152,22 @@ impl RowValue for Common {
     /// Each shared or keyed table counts by itself.
     fn table_len(key: &[u8]) -> usize {
         match read_common_key(key) {
-            Some((TABLES | KEYED, inner)) => key.len() - inner.split_once('\0').map_or(0, |(_, rest)| rest.len()),
-            Some((_, rest)) => key.len() - rest.len(),
+            Some((_, inner)) => key.len() - inner.split_once('\0').map_or(0, |(_, rest)| rest.len()),
             None => key.len().min(1),
         }
     }
 
     /// The owners of tables share them later, or not at all nodes. Clients cannot push out their deletions.
+    /// The definitions of queues are the exception, because each node shares them itself.
     fn is_restored_first(key: &[u8]) -> bool {
-        !matches!(read_common_key(key), Some((TABLES | KEYED, _)))
+        read_common_key(key).is_none_or(|(kind, inner)| {
+            kind == TABLES && inner.split_once('\0').is_some_and(|(table, _)| table == QUEUE_DEFINITIONS)
+        })
     }
 
     /// Retained messages and the entries of tables are in the store already, each in one commit with its stamp.
-    fn is_saved(key: &[u8], value: Option<&Self>) -> bool {
-        match value {
-            None | Some(Self::Session(_)) => true,
-            Some(Self::Text(_)) => !matches!(read_common_key(key), Some((TABLES | KEYED, _))),
-            Some(Self::Member(_) | Self::Retained(_) | Self::Unknown(_)) => false,
-        }
+    fn is_saved(_key: &[u8], value: Option<&Self>) -> bool {
+        matches!(value, None | Some(Self::Session(_)))
     }
 }
 
@@ -177,9 +175,17 @@ impl RowValue for Common {
 pub const TABLES: &str = "tables";
 /// The same for the keyed tables.
 pub const KEYED: &str = "keyed";
+/// Name of the shared table with the definitions of queues, as JSON by the name of the queue.
+pub const QUEUE_DEFINITIONS: &str = "$queues";
 
 /// First byte of an encoded value, and of its key. The table, a zero and the key follow.
 const COMMON: u8 = b'c';
+
+/// Returns the key of an entry of a shared table among the [`TABLES`].
+#[must_use]
+pub fn table_key(table: &str, key: &str) -> String {
+    format!("{table}\0{key}")
+}
 
 /// Returns the key of a value in the cluster.
 #[must_use]
@@ -276,7 +282,6 @@ mod tests {
         let table_of = |key: Vec<u8>| String::from_utf8_lossy(&key[..Common::table_len(&key)]).into_owned();
         assert_eq!(table_of(common_key(TABLES, "api_keys\0admin")), "ctables\0api_keys\0");
         assert_eq!(table_of(common_key(KEYED, "devices/registry\0pump\0x")), "ckeyed\0devices/registry\0");
-        assert_eq!(table_of(common_key("queues", "jobs")), "cqueues\0");
         assert_eq!([b"tvalve".into(), b"spump\0a/#".into(), Vec::new()].map(table_of), ["t", "s", ""]);
     }
 

@@ -35,7 +35,7 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Records the departure of a node at all nodes, or takes the departure back.
     fn set_departure(&self, node: NodeId, departure: Option<Departure>);
 
-    /// Takes over a value that all nodes have.
+    /// Takes over a row of a shared or a keyed table.
     fn change(&self, cluster: &Cluster, table: &str, key: &str);
 }
 

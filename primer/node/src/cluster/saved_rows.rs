@@ -10,6 +10,7 @@ use primer_mesh::{
         read_writer, writer_entry,
     },
     feed::{SavedWriter, Unsaved},
+    id::Stamp,
 };
 
 use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
@@ -51,17 +52,10 @@ impl SavedRows {
         self.skipped.push(common_key(table, prefix));
     }
 
-    /// Changes a saved value while the node is in no cluster. The new row is just later than the one that it replaces,
-    /// and so loses against each change that the node has missed.
-    pub(crate) fn revise(&mut self, journal: &Journal, table: &str, key: &str, value: Option<&[u8]>) {
+    /// Returns the stamp of a saved row while the node is in no cluster.
+    pub(crate) fn found_stamp(&self, table: &str, key: &str) -> Option<Stamp> {
         let key = common_key(table, key);
-        let value = value.map(|value| Common::Text(value.into()));
-        let Some(row) = self.found.iter_mut().find(|row| *row.key == *key && row.value != value) else { return };
-        row.value.clone_from(&value);
-        row.stamp = row.stamp.after(row.stamp);
-        let change = Unsaved::Row { key: key.into(), value, stamp: row.stamp };
-        let steady_ms = row.saved_steady_ms;
-        self.save(journal, steady_ms, vec![change]);
+        self.found.iter().find(|row| *row.key == *key).map(|row| row.stamp)
     }
 
     /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.

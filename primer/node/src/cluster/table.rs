@@ -1,6 +1,6 @@
 //! The replicated table: rows that every node has, of which the last change counts.
 //!
-//! Retained messages, sessions, definitions of queues and rules, shared tables (keys, bans, bridges) and keyed tables
+//! Retained messages, sessions, shared tables (queues, rules, keys, bans, bridges) and keyed tables
 //! (devices) are all rows of this table. `primer_mesh::feed` merges the rows and forgets deletions, and `saved_rows`
 //! keeps them over a restart. The owner of a row only follows it, and stores no deletion. An owner that has the value
 //! in the store anyway stores the stamp with it, and writes the row again at each start.
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use primer_mesh::{
     endpoint::{
         SavedRow,
-        content::{Common, Forwarded, common_key, read_common_key, retained_key, session_key},
+        content::{Common, Forwarded, TABLES, common_key, retained_key, session_key, table_key},
     },
     id::Stamp,
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
@@ -127,6 +127,11 @@ impl Cluster {
         self.text(&common_key(table, key))
     }
 
+    /// Returns the [value](Self::value) of an entry of a shared table.
+    pub(crate) fn table_row(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.value(TABLES, &table_key(table, key))
+    }
+
     fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
         let endpoint = self.0.endpoint.lock();
         let (value, stamp) = endpoint.mesh.row(key)?;
@@ -135,12 +140,6 @@ impl Cluster {
             _ => None,
         };
         Some((text, stamp))
-    }
-
-    /// Returns the keys of a table that all nodes have.
-    pub(crate) fn keys(&self, table: &str) -> Vec<String> {
-        let keys = self.0.endpoint.lock().mesh.keys(&common_key(table, ""));
-        keys.iter().filter_map(|key| read_common_key(key).map(|(_, key)| key.to_owned())).collect()
     }
 
     /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.

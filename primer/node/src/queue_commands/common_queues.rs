@@ -1,18 +1,21 @@
-//! Definitions of queues, which all nodes of a cluster know.
+//! Definitions of queues, which all nodes of a cluster know by the shared table [`QUEUE_DEFINITIONS`].
+//!
+//! Each queue stores its own definition as well, so a node that has never been in a cluster has no such table. The
+//! number of queues bounds the table, and not the usual limit of a table.
 
-use std::sync::Weak;
+use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::queue::{Summary, wire::Message};
+use primer_mesh::{
+    endpoint::content::QUEUE_DEFINITIONS,
+    queue::{Summary, wire::Message},
+};
 
 use crate::{
-    CommonValues, Definition, Node, Queue,
-    inner::Inner,
+    Definition, Node, Queue,
+    cluster::Cluster,
     queue::{QueueError, cluster::replicator::DELETED},
     table::Table,
 };
-
-/// Name of the definitions among the common values.
-pub(crate) const TABLE: &str = "queues";
 
 impl Queue {
     /// Tells the other nodes about a new definition.
@@ -24,12 +27,43 @@ impl Queue {
 /// Gives a queue this definition at all nodes.
 pub(crate) fn share(node: &Node, name: &str, definition: &Definition) {
     let value = serde_json::to_vec(definition).ok();
-    if node.backend().common_value(TABLE, name) != value {
-        node.backend().share(TABLE, name, value.as_deref());
+    if node.definition_in_cluster(name) != value {
+        node.write_definition(name, value.as_deref());
     }
 }
 
 impl Node {
+    /// Gives the cluster the definitions from before the cluster, and takes over those that the table has.
+    pub(crate) fn announce_definitions(&self, cluster: &Cluster) {
+        let table = self.shared_table(QUEUE_DEFINITIONS);
+        let own = self.own_definitions();
+        own.iter().for_each(|(name, value)| table.share_if_new(name, value));
+        let shared: BTreeMap<String, Vec<u8>> = table.entries("").into_iter().collect();
+        let names: BTreeSet<&String> = own.keys().chain(shared.keys()).collect();
+        for name in names.into_iter().filter(|name| own.get(*name) != shared.get(*name)) {
+            self.follow_definition(cluster, name);
+        }
+    }
+
+    /// Makes a queue follow its row in the cluster: creates, redefines or deletes the queue.
+    pub(crate) fn follow_definition(&self, cluster: &Cluster, name: &str) {
+        // The feed has chosen the last writer. Each call reads the present row under this lock, so the queue ends with
+        // the winner in whatever order the calls come.
+        let _order_guard = self.inner.definition_order.lock();
+        // A deletion that is forgotten leaves no row, and says nothing about a later queue with the name.
+        let Some((value, _)) = cluster.table_row(QUEUE_DEFINITIONS, name) else { return };
+        let Some(value) = value else { return self.follow_deletion(name) };
+        let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
+        let applied = match self.find_queue(name) {
+            Some(queue) if *queue.definition() == definition => Ok(()),
+            Some(queue) => self.inner.registry.redefine(&self.inner, queue.shared_queue(), definition),
+            None => self.inner.registry.make(&self.inner, name, definition).map(drop),
+        };
+        if let Err(error) = applied {
+            tracing::warn!("Cannot apply the definition of the queue {name:?} from another node: {error}");
+        }
+    }
+
     /// Deletes a queue, and leaves a tombstone for the other nodes. Returns the number of messages.
     pub(crate) fn delete_everywhere(&self, name: &str) -> Result<usize, QueueError> {
         let inner = &self.inner;
@@ -50,14 +84,14 @@ impl Node {
                 tracing::warn!("A node that is off can bring back the deleted queue {name:?}: {error}");
             }
         }
-        self.backend().share(TABLE, name, None);
+        self.write_definition(name, None);
         self.renew_replica(name);
         Ok(messages.unwrap_or(0))
     }
 
     /// Deletes what another node has deleted. Messages and groups that the other node did not know keep the queue.
     pub(crate) fn follow_deletion(&self, name: &str) {
-        if self.backend().common_value(TABLE, name).is_some() {
+        if self.definition_in_cluster(name).is_some() {
             return; // created again
         }
         let inner = &self.inner;
@@ -80,13 +114,40 @@ impl Node {
                 );
                 let queue = Queue::new(self.clone(), queue);
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                    // In a task, because the caller has locked the common values.
+                    // In a task, because the caller has locked `definition_order`.
                     crate::system::spawn_on(&runtime, async move { queue.share_definition() });
                 }
             }
             (Ok(None), Some(queue)) => drop(inner.registry.redefine(inner, &queue, self.backend().defined_as(name))),
             _ => {}
         }
+    }
+
+    /// Changes or deletes a definition at all nodes, after this node has done so.
+    fn write_definition(&self, name: &str, value: Option<&[u8]>) {
+        if let Some(cluster) = self.cluster() {
+            self.shared_table(QUEUE_DEFINITIONS).share(name, value);
+            // A change by another node may have arrived since this node has made its own.
+            self.follow_definition(cluster, name);
+        } else if let Some(table) = self.backend().find_shared_table(QUEUE_DEFINITIONS)
+            && let Err(error) = table.set(name, value)
+        {
+            tracing::warn!("The queue {name:?} can get its former definition when the node joins a cluster: {error}");
+        }
+    }
+
+    fn definition_in_cluster(&self, name: &str) -> Option<Vec<u8>> {
+        let (value, _) = self.cluster()?.table_row(QUEUE_DEFINITIONS, name)?;
+        value.map(Vec::from)
+    }
+
+    /// Returns the definitions that a command or the program has set. Queues with the definition of their pattern exist
+    /// at other nodes as soon as they are needed.
+    fn own_definitions(&self) -> BTreeMap<String, Vec<u8>> {
+        let queues = self.queues(None, usize::MAX).into_iter();
+        let own = queues.filter(|queue| *queue.definition() != self.backend().defined_as(queue.name()));
+        own.filter_map(|queue| Some((queue.name().to_owned(), serde_json::to_vec(&*queue.definition()).ok()?)))
+            .collect()
     }
 
     /// Begins new rounds for a deleted queue, because other nodes count on its former replica.
@@ -103,36 +164,4 @@ fn forget_older_half(tombstones: &Table) {
     let mut all = tombstones.entries("");
     all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_ms));
     all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));
-}
-
-/// Definitions of the queues that were created by a command or by the program.
-#[derive(Debug)]
-pub(crate) struct CommonQueues(pub(crate) Weak<Inner>);
-
-impl CommonValues for CommonQueues {
-    fn all(&self) -> Vec<(String, Vec<u8>)> {
-        let Some(node) = self.0.upgrade().map(|inner| Node { inner }) else { return Vec::new() };
-        // Queues with the definition of their pattern exist at other nodes as soon as they are needed.
-        let queues = node.queues(None, usize::MAX).into_iter();
-        let own = queues.filter(|queue| *queue.definition() != node.backend().defined_as(queue.name()));
-        own.filter_map(|queue| Some((queue.name().to_owned(), serde_json::to_vec(&*queue.definition()).ok()?)))
-            .collect()
-    }
-
-    fn changed(&self, key: &str) {
-        let Some(node) = self.0.upgrade().map(|inner| Node { inner }) else { return };
-        let present = node.find_queue(key);
-        let Some(value) = node.backend().common_value(TABLE, key) else {
-            return node.follow_deletion(key);
-        };
-        let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
-        let applied = match present {
-            Some(queue) if *queue.definition() == definition => Ok(()),
-            Some(queue) => node.inner.registry.redefine(&node.inner, queue.shared_queue(), definition),
-            None => node.inner.registry.make(&node.inner, key, definition).map(drop),
-        };
-        if let Err(error) = applied {
-            tracing::warn!("Cannot apply the definition of the queue {key:?} from another node: {error}");
-        }
-    }
 }

@@ -320,3 +320,21 @@ async fn a_definition_that_is_changed_before_the_join_stays() {
     assert_eq!(*second.node.queue("jobs").unwrap().definition(), definition(7));
     second.end().await;
 }
+
+/// Nor must the saved deletion of a queue remove a later queue with the name.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_that_is_created_again_before_the_join_stays() {
+    let listeners = Listeners::default();
+    let definition = Definition { max_deliveries: 3, ..Definition::default() };
+    let first = Process::on(SimDisk::new()).await;
+    join(&first.node, &listeners, 1);
+    first.node.create_queue("jobs", definition.clone()).unwrap();
+    first.node.delete_queue("jobs").unwrap();
+    first.end().await;
+
+    let second = Process::on(first.disk).await;
+    second.node.create_queue("jobs", definition.clone()).unwrap();
+    join(&second.node, &listeners, 1);
+    assert_eq!(*second.node.find_queue("jobs").unwrap().definition(), definition);
+    second.end().await;
+}
