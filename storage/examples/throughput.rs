@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_storage::{Change, CommitId, Draft, Folder, Options, QueueId, Store, Ticket, draft::Destinations};
+use primer_storage::{Change, CommitId, Destinations, Draft, Folder, Options, QueueId, Store, Ticket};
 
 const CONTENT_BYTES: usize = 200;
 

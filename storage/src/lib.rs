@@ -12,87 +12,44 @@
 //!
 //! The store does not depend on a protocol. Tests inject disk faults through [`Disk`].
 
-mod apart;
-mod backend;
-mod block;
-mod change;
-mod checkpoint;
-mod clean;
 mod commit;
-mod commit_delay;
-mod cost;
 mod disk;
-mod disk_space;
-pub mod draft;
-pub mod folder;
-mod forecast;
+mod files;
+mod format;
 pub mod history;
-mod identity;
-mod image;
-mod image_hold;
-mod intervals;
-mod journal;
-mod ledger;
 pub mod limits;
-mod loader;
-mod manifest;
-mod message;
-mod mirror;
-mod moves;
 pub mod offline;
 mod options;
-mod packed;
-mod pending;
-mod promptness;
-mod rebuild;
-mod record;
 mod recover;
-mod reopen;
-mod repair;
-mod rescue;
-mod reserve;
-mod riders;
-mod room;
-mod row_index;
-mod run;
-mod salvage;
-mod scrub;
-mod segment;
-mod show;
-mod sources;
 mod state;
 pub mod stats;
-mod steps;
 mod store;
-mod summary;
-mod ticket;
-mod varint;
-mod view;
-mod walks;
-mod wear;
-mod writer;
 
 pub use self::{
-    change::{Change, Move, QueueId, Whereabouts},
+    commit::{
+        draft::{Destinations, Draft, Patience},
+        promptness::Promptness,
+    },
     disk::Disk,
-    draft::{Draft, Patience},
-    folder::Folder,
-    image::{Image, ImageHandle},
-    intervals::Intervals,
-    ledger::Positions,
-    loader::{Loaded, LoadedMessage, Loader, Want},
-    message::Stored,
+    files::{
+        folder::{Folder, FolderError},
+        run::{Outline, Outliner, Run, Shown},
+    },
+    format::{
+        change::{Change, Move, QueueId, Whereabouts},
+        message::Stored,
+        ticket::Ticket,
+    },
     options::{Options, Sync},
-    packed::PackedMap,
-    promptness::Promptness,
     recover::{OpenError, Report},
-    room::{Held, Reach, Room},
-    run::{Outline, Outliner, Run, Shown},
-    state::{QueueState, StoreState},
-    stats::{Cause, Figures, Trimmed},
-    steps::Step,
-    store::{CommitId, Opened, Refusal, Store},
-    ticket::Ticket,
-    wear::Wear,
-    writer::Writer,
+    state::{QueueState, StoreState, intervals::Intervals, ledger::Positions, packed_map::PackedMap},
+    stats::{Cause, Figures, Trimmed, wear::Wear},
+    store::{
+        CommitId, Opened, Refusal, Store,
+        eviction::{Held, Reach, Room},
+        image::{Image, ImageHandle},
+        loader::{Loaded, LoadedMessage, Loader, Want},
+        steps::Step,
+        writer::Writer,
+    },
 };

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use primer_storage::{Change, Destinations, Draft, OpenError, QueueId, Store, Ticket, offline::Reading};
+
 use crate::sim::{
     Folder, Random, SimDisk,
     drive::{Driver, Found, open, small, wait},
 };
-use primer_storage::{Change, Draft, OpenError, QueueId, Store, Ticket, draft::Destinations, offline::Reading};
 
 const MESSAGES: u64 = 120;
 

@@ -12,7 +12,7 @@ use crate::sim::{
     drive::{content, identify, small, whole},
 };
 use primer_storage::{
-    Change, Draft, Options, QueueId, Shown, Store, StoreState, Stored, Ticket, Whereabouts, draft::Destinations,
+    Change, Destinations, Draft, Options, QueueId, Shown, Store, StoreState, Stored, Ticket, Whereabouts,
 };
 
 /// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.

@@ -11,8 +11,7 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, CommitId, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket,
-    draft::Destinations,
+    Change, CommitId, Destinations, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket,
     offline::{Building, Reading, check},
 };
 

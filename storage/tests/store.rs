@@ -11,8 +11,8 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want, Whereabouts,
-    draft::Destinations,
+    Change, Destinations, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want,
+    Whereabouts,
     limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
 

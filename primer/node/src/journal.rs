@@ -16,11 +16,9 @@ use primer_core::{
 use primer_mesh::stall::StallDetector;
 use primer_storage::Refusal;
 pub use primer_storage::{
-    Cause, Change, CommitId, Disk, Draft, Figures, Folder, Image, ImageHandle, Intervals, Loaded, LoadedMessage, Move,
-    OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions, Promptness, QueueId, QueueState, Report,
-    Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
-    draft::Destinations,
-    folder::FolderError,
+    Cause, Change, CommitId, Destinations, Disk, Draft, Figures, Folder, FolderError, Image, ImageHandle, Intervals,
+    Loaded, LoadedMessage, Move, OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions, Promptness,
+    QueueId, QueueState, Report, Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
     limits::BUDGET_BYTES_MIN,
     offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
 };

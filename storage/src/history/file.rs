@@ -13,7 +13,7 @@ use std::io;
 use redb::StorageBackend;
 
 use super::Block;
-use crate::salvage::read_what_can_be;
+use crate::files::salvage::read_what_can_be;
 
 const MAGIC: &[u8; 4] = b"PLG\x01";
 const HEADER_BYTES: usize = 72;

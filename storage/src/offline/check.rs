@@ -5,17 +5,23 @@ use std::sync::Arc;
 
 use crate::{
     disk::Disk,
-    journal,
+    files::{
+        journal,
+        manifest::{self, Manifest},
+        salvage::{guess_salt, salvage},
+        segment::{ALL, Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
+    },
+    format::{
+        message,
+        record::{Kind, Row},
+    },
     limits::READ_CACHE_BYTES,
-    manifest::{self, Manifest},
-    message,
     offline::View,
     options::Options,
-    record::{Kind, Row},
-    recover::{LastRow, OpenError, Report, last_row, missing, read_journal, read_salt},
-    salvage::{guess_salt, salvage},
-    segment::{ALL, Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
-    sources::{unknown_format, with_file},
+    recover::{
+        LastRow, OpenError, Report, last_row, missing, read_journal, read_salt,
+        sources::{unknown_format, with_file},
+    },
     state::StoreState,
     stats::Stats,
 };

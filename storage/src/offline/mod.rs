@@ -11,5 +11,5 @@ pub use self::{
     reading::{FileFigures, Reading},
     replace::Building,
 };
-pub use crate::view::View;
+pub use crate::disk::view::View;
 pub(crate) use replace::finish;

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use crate::{
     disk::Disk,
-    message::Stored,
+    files::{
+        run::Shown,
+        segment::{FORMAT, name_of},
+    },
+    format::message::Stored,
     offline::View,
     options::Options,
     recover::{self, OpenError, Recovered, Report},
-    run::Shown,
-    segment::{FORMAT, name_of},
     state::StoreState,
     stats::Stats,
 };

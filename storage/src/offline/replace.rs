@@ -17,17 +17,17 @@ use std::{
 
 use crate::{
     disk::Disk,
-    folder::Folder,
-    identity, journal,
+    files::{
+        folder::Folder,
+        identity, journal, manifest, mirror, reserve,
+        segment::{About, Opener, Rows, is_unfinished, number_of},
+        summary,
+    },
     limits::ACTIVE_CACHE_BYTES,
-    manifest, mirror,
     options::Options,
     recover::OpenError,
-    reserve,
-    segment::{About, Opener, Rows, is_unfinished, number_of},
     stats::Stats,
     store::Store,
-    summary,
 };
 
 const BUILDING: &str = "next.building";

@@ -8,8 +8,8 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Draft, Move, OpenError, Opened, Options, Outline, Outliner, QueueId, Report, Shown, Step, Store,
-    StoreState, Stored, Ticket, Want, Whereabouts, Writer, draft::Destinations,
+    Change, CommitId, Destinations, Draft, Move, OpenError, Opened, Options, Outline, Outliner, QueueId, Report, Shown,
+    Step, Store, StoreState, Stored, Ticket, Want, Whereabouts, Writer,
 };
 
 use super::{Folder, Op, Random, SimDisk};

@@ -15,7 +15,7 @@ use primer_mesh::log::{
     wire::{Batch, Bytes, Entry, Identity, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::{
-    Change, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts, draft::Destinations,
+    Change, Destinations, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts,
 };
 
 const COMMON: &[u8] = b"L";

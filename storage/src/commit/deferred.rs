@@ -1,0 +1,46 @@
+//! Riders: changes not worth a separate write, waiting in memory for the next commit.
+
+use std::collections::BTreeMap;
+
+use super::draft::Draft;
+use crate::{
+    format::change::{Change, QueueId},
+    limits::RIDERS_BYTES_MAX,
+};
+
+/// Changes waiting for the next commit.
+#[derive(Debug, Default)]
+pub(crate) struct Riders {
+    /// The newest change of each entry.
+    entries: BTreeMap<(QueueId, Box<[u8]>), Change>,
+    others: Vec<Change>,
+    bytes: usize,
+}
+
+impl Riders {
+    /// Takes the changes of a draft with nothing else to write.
+    pub(crate) fn add(&mut self, draft: &mut Draft) {
+        draft.changes_len = 0;
+        for change in draft.changes.drain(..) {
+            self.bytes += change.len();
+            if let Change::PutLater { queue, key, .. } = &change {
+                let replaced = self.entries.insert((*queue, key.clone()), change);
+                self.bytes -= replaced.map_or(0, |replaced| replaced.len());
+            } else {
+                self.others.push(change);
+            }
+        }
+    }
+
+    /// Returns true if the changes take too much memory, and have to be written.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.bytes > RIDERS_BYTES_MAX
+    }
+
+    /// Returns all changes as a draft.
+    pub(crate) fn take(&mut self) -> Draft {
+        let Self { entries, mut others, bytes } = std::mem::take(self);
+        others.extend(entries.into_values());
+        Draft { changes: others, changes_len: bytes, ..Draft::default() }
+    }
+}

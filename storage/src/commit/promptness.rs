@@ -1,0 +1,60 @@
+//! Promptness of a destination: tells whether the writer should wait for the delivery of a message.
+
+use std::time::Duration;
+
+use crate::format::ticket::Ticket;
+
+/// Observer of a destination, such as a session or a queue. Times a single message at once.
+///
+/// A late message ends the waiting for the destination, until a later message is quick again.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Promptness {
+    /// Position of the timed message, and the deadline in milliseconds.
+    timed: Option<(u64, u64)>,
+    is_prompt: bool,
+}
+
+impl Promptness {
+    /// Records the arrival of the message at `position`, for a connected consumer. If the destination is prompt, the
+    /// store waits for the release, instead of writing the message. `wait` is the store's
+    /// [`delivery_wait`](crate::Store::delivery_wait). Must be called before the draft is submitted.
+    pub fn on_arrival(&mut self, now_ms: u64, wait: Duration, position: u64, ticket: &Ticket) {
+        if self.timed.take_if(|(_, until_ms)| now_ms > *until_ms).is_some() {
+            self.is_prompt = false;
+        }
+        self.timed.get_or_insert((position, now_ms + wait.as_millis() as u64));
+        if self.is_prompt {
+            ticket.expect_release();
+        }
+    }
+
+    /// Records the end of the message at `position`. `now_ms` is called for timed messages only.
+    pub fn on_finished(&mut self, position: u64, now_ms: impl FnOnce() -> u64) {
+        if let Some((_, until_ms)) = self.timed.take_if(|(timed, _)| *timed == position) {
+            self.is_prompt = now_ms() <= until_ms;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a message each second, which takes so many milliseconds. Returns for which messages the store waits.
+    fn waits(takes_ms: &[Option<u64>]) -> Vec<bool> {
+        let mut promptness = Promptness::default();
+        let one = |(takes_ms, position): (&Option<u64>, u64)| {
+            let ticket = Ticket::new();
+            promptness.on_arrival(position * 1_000, Duration::from_millis(20), position, &ticket);
+            takes_ms.iter().for_each(|takes_ms| promptness.on_finished(position, || position * 1_000 + takes_ms));
+            ticket.expected_releases() == 1
+        };
+        takes_ms.iter().zip(0..).map(one).collect()
+    }
+
+    #[test]
+    fn one_miss_ends_the_waiting_until_the_destination_is_quick_again() {
+        let takes_ms = [Some(1), Some(20), Some(21), Some(90), Some(1), None, None, Some(1), Some(1)];
+        assert_eq!(waits(&takes_ms), [false, true, true, false, false, true, false, false, true]);
+    }
+}

@@ -1,0 +1,56 @@
+//! Division of a group into commits: most messages share a commit, some require a commit of their own.
+
+use super::draft::Draft;
+use crate::{options::Sync, store::Shared};
+
+/// Returns the commits of a group: a single one, unless messages require commits of their own.
+pub(crate) fn commits_of(shared: &Shared, drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
+    let asks = |draft: &Draft| draft.sync.unwrap_or(shared.options.load().sync) == Sync::Each;
+    if !drafts.iter().any(asks) {
+        return vec![drafts];
+    }
+    let mut commits = Vec::new();
+    let mut rest = drafts.into_iter().peekable();
+    while let Some(first) = rest.next() {
+        let is_each = asks(&first);
+        let mut run = vec![first];
+        while let Some(next) = rest.next_if(|next| asks(next) == is_each) {
+            run.push(next);
+        }
+        if is_each { commits.extend(one_by_one(run)) } else { commits.push(run) }
+    }
+    commits
+}
+
+/// Returns one commit per message. Changes without a message join the next commit.
+fn one_by_one(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
+    let mut commits = Vec::new();
+    let mut commit = Vec::new();
+    for draft in drafts.into_iter().flat_map(apart) {
+        let has_message = !draft.entries.is_empty();
+        commit.push(draft);
+        if has_message {
+            commits.push(std::mem::take(&mut commit));
+        }
+    }
+    if !commit.is_empty() {
+        commits.push(commit);
+    }
+    commits
+}
+
+/// Splits a draft without changes into one draft per message. A draft with changes stays whole: if a QoS 2 publish were
+/// stored without the note of its arrival, a retransmission would be accepted as a new message.
+fn apart(draft: Draft) -> Vec<Draft> {
+    if !(draft.changes.is_empty() && draft.moves.is_empty()) {
+        return vec![draft];
+    }
+    let mut begin = 0;
+    let memory = draft.memory;
+    let alone = draft.entries.into_iter().map(|mut entry| {
+        let bytes = memory.get(begin..entry.end).unwrap_or_default().to_vec();
+        begin = std::mem::replace(&mut entry.end, bytes.len());
+        Draft { memory: bytes, entries: vec![entry], ..Draft::default() }
+    });
+    alone.collect()
+}

@@ -1,0 +1,212 @@
+//! The real disk: a folder of the file system.
+
+use std::{
+    fs::{self, DirBuilder, File, OpenOptions},
+    io,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use redb::{StorageBackend, backends::FileBackend};
+
+use super::segment;
+use crate::disk::{
+    Disk,
+    view::{Overlay, View},
+};
+
+/// A folder of the file system, used by one process at a time.
+pub struct Folder {
+    path: PathBuf,
+    /// Lock file, locked while the folder is in use. `None` if the file is missing and cannot be created.
+    _lock: Option<File>,
+    /// True if the file system is read-only, or if the process has no write permission.
+    is_read_only: bool,
+}
+
+/// Reason why a folder cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FolderError {
+    /// The folder or its lock file cannot be created or opened.
+    #[error("cannot use the data directory {}", path.display())]
+    Unusable {
+        /// Path of the folder.
+        path: PathBuf,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// Another process uses the folder.
+    #[error("the data directory {} is in use by another process: stop it, or choose another directory", path.display())]
+    InUse {
+        /// Path of the folder.
+        path: PathBuf,
+    },
+}
+
+impl Folder {
+    /// Takes a folder into use. Creates the folder if it is missing.
+    ///
+    /// # Errors
+    /// Returns an error if the folder cannot be used.
+    pub fn take(path: &Path) -> Result<Self, FolderError> {
+        let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
+        make(path).map_err(unusable)?;
+        let lock_path = path.join("LOCK");
+        let lock = open(writable().create(true).truncate(false), &lock_path).map_err(unusable)?;
+        hold(&lock, path)?;
+        crate::offline::finish(path).map_err(unusable)?;
+        Ok(Self { path: path.to_owned(), _lock: Some(lock), is_read_only: false })
+    }
+
+    /// Takes a folder into use, even on a read-only file system, such as a worn memory card. An existing store can then
+    /// be read, and every write fails.
+    ///
+    /// # Errors
+    /// Returns an error if the folder cannot be used.
+    pub fn take_as_it_is(path: &Path) -> Result<Arc<dyn Disk>, FolderError> {
+        match Self::take(path) {
+            Err(FolderError::Unusable { source, .. })
+                if source.kind() == io::ErrorKind::ReadOnlyFilesystem && has_store(path) =>
+            {
+                let folder = Self::take_to_read(path)?;
+                let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
+                let view = View::to_serve(Arc::new(folder)).map_err(unusable)?;
+                let directory = path.display();
+                tracing::error!(
+                    %directory,
+                    "the data directory is read-only: what is in it is delivered, and nothing new is stored. Replace \
+                     the disk, or make it writable, and start again"
+                );
+                Ok(Arc::new(view))
+            }
+            taken => Ok(Arc::new(taken?)),
+        }
+    }
+
+    /// Takes a folder into use for inspection. Also accepts read-only file systems and folders of other users.
+    ///
+    /// # Errors
+    /// Returns an error if another process uses the folder, or if the folder cannot be read.
+    pub fn take_to_read(path: &Path) -> Result<Self, FolderError> {
+        match Self::take(path) {
+            Err(FolderError::Unusable { source, .. }) if may_be_read(&source) && path.is_dir() => {}
+            taken => return taken,
+        }
+        let lock = match open(&readable(), &path.join("LOCK")) {
+            Ok(lock) => {
+                hold(&lock, path)?;
+                Some(lock)
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(source) => return Err(FolderError::Unusable { path: path.to_owned(), source }),
+        };
+        Ok(Self { path: path.to_owned(), _lock: lock, is_read_only: true })
+    }
+}
+
+fn has_store(path: &Path) -> bool {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.any(|name| segment::number_of(&name).is_some())
+}
+
+/// Locks the folder against other processes.
+fn hold(lock: &File, path: &Path) -> Result<(), FolderError> {
+    lock.try_lock().map_err(|error| match error {
+        fs::TryLockError::WouldBlock => FolderError::InUse { path: path.to_owned() },
+        fs::TryLockError::Error(source) => FolderError::Unusable { path: path.to_owned(), source },
+    })
+}
+
+/// Returns true if the folder can probably be read, because the error concerns write access only.
+fn may_be_read(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
+}
+
+/// Creates a folder that only its owner can access, because it contains messages.
+fn make(path: &Path) -> io::Result<()> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the options for opening a file to write. Only the owner can access a new file.
+fn writable() -> OpenOptions {
+    let mut options = readable();
+    options.read(false).write(true).mode(0o600);
+    options
+}
+
+/// Returns the options for opening a file to read. Symbolic links are refused: a link in the folder could make the
+/// process read or overwrite its own files elsewhere. The folder itself may be a link.
+fn readable() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+    options
+}
+
+/// Opens a file in the folder.
+fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
+    options.open(path).map_err(|error| match error.raw_os_error() {
+        Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
+            let path = path.display();
+            io::Error::other(format!("{path} is a link, and files of the store are none: put the file itself there"))
+        }
+        _ => error,
+    })
+}
+
+impl std::fmt::Debug for Folder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Folder").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+impl Disk for Folder {
+    fn list(&self) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.path)? {
+            let entry = entry?;
+            if entry.file_type()?.is_file()
+                && let Ok(name) = entry.file_name().into_string()
+            {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
+    fn open(&self, name: &str, create: bool) -> io::Result<Box<dyn StorageBackend>> {
+        let path = self.path.join(name);
+        let file = if self.is_read_only {
+            open(&readable(), &path)?
+        } else {
+            open(writable().read(true).create(create).truncate(false), &path)?
+        };
+        let backend = FileBackend::new(file).map_err(io::Error::other)?;
+        Ok(Box::new(backend))
+    }
+
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+        let file = FileBackend::new(open(&readable(), &self.path.join(name))?).map_err(io::Error::other)?;
+        Ok(Box::new(Overlay::alone(Box::new(file))?))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path.join(name))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        File::open(&self.path)?.sync_all()
+    }
+}

@@ -1,0 +1,14 @@
+//! The files of a data directory, one module for each kind, and the folder that holds them.
+
+pub(crate) mod backend;
+pub(crate) mod folder;
+pub(crate) mod identity;
+pub(crate) mod journal;
+pub(crate) mod manifest;
+pub(crate) mod mirror;
+pub(crate) mod reserve;
+pub(crate) mod row_index;
+pub(crate) mod run;
+pub(crate) mod salvage;
+pub(crate) mod segment;
+pub(crate) mod summary;

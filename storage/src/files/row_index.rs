@@ -1,0 +1,143 @@
+//! Index of the sound rows in a damaged segment, by which the store reads that file without redb.
+//!
+//! The rows of a page of redb follow each other in the file. The index has one entry for each such run, and so takes
+//! less than a hundredth of the file's length.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::{ControlFlow, Range},
+};
+
+use redb::StorageBackend;
+
+use crate::{
+    format::{
+        block::{self, Unpacker},
+        record::{HEADER_BYTES, Row, Seal},
+    },
+    limits::RUN_BYTES_MAX,
+};
+
+/// Sound rows that follow each other in the file, with ascending sequence numbers.
+#[derive(Debug, Clone, Copy)]
+struct Run {
+    first: u64,
+    last: u64,
+    /// Highest `last` of this run and of all before it. Runs overlap where redb has left older copies of a page.
+    reach: u64,
+    offset: u64,
+    len: u32,
+}
+
+/// Runs of a file, in the order in which they were found.
+#[derive(Debug, Default)]
+pub(crate) struct Runs(Vec<Run>);
+
+/// Sound rows of a file. The default is that of a file that is gone.
+#[derive(Debug, Default)]
+pub(crate) struct RowIndex {
+    file: Option<(Box<dyn StorageBackend>, Seal)>,
+    /// In ascending order of their first rows.
+    runs: Vec<Run>,
+}
+
+impl Runs {
+    /// Adds a sound row at an offset of the file.
+    pub(crate) fn add(&mut self, row: &Row<'_>, offset: u64) {
+        let first = block::first_sequence(row);
+        let len = (HEADER_BYTES + row.body.len()) as u32;
+        let is_continued =
+            |run: &&mut Run| run.offset + u64::from(run.len) == offset && run.last < first && run.len < RUN_BYTES_MAX;
+        match self.0.last_mut().filter(is_continued) {
+            Some(run) => {
+                run.last = row.sequence;
+                run.len += len;
+            }
+            None => self.0.push(Run { first, last: row.sequence, reach: 0, offset, len }),
+        }
+    }
+}
+
+impl RowIndex {
+    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal, Runs(mut runs): Runs) -> Self {
+        runs.sort_unstable_by_key(|run| run.first);
+        let mut reach = 0;
+        for run in &mut runs {
+            reach = reach.max(run.last);
+            run.reach = reach;
+        }
+        Self { file: Some((file, seal)), runs }
+    }
+
+    /// Returns the rows with these keys in ascending order, and an error for each run that cannot be read any more.
+    pub(crate) fn rows(&self, keys: Range<u64>) -> impl Iterator<Item = io::Result<(u64, Vec<u8>)>> {
+        let Range { start, end } = keys;
+        let from = self.runs.partition_point(|run| run.reach < start);
+        let candidates = self.runs[from..].iter().take_while(move |run| run.first < end);
+        let mut runs = candidates.filter(move |run| run.last >= start).peekable();
+        let mut rows = BTreeMap::new();
+        std::iter::from_fn(move || {
+            // The next run may have rows that belong before those that were read.
+            while let Some(run) = runs.next_if(|run| rows.first_key_value().is_none_or(|(key, _)| *key >= run.first)) {
+                if let Err(error) = self.read(run, &keys, &mut rows) {
+                    return Some(Err(error));
+                }
+            }
+            rows.pop_first().map(Ok)
+        })
+    }
+
+    /// Passes the rows with these keys to `take`, in ascending order. Returns the key at which `take` has broken off.
+    pub(crate) fn scan(
+        &self,
+        keys: Range<u64>,
+        mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
+    ) -> io::Result<Option<u64>> {
+        for row in self.rows(keys) {
+            let (key, row) = row?;
+            if take(key, &row).is_break() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the highest sequence number; 0 without rows.
+    pub(crate) fn last_sequence(&self) -> u64 {
+        self.runs.last().map_or(0, |run| run.reach)
+    }
+
+    /// Returns the length of the file in bytes.
+    pub(crate) fn file_len(&self) -> u64 {
+        self.file.as_ref().and_then(|(file, _)| file.len().ok()).unwrap_or(0)
+    }
+
+    fn read(&self, run: &Run, keys: &Range<u64>, rows: &mut BTreeMap<u64, Vec<u8>>) -> io::Result<()> {
+        let Some((file, seal)) = &self.file else { return Ok(()) };
+        let mut bytes = vec![0; run.len as usize];
+        file.read(run.offset, &mut bytes)?;
+        let mut unpacker = Unpacker::new(*seal);
+        let mut rest = &bytes[..];
+        while !rest.is_empty() {
+            // The damage has spread, and the file needs another search.
+            let row = seal.read_prefix(rest).ok_or(io::ErrorKind::InvalidData)?;
+            let (whole, after) = rest.split_at(HEADER_BYTES + row.body.len());
+            if row.sequence >= keys.start && block::first_sequence(&row) < keys.end {
+                let _ = unpacker.unpack(row.sequence, whole, keys, &mut |sequence, row| {
+                    rows.insert(sequence, row.to_vec());
+                    ControlFlow::Continue(())
+                });
+            }
+            rest = after;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for RowIndex {
+    fn drop(&mut self) {
+        // Nothing was written.
+        let _ = self.file.as_ref().map(|(file, _)| file.close());
+    }
+}

@@ -1,0 +1,273 @@
+//! Salvage: recovers records from a file that redb cannot open.
+//!
+//! The whole file is scanned for the magic of rows. Length and CRC decide whether a row is sound. The body of a sound
+//! row is not scanned, because clients control its content. The scan also finds rows in pages that redb has freed. No
+//! sequence number is used twice, so two rows with the same number are the same row. The rows stay in the file,
+//! and memory has only their [index](RowIndex).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    ops::Range,
+};
+
+use redb::StorageBackend;
+
+use super::{
+    journal::RowMap,
+    row_index::{RowIndex, Runs},
+    segment::{About, snapshot_part},
+};
+use crate::{
+    format::record::{self, HEADER_BYTES, Kind, MAGIC, Row, Seal},
+    limits::{BODY_BYTES_MAX, PAGE_BYTES, SALTS_TRIED_MAX, UNREADABLE_SHARE},
+};
+
+const WINDOW: usize = 1 << 20;
+const PAGE: usize = 4096;
+
+/// Search of a running store for the sound rows of a file, in steps.
+#[derive(Debug)]
+pub(crate) struct Search {
+    file: Box<dyn StorageBackend>,
+    seal: Seal,
+    /// Offset of the next window.
+    at: u64,
+    runs: Runs,
+    /// Offsets of the pages that could not be read.
+    unreadable: Vec<u64>,
+}
+
+/// Data that a start has found in a file.
+#[derive(Debug, Default)]
+pub(crate) struct Salvaged {
+    /// Rows of messages, deltas and chunks.
+    index: RowIndex,
+    /// Rows of the journal that the file should have.
+    pub(crate) journaled: RowMap,
+    /// Sequence numbers in the headers of rows whose CRC is wrong.
+    unsound: BTreeSet<u64>,
+    /// Description of the segment, if found.
+    pub(crate) about: Option<About>,
+    /// Parts of snapshots, by base and part number.
+    snapshots: BTreeMap<(u64, u32), Vec<u8>>,
+    /// Format of the file, if another version has written it.
+    pub(crate) unknown_format: Option<u8>,
+    /// Number of pages that could not be read.
+    pub(crate) unreadable_pages: u64,
+    /// Total length of all sound rows in bytes.
+    bytes: u64,
+}
+
+impl Search {
+    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal) -> Self {
+        Self { file, seal, at: 0, runs: Runs::default(), unreadable: Vec::new() }
+    }
+
+    /// Reads the next window of the file. Returns true at the end.
+    ///
+    /// # Errors
+    /// Fails if the errors of the disk are not those of a few bad pages. The rows may then be readable later.
+    pub(crate) fn step(&mut self) -> io::Result<bool> {
+        let len = self.file.len()?;
+        let Self { file, seal, at, runs, unreadable } = self;
+        *at = walk_window(&**file, *at..len, unreadable, |offset, bytes| {
+            let row = seal.read_prefix(bytes)?;
+            if !matches!(row.kind, Kind::About | Kind::Snapshot) {
+                runs.add(&row, offset);
+            }
+            Some(HEADER_BYTES + row.body.len())
+        });
+        if self.unreadable.len() as u64 > len / PAGE_BYTES / UNREADABLE_SHARE {
+            return Err(io::Error::other("the disk reads too little of the file"));
+        }
+        Ok(self.at >= len)
+    }
+
+    /// Returns true if the disk cannot read some pages of the file.
+    pub(crate) const fn has_bad_pages(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
+    /// Returns true if none of these pages can be read at a further attempt.
+    pub(crate) fn are_pages_still_bad(&self) -> bool {
+        self.unreadable.iter().all(|page| self.file.read(*page, &mut [0]).is_err())
+    }
+
+    pub(crate) fn into_index(self) -> RowIndex {
+        RowIndex::new(self.file, self.seal, self.runs)
+    }
+}
+
+impl Salvaged {
+    /// Returns the rows from a sequence number on, in ascending order. Leaves out those that cannot be read any more.
+    pub(crate) fn rows(&self, from: u64) -> SortedRows<'_> {
+        merge(vec![Box::new(self.index.rows(from..u64::MAX).flatten()), rows_of(&self.journaled, from)])
+    }
+
+    /// Returns the snapshot at the start of the segment, if all parts were found.
+    pub(crate) fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
+        let about = self.about.as_ref()?;
+        (1..=about.parts).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
+    }
+
+    /// Returns the sequence number of the last row. For a segment without rows, that is the number before its base.
+    pub(crate) fn last_sequence(&self) -> u64 {
+        let before_base = self.about.as_ref().map_or(0, |about| about.base.saturating_sub(1));
+        let journaled = self.journaled.last_key_value().map_or(0, |(sequence, _)| *sequence);
+        self.index.last_sequence().max(journaled).max(before_base)
+    }
+
+    /// Returns the sequence numbers of the damaged rows that have no sound copy, as far as their headers are intact.
+    pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
+        // Higher numbers come from bytes that look like a header by chance.
+        let after_last = self.last_sequence().saturating_add(1);
+        self.unsound
+            .range(..=after_last)
+            .copied()
+            .filter(|sequence| self.rows(*sequence).next().is_none_or(|(found, _)| found != *sequence))
+    }
+
+    fn take(&mut self, row: &Row<'_>, offset: u64, runs: &mut Runs) {
+        match row.kind {
+            Kind::About => match About::decode(row.body) {
+                Ok(Some(about)) => self.about = Some(about),
+                Ok(None) => {}
+                Err(format) => self.unknown_format = Some(format),
+            },
+            Kind::Snapshot => {
+                if let Some((part, changes)) = snapshot_part(row.body) {
+                    self.snapshots.insert((row.sequence, part), changes.to_vec());
+                }
+            }
+            _ => runs.add(row, offset),
+        }
+    }
+}
+
+/// Rows in ascending order of their sequence numbers.
+pub(crate) type SortedRows<'r> = Box<dyn Iterator<Item = (u64, Vec<u8>)> + 'r>;
+
+pub(crate) fn rows_of(rows: &RowMap, from: u64) -> SortedRows<'_> {
+    Box::new(rows.range(from..).map(|(sequence, row)| (*sequence, row.clone())))
+}
+
+/// Returns the rows of all sources, each sequence number once.
+pub(crate) fn merge(sources: Vec<SortedRows<'_>>) -> SortedRows<'_> {
+    let mut sources: Vec<_> = sources.into_iter().map(Iterator::peekable).collect();
+    Box::new(std::iter::from_fn(move || {
+        let lowest = sources.iter_mut().filter_map(|source| Some(source.peek()?.0)).min()?;
+        sources.iter_mut().filter_map(|source| source.next_if(|(sequence, _)| *sequence == lowest)).last()
+    }))
+}
+
+/// Scans a whole file for the rows of one store. Skips unreadable pages.
+pub(crate) fn salvage(file: Box<dyn StorageBackend>, salt: u64) -> io::Result<Salvaged> {
+    let (found, runs) = search(&*file, salt)?;
+    Ok(Salvaged { index: RowIndex::new(file, Seal::new(salt), runs), ..found })
+}
+
+fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(Salvaged, Runs)> {
+    let seal = Seal::new(salt);
+    let mut found = Salvaged::default();
+    let mut runs = Runs::default();
+    let unreadable_pages = walk(file, |offset, bytes| {
+        if let Some(row) = seal.read_prefix(bytes) {
+            let taken = HEADER_BYTES + row.body.len();
+            found.take(&row, offset, &mut runs);
+            found.bytes += taken as u64;
+            return Some(taken);
+        }
+        found.unsound.extend(record::claimed_sequence(bytes));
+        let body = record::read_about(bytes, |body| About::salt_of(body).filter(|known| *known == salt))?;
+        found.unknown_format = found.unknown_format.or(About::decode(body).err());
+        Some(HEADER_BYTES + body.len())
+    })?;
+    Ok((Salvaged { unreadable_pages, ..found }, runs))
+}
+
+/// Guesses the salt of a file if no other file tells it: the salt that seals the most bytes. A payload may imitate the
+/// start of a segment and rows with a salt of its own. However, the payload is itself part of rows with the true salt,
+/// which therefore seals more bytes. Returns these bytes and the salt.
+pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u64)>> {
+    let mut salts: Vec<u64> = Vec::new();
+    walk(file, |_, bytes| {
+        let body = record::read_about(bytes, About::salt_of)?;
+        let salt = About::salt_of(body)?;
+        if salts.len() < SALTS_TRIED_MAX && !salts.contains(&salt) {
+            salts.push(salt);
+        }
+        None
+    })?;
+    let mut best = None;
+    for salt in salts {
+        let bytes = search(file, salt)?.0.bytes;
+        if best.is_none_or(|(most, _)| bytes > most) {
+            best = Some((bytes, salt));
+        }
+    }
+    Ok(best)
+}
+
+/// Calls `try_row` with the offset of every place where a row may begin. `try_row` returns the length of the row, or
+/// `None`. Returns the number of pages that could not be read.
+fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(u64, &[u8]) -> Option<usize>) -> io::Result<u64> {
+    let len = file.len()?;
+    let mut at = 0;
+    let mut unreadable = Vec::new();
+    while at < len {
+        at = walk_window(file, at..len, &mut unreadable, &mut try_row);
+    }
+    Ok(unreadable.len() as u64)
+}
+
+/// Like [`walk`], for the first window of the `rest` of a file. Adds the offsets of unreadable pages to a list, and
+/// returns the offset of the next window.
+fn walk_window(
+    file: &dyn StorageBackend,
+    rest: Range<u64>,
+    unreadable: &mut Vec<u64>,
+    mut try_row: impl FnMut(u64, &[u8]) -> Option<usize>,
+) -> u64 {
+    let longest = HEADER_BYTES + BODY_BYTES_MAX;
+    let at = rest.start;
+    let size = usize::try_from(rest.end.saturating_sub(at)).unwrap_or(usize::MAX).min(WINDOW + longest);
+    let mut window = vec![0; size];
+    read_what_can_be(file, at, &mut window, unreadable);
+    // A row that begins in the overlap is read with the next window, where it is complete. If a row reaches into
+    // the overlap, the next window begins after the row, and the body is not scanned.
+    let begins = size.min(WINDOW);
+    let mut offset = 0;
+    while offset < begins {
+        let Some(step) = window[offset..begins].iter().position(|byte| *byte == MAGIC[0]) else {
+            offset = begins;
+            break;
+        };
+        offset += step;
+        offset += try_row(at + offset as u64, &window[offset..]).unwrap_or(1);
+    }
+    at + offset as u64
+}
+
+/// Reads a window of the file. Fills unreadable pages with zeros, and lists each of them once.
+pub(crate) fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8], unreadable: &mut Vec<u64>) {
+    if file.read(at, window).is_ok() {
+        return;
+    }
+    let mut from = 0;
+    while from < window.len() {
+        // Pages are aligned to the file, not to the window, which may begin anywhere.
+        let offset = at + from as u64;
+        let inside = offset % PAGE as u64;
+        let to = (from + PAGE - inside as usize).min(window.len());
+        let page = &mut window[from..to];
+        if file.read(offset, page).is_err() {
+            page.fill(0);
+            // Windows overlap.
+            if unreadable.last().is_none_or(|last| *last < offset - inside) {
+                unreadable.push(offset - inside);
+            }
+        }
+        from = to;
+    }
+}

@@ -1,0 +1,644 @@
+//! Segments: redb files with three tables, and the operations on them.
+//!
+//! ```text
+//! stream  u64 -> row   records by ascending sequence number; append-only
+//! kept    u64 -> row   records that cleaning has moved here from older segments, by sequence number
+//! state   u32 -> row   0: description of the segment; from 1 on: snapshot of the state at the start of the segment
+//! ```
+//!
+//! Short rows are stored in [blocks](crate::format::block). The key of a block is the sequence number of its last row, and no
+//! other key of the table lies between its first and its last row.
+
+mod error;
+mod sealed;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    ops::{ControlFlow, Range},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
+
+pub(crate) use self::{
+    error::{FORMAT, SegmentError, Symptoms, of_io},
+    sealed::Bounds,
+};
+use self::{
+    error::{Failure, guarded},
+    sealed::{Handle, OpenFiles, Sealed},
+};
+use super::{
+    backend::{Counting, FileSize},
+    row_index::RowIndex,
+};
+use crate::{
+    disk::{Disk, view::Overlay},
+    format::{
+        block::{self, Unpacker, Weight},
+        cost::row_cost,
+        record::{self, Kind, Numbered, Seal},
+        varint::{self, VarintReader},
+    },
+    limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, READ_CACHE_BYTES, segment_bytes},
+    stats::Stats,
+};
+
+const STREAM: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
+const KEPT: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("kept");
+const STATE: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new("state");
+
+/// All sequence numbers.
+pub(crate) const ALL: Range<u64> = 0..u64::MAX;
+
+/// Upper limit for the doublings of any file.
+const DOUBLINGS_EVER: u32 = 40;
+
+const SUFFIX: &str = ".redb";
+const UNFINISHED: &str = ".new";
+
+/// Upper limit for segment numbers. Files with higher numbers do not belong to the store.
+const NUMBER_MAX: u64 = 1 << 48;
+
+/// Table of a segment that holds records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Stream,
+    Kept,
+}
+
+impl Part {
+    const fn table(self) -> TableDefinition<'static, u64, &'static [u8]> {
+        match self {
+            Self::Stream => STREAM,
+            Self::Kept => KEPT,
+        }
+    }
+}
+
+/// Description of a segment, stored in the segment itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct About {
+    /// Salt of the store; see `record`.
+    pub(crate) salt: u64,
+    pub(crate) number: u64,
+    /// Lowest sequence number in the stream of the segment. The snapshot is the state before this number.
+    pub(crate) base: u64,
+    /// Number of rows in the snapshot.
+    pub(crate) parts: u32,
+    /// Incarnation of the store. Goes up by one after a start that may have lost data.
+    pub(crate) incarnation: u64,
+    /// Lowest free queue number. Lower numbers may have been in use and are not used again.
+    pub(crate) next_queue: u32,
+    /// Damaged rows that were known when the segment was created. They do not count as a new loss.
+    pub(crate) damaged: u64,
+}
+
+impl About {
+    /// Encodes the description. The format (u8) and the salt (u64) have the same place in every version.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut body = vec![FORMAT];
+        body.extend_from_slice(&self.salt.to_le_bytes());
+        let parts = u64::from(self.parts);
+        let next_queue = u64::from(self.next_queue);
+        for number in [self.number, self.base, parts, self.incarnation, next_queue, self.damaged] {
+            varint::put(&mut body, number);
+        }
+        body
+    }
+
+    pub(crate) fn salt_of(body: &[u8]) -> Option<u64> {
+        body.get(1..9)?.first_chunk::<8>().map(|salt| u64::from_le_bytes(*salt))
+    }
+
+    /// Decodes a description. Returns the format as the error if another version has written the description.
+    pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, u8> {
+        let mut reader = VarintReader::new(body);
+        match reader.byte() {
+            None => return Ok(None),
+            Some(format) if format != FORMAT => return Err(format),
+            Some(_) => {}
+        }
+        let mut decode = || {
+            let salt = Self::salt_of(body)?;
+            reader.take(8)?;
+            Some(Self {
+                salt,
+                number: reader.number()?,
+                base: reader.number()?,
+                parts: reader.small()?,
+                incarnation: reader.number()?,
+                next_queue: reader.small()?,
+                damaged: reader.number()?,
+            })
+        };
+        Ok(decode())
+    }
+}
+
+/// Returns the file name of a segment.
+pub(crate) fn name_of(number: u64) -> String {
+    format!("{number:010}{SUFFIX}")
+}
+
+/// Returns the segment number in a file name.
+pub(crate) fn number_of(name: &str) -> Option<u64> {
+    let digits = name.strip_suffix(SUFFIX)?;
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let number = digits.parse().ok().filter(|number| *number < NUMBER_MAX)?;
+    (name_of(number) == name).then_some(number)
+}
+
+/// Returns true if the file is a segment whose creation was interrupted. No data depends on such a file.
+pub(crate) fn is_unfinished(name: &str) -> bool {
+    name.strip_suffix(UNFINISHED).is_some_and(|name| number_of(name).is_some())
+}
+
+/// Context for opening and creating segments.
+#[derive(Debug, Clone)]
+pub(crate) struct Opener {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) len_max: u64,
+    /// Salt of the store, which seals the rows.
+    pub(crate) salt: u64,
+    pub(crate) open_files: Arc<OpenFiles>,
+}
+
+/// A segment.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) about: About,
+    pub(crate) seal: Seal,
+    file: File,
+    size: Arc<FileSize>,
+}
+
+/// Way to the rows of a segment.
+#[derive(Debug)]
+enum File {
+    Open(Arc<Handle>),
+    Sealed(Box<Sealed>),
+    /// Sound rows of a damaged file, which is read without redb and takes no commits.
+    Salvaged(RowIndex),
+}
+
+/// Way in which a file is opened.
+#[derive(Debug, Clone, Copy, Default)]
+struct Access {
+    is_read_only: bool,
+    /// True if all pages are checked first. A check after the opening would be too late: redb would have followed
+    /// unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/decisions/0087).
+    verifies: bool,
+}
+
+/// Rows of one commit, for the tables `stream` and `kept`, in ascending order.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rows<'r> {
+    pub(crate) stream: &'r [Numbered<'r>],
+    pub(crate) kept: &'r [Numbered<'r>],
+}
+
+/// Result of a scan.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Scanned {
+    /// Sequence number at which the scan was broken off; `None` at the end.
+    pub(crate) next: Option<u64>,
+    /// Rows that were taken.
+    pub(crate) weight: Weight,
+}
+
+impl Opener {
+    pub(crate) fn new(disk: Arc<dyn Disk>, stats: Arc<Stats>, len_max: u64, salt: u64) -> Self {
+        Self { disk, stats, len_max, salt, open_files: Arc::default() }
+    }
+
+    pub(crate) fn seal(&self) -> Seal {
+        Seal::new(self.salt)
+    }
+
+    /// Returns the maximum length of a segment whose snapshot has `parts` rows.
+    pub(crate) fn bound(&self, parts: u32) -> u64 {
+        let needed = row_cost(BODY_BYTES_MAX).saturating_mul(u64::from(parts)).saturating_mul(PICTURE_SHARE);
+        let fitting = (0..DOUBLINGS_EVER).map(segment_bytes).find(|bytes| *bytes >= needed);
+        fitting.unwrap_or(u64::MAX).max(self.len_max)
+    }
+
+    /// Opens a file whose writes stay in memory.
+    fn file_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+        match self.disk.open(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => self.disk.open_to_read(name),
+            opened => Ok(Box::new(Overlay::alone(opened?)?)),
+        }
+    }
+
+    fn database(
+        &self,
+        file: Box<dyn StorageBackend>,
+        access: Access,
+        cache_bytes: usize,
+        parts: u32,
+    ) -> Result<(Arc<Handle>, Arc<FileSize>), SegmentError> {
+        let size = Arc::new(FileSize::default());
+        size.bound.store(self.bound(parts), Relaxed);
+        size.is_read_only.store(access.is_read_only, Relaxed);
+        let database = guarded(|| {
+            let backend = Counting::new(file, Arc::clone(&self.stats), Arc::clone(&size));
+            let mut builder = Database::builder();
+            builder.set_cache_size(cache_bytes);
+            builder.set_check_integrity_on_open(access.verifies);
+            Ok(builder.create_with_backend(backend)?)
+        })?;
+        size.is_frozen.store(access.is_read_only, Relaxed);
+        Ok((Handle::new(database), size))
+    }
+
+    /// Creates a segment with its first rows. The segment is then complete and durable, or does not exist; the only
+    /// exception is [`SegmentError::Unsure`].
+    pub(crate) fn make(
+        &self,
+        about: About,
+        snapshot: &[Vec<u8>],
+        rows: Rows<'_>,
+        cache_bytes: usize,
+    ) -> Result<(Segment, Weight), SegmentError> {
+        assert_eq!(about.parts as usize, snapshot.len(), "a segment counts the parts of its snapshot");
+        let name = name_of(about.number);
+        let unfinished = format!("{name}{UNFINISHED}");
+        // An interrupted attempt may have left this file.
+        let _ = self.disk.remove(&unfinished);
+        let made = self.disk.open(&unfinished, true).map_err(|error| of_io(&error)).and_then(|file| {
+            let (handle, size) = self.database(file, Access::default(), cache_bytes, about.parts)?;
+            let segment = Segment { about, seal: self.seal(), file: File::Open(handle), size };
+            let weight = segment.begin(snapshot, rows)?;
+            self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
+            Ok((segment, weight))
+        });
+        if made.is_err() {
+            // On a full disk, the unfinished file would take the space that is needed to reopen the active segment.
+            let _ = self.disk.remove(&unfinished);
+        }
+        made
+    }
+
+    /// Opens a segment for writing, unless the file system is read-only.
+    pub(crate) fn open(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
+        self.open_as(number, Access::default(), cache_bytes)
+    }
+
+    /// Opens a segment without a write to the disk. The segment refuses commits.
+    pub(crate) fn open_to_read(&self, number: u64) -> Result<Segment, SegmentError> {
+        self.open_as(number, Access { is_read_only: true, verifies: false }, READ_CACHE_BYTES)
+    }
+
+    /// Verifies all pages of a segment, and opens it as [`open`](Self::open) does.
+    pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
+        self.open_as(number, Access { is_read_only: false, verifies: true }, cache_bytes)
+    }
+
+    /// Returns a sealed segment of which a summary knows enough. The first read verifies its pages.
+    pub(crate) fn trust(&self, about: About, bounds: Bounds, len: u64) -> Segment {
+        let file = File::Sealed(Box::new(Sealed::new(self, about.number, bounds, true)));
+        Segment::unopened(about, file, len)
+    }
+
+    /// Closes a segment that gets no more rows, until it is read.
+    pub(crate) fn close(&self, segment: Segment) -> Result<Segment, SegmentError> {
+        let bounds = Bounds { last: segment.last()?, kept: segment.kept()? };
+        let file = File::Sealed(Box::new(Sealed::new(self, segment.about.number, bounds, false)));
+        Ok(Segment { file, ..segment })
+    }
+
+    fn open_as(&self, number: u64, access: Access, cache_bytes: usize) -> Result<Segment, SegmentError> {
+        let name = name_of(number);
+        let file = if access.is_read_only { self.file_to_read(&name) } else { self.disk.open(&name, false) };
+        if !access.is_read_only && file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem) {
+            return self.open_as(number, Access { is_read_only: true, ..access }, cache_bytes);
+        }
+        let (database, size) = self.database(file.map_err(|error| of_io(&error))?, access, cache_bytes, 0)?;
+        let bytes = guarded(|| {
+            let transaction = database.begin_read()?;
+            let table = transaction.open_table(STATE)?;
+            let first = table.get(0)?.map(|row| row.value().to_vec());
+            Ok(first)
+        })?;
+        let bytes = bytes.ok_or_else(|| SegmentError::Failed("it does not say what it is".to_owned()))?;
+        let body = record::read_about(&bytes, About::salt_of);
+        let body = body.ok_or_else(|| SegmentError::Failed("what it says of itself is damaged".to_owned()))?;
+        match About::decode(body) {
+            Ok(Some(about)) => {
+                let seal = Seal::new(about.salt);
+                size.bound.store(self.bound(about.parts), Relaxed);
+                Ok(Segment { about, seal, file: File::Open(database), size })
+            }
+            Ok(None) => Err(SegmentError::Failed("what it says of itself makes no sense".to_owned())),
+            Err(found) => Err(SegmentError::UnknownFormat { found }),
+        }
+    }
+}
+
+impl Segment {
+    /// Returns the segment for the sound rows of a damaged file.
+    pub(crate) fn of_index(about: About, index: RowIndex) -> Self {
+        let len = index.file_len();
+        Self::unopened(about, File::Salvaged(index), len)
+    }
+
+    fn unopened(about: About, file: File, len: u64) -> Self {
+        let size = Arc::new(FileSize::default());
+        size.len.store(len, Relaxed);
+        Self { seal: Seal::new(about.salt), about, file, size }
+    }
+
+    /// Returns true if the file is damaged, and has only the rows that a search has found.
+    pub(crate) const fn is_salvaged(&self) -> bool {
+        matches!(self.file, File::Salvaged(_))
+    }
+
+    const fn sealed(&self) -> Option<&Sealed> {
+        if let File::Sealed(sealed) = &self.file { Some(sealed) } else { None }
+    }
+
+    /// Returns the bounds of a sealed segment; `None` for any other.
+    pub(crate) fn sealed_bounds(&self) -> Option<&Bounds> {
+        self.sealed().map(|sealed| &sealed.bounds)
+    }
+
+    /// Returns true if the file has not been opened since the start, so that the next read verifies its pages.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.sealed().is_some_and(Sealed::is_unverified)
+    }
+
+    /// Keeps the file readable after its removal.
+    pub(crate) fn pin(&self) {
+        self.sealed().into_iter().for_each(Sealed::pin);
+    }
+
+    /// Brings some bytes into the kernel's cache if the next read would verify the whole file. Returns false otherwise.
+    pub(crate) fn prefetch(&self, bytes: Range<u64>) -> bool {
+        self.sealed().is_some_and(|sealed| sealed.prefetch(bytes))
+    }
+
+    /// Returns the keys that a table can have. Cleaning moves only records that are older than the base.
+    fn keys(&self, part: Part, within: &Range<u64>) -> Range<u64> {
+        match part {
+            Part::Stream => within.start.max(self.about.base)..within.end,
+            Part::Kept => within.start..within.end.min(self.about.base),
+        }
+    }
+
+    fn database(&self) -> Result<Arc<Handle>, Failure> {
+        match &self.file {
+            File::Open(handle) => Ok(Arc::clone(handle)),
+            File::Sealed(sealed) => sealed.handle().map_err(Failure),
+            File::Salvaged(_) => Err(Failure(SegmentError::Failed("it is closed".to_owned()))),
+        }
+    }
+
+    fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<Weight, SegmentError> {
+        guarded(|| {
+            let mut transaction = self.database()?.begin_write()?;
+            transaction.set_quick_repair(true);
+            {
+                let mut state = transaction.open_table(STATE)?;
+                let base = self.about.base;
+                state.insert(0, self.seal.row(Kind::About, base, &self.about.encode()).as_slice())?;
+                for (part, body) in (1_u32..).zip(snapshot) {
+                    state.insert(part, self.seal.row(Kind::Snapshot, base, &snapshot_body(part, body)).as_slice())?;
+                }
+            }
+            transaction.open_table(STREAM)?;
+            transaction.open_table(KEPT)?;
+            let weight = self.put_rows(&transaction, rows)?;
+            transaction.commit()?;
+            Ok(weight)
+        })
+    }
+
+    /// Appends sealed rows in one durable commit.
+    pub(crate) fn append(&self, rows: Rows<'_>) -> Result<Weight, SegmentError> {
+        guarded(|| {
+            let transaction = self.database()?.begin_write()?;
+            let weight = self.put_rows(&transaction, rows)?;
+            transaction.commit()?;
+            Ok(weight)
+        })
+    }
+
+    /// Makes an empty commit in two phases. If the commit before it is damaged later, redb reports the damage. It would
+    /// otherwise take that commit for an interrupted one, and roll it back.
+    pub(crate) fn confirm_last_commit(&self) -> Result<(), SegmentError> {
+        guarded(|| {
+            let mut transaction = self.database()?.begin_write()?;
+            transaction.set_quick_repair(true);
+            transaction.commit()?;
+            Ok(())
+        })
+    }
+
+    fn put_rows(&self, transaction: &WriteTransaction, rows: Rows<'_>) -> Result<Weight, Failure> {
+        let mut weight = Weight::default();
+        if !rows.stream.is_empty() {
+            let mut table = transaction.open_table(STREAM)?;
+            let mut cursor = table.upper_bound_mut(std::ops::Bound::<u64>::Unbounded)?;
+            weight += block::pack(rows.stream, self.seal, |key, row| cursor.insert_before(key, row))?;
+            cursor.close()?;
+        }
+        if !rows.kept.is_empty() {
+            weight += self.put_kept(transaction, rows.kept)?;
+        }
+        Ok(weight)
+    }
+
+    /// Inserts moved rows among those that have moved before, so that no blocks overlap.
+    fn put_kept(&self, transaction: &WriteTransaction, mut rows: &[Numbered<'_>]) -> Result<Weight, Failure> {
+        let mut table = transaction.open_table(KEPT)?;
+        let mut weight = Weight::default();
+        while let [(first, _), ..] = rows {
+            let next = table.range(*first..)?.next().transpose()?;
+            let next = next.map(|(key, row)| (key.value(), row.value().to_vec()));
+            // Rows of a block into which the new ones fall. That block is made anew.
+            let mut present = BTreeMap::new();
+            let mut end = u64::MAX;
+            if let Some((key, bytes)) = next {
+                end = self.seal.read(&bytes, key).map_or(key, |row| block::first_sequence(&row));
+                if end <= *first {
+                    let keep = |sequence, row: &[u8]| drop(present.insert(sequence, row.to_vec()));
+                    Unpacker::new(self.seal).unpack_all(key, &bytes, keep);
+                    table.remove(key)?;
+                    end = key + 1;
+                }
+            }
+            let (some, rest) = rows.split_at(rows.partition_point(|(sequence, _)| *sequence < end));
+            let present = present.iter().map(|(sequence, row)| (*sequence, row.as_slice()));
+            let merged: BTreeMap<u64, &[u8]> = present.chain(some.iter().copied()).collect();
+            weight += block::pack(&Vec::from_iter(merged), self.seal, |key, row| table.insert(key, row).map(drop))?;
+            rows = rest;
+        }
+        Ok(weight)
+    }
+
+    /// Passes the rows `within` a range to `take`, in one transaction, until `take` breaks.
+    pub(crate) fn scan(
+        &self,
+        part: Part,
+        within: Range<u64>,
+        take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
+    ) -> Result<Scanned, SegmentError> {
+        self.scan_ranges(part, &[within], take)
+    }
+
+    /// Like [`scan`](Self::scan), for several ranges in ascending order.
+    pub(crate) fn scan_ranges(
+        &self,
+        part: Part,
+        ranges: &[Range<u64>],
+        mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
+    ) -> Result<Scanned, SegmentError> {
+        let overlaps = |kept: &Range<u64>| ranges.iter().any(|range| range.start < kept.end && kept.start < range.end);
+        if part == Part::Kept && self.sealed_bounds().is_some_and(|bounds| !overlaps(&bounds.kept)) {
+            return Ok(Scanned::default());
+        }
+        if let File::Salvaged(index) = &self.file {
+            for range in ranges {
+                let next = index.scan(self.keys(part, range), &mut take).map_err(|error| of_io(&error))?;
+                if next.is_some() {
+                    return Ok(Scanned { next, ..Scanned::default() });
+                }
+            }
+            return Ok(Scanned::default());
+        }
+        guarded(|| {
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
+            let table = transaction.open_table(part.table())?;
+            let mut unpacker = Unpacker::new(self.seal);
+            let mut weight = Weight::default();
+            for range in ranges {
+                for entry in table.range(range.start..)? {
+                    let (key, bytes) = entry?;
+                    let key = key.value();
+                    let mut weigh = |sequence, row: &[u8]| {
+                        take(sequence, row)?;
+                        weight.row_bytes += row.len() as u64;
+                        ControlFlow::Continue(())
+                    };
+                    if let ControlFlow::Break(next) = unpacker.unpack(key, bytes.value(), range, &mut weigh) {
+                        return Ok(Scanned { next: Some(next), weight });
+                    }
+                    if key < range.end {
+                        weight.file_bytes += row_cost(bytes.value().len());
+                    }
+                    if key.saturating_add(1) >= range.end {
+                        break;
+                    }
+                }
+            }
+            Ok(Scanned { next: None, weight })
+        })
+    }
+
+    /// Passes all rows `within` a range to `take`, in short transactions.
+    pub(crate) fn scan_all(
+        &self,
+        part: Part,
+        mut within: Range<u64>,
+        mut take: impl FnMut(u64, &[u8]),
+    ) -> Result<(), SegmentError> {
+        loop {
+            let mut bytes = 0;
+            let scanned = self.scan(part, within.clone(), |sequence, row| {
+                if bytes >= CLEAN_BYTES {
+                    return ControlFlow::Break(());
+                }
+                bytes += row.len();
+                take(sequence, row);
+                ControlFlow::Continue(())
+            })?;
+            let Some(next) = scanned.next else { return Ok(()) };
+            within.start = next;
+        }
+    }
+
+    /// Returns the parts of the snapshot, or `None` if a part is damaged.
+    pub(crate) fn snapshot(&self) -> Result<Option<Vec<Vec<u8>>>, SegmentError> {
+        guarded(|| {
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
+            let table = transaction.open_table(STATE)?;
+            let mut bodies = Vec::new();
+            for part in 1..=self.about.parts {
+                let row = table.get(part)?;
+                let row = row.as_ref().and_then(|row| self.seal.read(row.value(), self.about.base));
+                let body = row.filter(|row| row.kind == Kind::Snapshot).and_then(|row| snapshot_part(row.body));
+                match body {
+                    Some((number, body)) if number == part => bodies.push(body.to_vec()),
+                    _ => return Ok(None),
+                }
+            }
+            Ok(Some(bodies))
+        })
+    }
+
+    /// Returns the sequence number of the last sound row in the stream, and the kind of this row.
+    pub(crate) fn last(&self) -> Result<Option<(u64, Kind)>, SegmentError> {
+        if let Some(bounds) = self.sealed_bounds() {
+            return Ok(bounds.last);
+        }
+        guarded(|| {
+            let database = self.database()?;
+            let transaction = database.begin_read()?;
+            let table = transaction.open_table(STREAM)?;
+            for entry in table.iter()?.rev() {
+                let (key, row) = entry?;
+                if let Some(row) = self.seal.read(row.value(), key.value()) {
+                    return Ok(Some((key.value(), row.kind)));
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    /// Returns the sequence numbers from the first row that cleaning has moved here to the last.
+    fn kept(&self) -> Result<Range<u64>, SegmentError> {
+        guarded(|| {
+            let database = self.database()?;
+            let table = database.begin_read()?.open_table(KEPT)?;
+            let Some(((key, first), (last_key, _))) = table.first()?.zip(table.last()?) else { return Ok(0..0) };
+            let start = self.seal.read(first.value(), key.value()).map_or(0, |row| block::first_sequence(&row));
+            Ok(start..last_key.value().saturating_add(1))
+        })
+    }
+
+    /// Returns the length of the file in bytes.
+    pub(crate) fn len(&self) -> u64 {
+        self.size.len.load(Relaxed)
+    }
+
+    /// Returns the bytes of rows at which the segment counts as full.
+    pub(crate) fn room(&self) -> u64 {
+        room_of(self.size.bound.load(Relaxed))
+    }
+}
+
+/// Returns the bytes of rows that fit into a file of this length: 85 %, because redb needs the rest.
+pub(crate) const fn room_of(len: u64) -> u64 {
+    len / 20 * 17
+}
+
+/// Returns the body of a snapshot row.
+pub(crate) fn snapshot_body(part: u32, changes: &[u8]) -> Vec<u8> {
+    let mut body = Vec::with_capacity(changes.len() + 5);
+    varint::put(&mut body, u64::from(part));
+    body.extend_from_slice(changes);
+    body
+}
+
+/// Returns the part number and the changes of a snapshot row.
+pub(crate) fn snapshot_part(body: &[u8]) -> Option<(u32, &[u8])> {
+    let mut reader = VarintReader::new(body);
+    Some((reader.small()?, reader.rest()))
+}

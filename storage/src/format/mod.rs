@@ -1,0 +1,9 @@
+//! Encodings of what the store writes: rows, blocks of rows, messages and changes. Accesses no files.
+
+pub(crate) mod block;
+pub(crate) mod change;
+pub(crate) mod cost;
+pub(crate) mod message;
+pub(crate) mod record;
+pub(crate) mod ticket;
+pub(crate) mod varint;

@@ -1,0 +1,106 @@
+//! Rebuilds the state from files: the newest complete snapshot, and all later deltas in segments and journal.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::Report;
+use crate::{
+    files::{
+        journal::RowMap,
+        salvage::{self, Salvaged},
+        segment::{About, Part, Segment},
+    },
+    format::record::{Kind, Row, Seal},
+    state::StoreState,
+};
+
+/// `found` has the rows of files that did not open, and those of the second copy.
+pub(crate) fn rebuild(
+    opened: &BTreeMap<u64, Arc<Segment>>,
+    found: &[&Salvaged],
+    tail: &RowMap,
+    seal: Seal,
+    report: &mut Report,
+) -> StoreState {
+    let (base, snapshot) = newest_snapshot(opened, found, report);
+    let mut replay = Replay::default();
+    report.damaged += u64::from(!replay.state.apply_all(&snapshot));
+    let others = found.iter().map(|file| file.rows(base)).chain([salvage::rows_of(tail, base)]);
+    let mut salvaged = salvage::merge(others.collect()).peekable();
+    let is_wanted = |segment: &&Arc<Segment>| matches!(segment.last(), Ok(Some((last, _))) if last >= base);
+    for segment in opened.values().filter(is_wanted) {
+        // Rows from the base of the next segment on belong to a failed commit. The next segment has the valid part.
+        let end = opened.range(segment.about.number + 1..).next().map_or(u64::MAX, |(_, next)| next.about.base);
+        let scanned = segment.scan_all(Part::Stream, base..end, |sequence, bytes| {
+            while let Some((before, row)) = salvaged.next_if(|(key, _)| *key < sequence) {
+                replay.take(seal.read(&row, before));
+            }
+            // Salvage may have found the same row in a copy of the file. The copy is used if the row itself is damaged.
+            let twin = salvaged.next_if(|(key, _)| *key == sequence);
+            replay
+                .take(seal.read(bytes, sequence).or_else(|| twin.as_ref().and_then(|(key, row)| seal.read(row, *key))));
+        });
+        if let Err(error) = scanned {
+            tracing::error!(%error, number = segment.about.number, "a segment cannot be read to its end");
+            report.damaged += 1;
+        }
+    }
+    for (sequence, row) in salvaged {
+        replay.take(seal.read(&row, sequence));
+    }
+    report.damaged += replay.undecoded;
+    replay.state
+}
+
+/// Returns the newest complete snapshot, and the sequence number from which deltas follow it.
+fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, found: &[&Salvaged], report: &mut Report) -> (u64, Vec<u8>) {
+    enum From<'a> {
+        Opened(&'a Segment),
+        Salvaged(&'a Salvaged),
+    }
+    let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
+    let of_found = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
+    let mut all: Vec<(&About, From<'_>)> = of_opened.chain(of_found).collect();
+    // Two segments have the same base if no checkpoint came between them. The later one has the newer snapshot.
+    all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
+    for (about, from) in all {
+        let snapshot = match from {
+            From::Opened(segment) => segment.snapshot().ok().flatten(),
+            From::Salvaged(file) => file.snapshot(),
+        };
+        match snapshot {
+            Some(parts) => return (about.base, parts.concat()),
+            None => report.damaged += 1,
+        }
+    }
+    (0, Vec::new())
+}
+
+#[derive(Default)]
+struct Replay {
+    state: StoreState,
+    /// Collected parts of a delta with several rows, and the sequence number of the next part.
+    parts: Vec<u8>,
+    next: u64,
+    undecoded: u64,
+}
+
+impl Replay {
+    fn take(&mut self, row: Option<Row<'_>>) {
+        let Some(row) = row else { return self.parts.clear() };
+        if row.sequence != self.next {
+            self.parts.clear();
+        }
+        match row.kind {
+            Kind::More => {
+                self.parts.extend_from_slice(row.body);
+                self.next = row.sequence + 1;
+            }
+            Kind::Delta => {
+                self.parts.extend_from_slice(row.body);
+                self.undecoded += u64::from(!self.state.apply_all(&self.parts));
+                self.parts.clear();
+            }
+            _ => self.parts.clear(),
+        }
+    }
+}

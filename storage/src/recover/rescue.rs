@@ -1,0 +1,95 @@
+//! Rescue at a start: the live records that exist only in files which did not open, a few at a time.
+
+use std::{collections::BTreeMap, iter::Peekable, ops::ControlFlow, sync::Arc};
+
+use crate::{
+    files::{
+        salvage::{self, Salvaged, SortedRows},
+        segment::{ALL, Part, Segment},
+    },
+    format::{
+        cost::row_cost,
+        message::{chunk_count, is_wanted},
+    },
+    limits::CLEAN_BYTES,
+    state::{StoreState, intervals::Intervals},
+};
+
+/// Whole records for one commit.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) rows: Vec<(u64, Vec<u8>)>,
+    /// Most bytes of a file that the rows take.
+    pub(crate) cost: u64,
+}
+
+/// Iterator over the batches.
+pub(crate) struct Rescue<'f> {
+    rows: Peekable<SortedRows<'f>>,
+    state: StoreState,
+    /// Segments that have opened.
+    sound: Vec<Arc<Segment>>,
+    /// Rows that cleaning has moved to these; `None` until a record is found.
+    kept: Option<Intervals>,
+}
+
+impl<'f> Rescue<'f> {
+    pub(crate) fn new(
+        files: impl Iterator<Item = &'f Salvaged>,
+        sound: &BTreeMap<u64, Arc<Segment>>,
+        state: &StoreState,
+    ) -> Self {
+        let rows = salvage::merge(files.map(|file| file.rows(0)).collect()).peekable();
+        Self { rows, state: state.clone(), sound: sound.values().cloned().collect(), kept: None }
+    }
+
+    /// Returns true if a sound segment has a sound row with this sequence number.
+    fn is_safe(&mut self, sequence: u64) -> bool {
+        if self.kept.get_or_insert_with(|| kept_rows(&self.sound)).contains(sequence) {
+            return true;
+        }
+        let Some(home) = self.sound.iter().rfind(|segment| segment.about.base <= sequence) else { return false };
+        let mut is_there = false;
+        let read = home.scan(Part::Stream, sequence..sequence + 1, |_, row| {
+            is_there = home.seal.read(row, sequence).is_some();
+            ControlFlow::Break(())
+        });
+        is_there && read.is_ok()
+    }
+}
+
+impl Iterator for Rescue<'_> {
+    type Item = Batch;
+
+    fn next(&mut self) -> Option<Batch> {
+        let mut batch = Batch::default();
+        while batch.cost < CLEAN_BYTES as u64
+            && let Some((sequence, head)) = self.rows.next()
+        {
+            if !is_wanted(&head, &self.state) || self.is_safe(sequence) {
+                continue;
+            }
+            let chunks = chunk_count(&head);
+            let mut record = vec![(sequence, head)];
+            record.extend(std::iter::from_fn(|| self.rows.next_if(|(key, _)| *key <= sequence + u64::from(chunks))));
+            if record.len() > chunks.into() {
+                batch.cost += record.iter().map(|(_, row)| row_cost(row.len())).sum::<u64>();
+                batch.rows.append(&mut record);
+            }
+        }
+        (!batch.rows.is_empty()).then_some(batch)
+    }
+}
+
+fn kept_rows(segments: &[Arc<Segment>]) -> Intervals {
+    let mut kept = Intervals::default();
+    for segment in segments {
+        // After an error, a record is only saved once more.
+        let _ = segment.scan_all(Part::Kept, ALL, |sequence, row| {
+            if segment.seal.read(row, sequence).is_some() {
+                kept.insert(sequence, sequence);
+            }
+        });
+    }
+    kept
+}

@@ -1,0 +1,242 @@
+//! Counters and figures of the store.
+
+pub(crate) mod forecast;
+pub(crate) mod wear;
+
+use std::{
+    sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use self::wear::Wear;
+
+/// Reason why bytes were written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A publisher waited for the proof for messages.
+    Messages,
+    /// A caller waited for changes of state: a session, a subscription, a step of QoS 2, a definition.
+    State,
+    /// Nobody waited: messages at QoS 0, acknowledgements of consumers, the presence of devices, copies
+    /// for other nodes.
+    Unawaited,
+    /// Checkpoints of the journal, and the start of segments.
+    Checkpoints,
+    /// Live records that moved out of an old segment.
+    Cleaning,
+    /// Files of logs, written by the store's owner.
+    Logs,
+}
+
+impl Cause {
+    /// All causes, in the order of [`Figures::written_by_cause`].
+    pub const ALL: [Self; 6] =
+        [Self::Messages, Self::State, Self::Unawaited, Self::Checkpoints, Self::Cleaning, Self::Logs];
+
+    /// Returns the name of the cause in topics and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Messages => "messages",
+            Self::State => "state",
+            Self::Unawaited => "unawaited",
+            Self::Checkpoints => "checkpoints",
+            Self::Cleaning => "cleaning",
+            Self::Logs => "logs",
+        }
+    }
+}
+
+/// Reason why a message has ended without a delivery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trimmed {
+    /// All destinations released the message before it was written.
+    Acknowledged,
+    /// The record was damaged.
+    Damaged,
+}
+
+/// Number of latency buckets: powers of two of microseconds, up to half a minute.
+const BUCKETS: usize = 26;
+
+/// Counters of the store. The store's threads update them.
+#[derive(Debug, Default)]
+pub(crate) struct Stats {
+    written_by_cause: [AtomicU64; Cause::ALL.len()],
+    /// Index of the cause of the writer's present work.
+    cause: AtomicUsize,
+    pub(crate) wear: Mutex<Wear>,
+    pub(crate) read_bytes: AtomicU64,
+    pub(crate) syncs: AtomicU64,
+    pub(crate) payload_bytes: AtomicU64,
+    pub(crate) messages: AtomicU64,
+    pub(crate) skipped: AtomicU64,
+    pub(crate) damaged: AtomicU64,
+    pub(crate) damaged_files: AtomicU64,
+    pub(crate) commits: AtomicU64,
+    pub(crate) failed_commits: AtomicU64,
+    pub(crate) failed_syncs: AtomicU64,
+    pub(crate) cleaned_bytes: AtomicU64,
+    pub(crate) live_bytes: AtomicU64,
+    /// Maximum bytes of file space for messages.
+    pub(crate) room_bytes: AtomicU64,
+    /// Bytes of file space that messages take.
+    pub(crate) taken_bytes: AtomicU64,
+    pub(crate) live_records: AtomicU64,
+    pub(crate) full_in: Mutex<Option<Duration>>,
+    latency: [AtomicU64; BUCKETS],
+    commit_us: AtomicU64,
+    today: Mutex<Today>,
+}
+
+/// Bytes written since midnight UTC.
+#[derive(Debug, Default)]
+struct Today {
+    day: u64,
+    written_at_midnight: u64,
+}
+
+impl Stats {
+    pub(crate) fn add(counter: &AtomicU64, number: u64) {
+        counter.fetch_add(number, Relaxed);
+    }
+
+    /// Names the cause of the writer's next writes.
+    pub(crate) fn set_cause(&self, cause: Cause) {
+        self.cause.store(cause as usize, Relaxed);
+    }
+
+    /// Counts bytes that the writer has written.
+    pub(crate) fn count_written(&self, bytes: u64) {
+        Self::add(&self.written_by_cause[self.cause.load(Relaxed)], bytes);
+    }
+
+    /// Counts bytes that another thread than the writer has written.
+    pub(crate) fn count_written_for(&self, cause: Cause, bytes: u64) {
+        Self::add(&self.written_by_cause[cause as usize], bytes);
+    }
+
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_by_cause.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// Records the duration of a commit.
+    pub(crate) fn time_commit(&self, took: Duration) {
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        Self::add(&self.commit_us, micros);
+        let bucket = (64 - micros.leading_zeros()) as usize;
+        if let Some(count) = self.latency.get(bucket.min(BUCKETS - 1)) {
+            Self::add(count, 1);
+        }
+    }
+
+    /// Returns the latency that the given share of commits did not exceed, in microseconds, rounded up
+    /// to the end of the bucket.
+    fn latency_us(&self, share: f64) -> u64 {
+        let counts: Vec<u64> = self.latency.iter().map(|count| count.load(Relaxed)).collect();
+        let wanted = (counts.iter().sum::<u64>() as f64 * share).ceil() as u64;
+        let mut seen = 0;
+        for (bucket, count) in counts.iter().enumerate() {
+            seen += count;
+            if seen >= wanted && wanted > 0 {
+                return 1 << bucket;
+            }
+        }
+        0
+    }
+
+    fn written_today(&self, day: u64) -> u64 {
+        let written = self.written_bytes();
+        let mut today = self.today.lock();
+        if today.day != day {
+            *today = Today { day, written_at_midnight: if today.day == 0 { 0 } else { written } };
+        }
+        written.saturating_sub(today.written_at_midnight)
+    }
+
+    pub(crate) fn figures(&self, unix_day: u64) -> Figures {
+        let get = |counter: &AtomicU64| counter.load(Relaxed);
+        Figures {
+            written_bytes: self.written_bytes(),
+            written_by_cause: self.written_by_cause.each_ref().map(get),
+            wear: *self.wear.lock(),
+            written_today_bytes: self.written_today(unix_day),
+            read_bytes: get(&self.read_bytes),
+            payload_bytes: get(&self.payload_bytes),
+            messages: get(&self.messages),
+            skipped: get(&self.skipped),
+            damaged: get(&self.damaged),
+            damaged_files: get(&self.damaged_files),
+            syncs: get(&self.syncs),
+            commits: get(&self.commits),
+            failed_commits: get(&self.failed_commits),
+            commit_buckets: self.latency.each_ref().map(get),
+            commit_us: get(&self.commit_us),
+            commit_p50_us: self.latency_us(0.5),
+            commit_p99_us: self.latency_us(0.99),
+            cleaned_bytes: get(&self.cleaned_bytes),
+            live_bytes: get(&self.live_bytes),
+            live_records: get(&self.live_records),
+            full_in: *self.full_in.lock(),
+            file_bytes: 0,
+            budget_bytes: 0,
+            segments: 0,
+        }
+    }
+}
+
+/// Figures of the store at one moment. Counters start at zero with the process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Figures {
+    /// Bytes written to files, with whole pages for the journal. The file system adds writes of its own.
+    pub written_bytes: u64,
+    /// The same bytes by their cause, in the order of [`Cause::ALL`].
+    pub written_by_cause: [u64; Cause::ALL.len()],
+    /// Pace of the writes, compared with the daily write budget.
+    pub wear: Wear,
+    /// Bytes written since midnight UTC, or since the start of the process.
+    pub written_today_bytes: u64,
+    /// Bytes read from files.
+    pub read_bytes: u64,
+    /// Bytes of the payloads of all written messages.
+    pub payload_bytes: u64,
+    /// Messages written.
+    pub messages: u64,
+    /// Messages that were not written, because all destinations had already released them.
+    pub skipped: u64,
+    /// Records that were found to be damaged during a read.
+    pub damaged: u64,
+    /// Files that were found to be damaged while the store was running.
+    pub damaged_files: u64,
+    /// Calls of fsync.
+    pub syncs: u64,
+    /// Commits that wrote something, with or without a sync.
+    pub commits: u64,
+    /// Failed commits.
+    pub failed_commits: u64,
+    /// Median duration of a synced commit in microseconds, rounded up to a power of two.
+    pub commit_p50_us: u64,
+    /// 99th percentile of the duration of a commit in microseconds, rounded up to a power of two.
+    pub commit_p99_us: u64,
+    /// Commits by duration. Bucket `n` ends at 2^`n` microseconds, and the last bucket has no end.
+    pub commit_buckets: [u64; BUCKETS],
+    /// Duration of all commits in microseconds.
+    pub commit_us: u64,
+    /// Bytes that cleaning has moved.
+    pub cleaned_bytes: u64,
+    /// Bytes of live records, which at least one queue still holds, without compression. Too high for a while after some
+    /// queues have given up records that they shared with others.
+    pub live_bytes: u64,
+    /// Number of live records.
+    pub live_records: u64,
+    /// Time until the high watermark, at the growth of the last five minutes; `None` unless the live records grow.
+    pub full_in: Option<Duration>,
+    /// Total length of all segment files, in bytes.
+    pub file_bytes: u64,
+    /// Maximum length of all files together, in bytes.
+    pub budget_bytes: u64,
+    /// Number of segment files.
+    pub segments: u64,
+}
