@@ -11,6 +11,21 @@
 //! journal, and reach redb in checkpoints. `docs/format.md` describes the file format and the behavior after a crash.
 //!
 //! The store does not depend on a protocol. Tests inject disk faults through [`Disk`].
+//!
+//! # Layers
+//!
+//! Each module imports only those before it.
+//!
+//! 1. `limits`, `options`, `stats`: constants, settings and counters.
+//! 2. `disk`: the interface to a folder of files.
+//! 3. `format`: the bytes of rows, blocks, messages and changes.
+//! 4. `state`: the queues in memory, and the ledger of their records.
+//! 5. `commit`: drafts, and the rows that a commit makes of them.
+//! 6. `files`: segments, the journal, and the other files of a data directory.
+//! 7. `history`: the files of logs.
+//! 8. `recover`: the start, from files in any condition.
+//! 9. `store`: the running store, with its writer and its loader.
+//! 10. `offline`: tools for a store that is not in use.
 
 mod commit;
 mod disk;
@@ -45,10 +60,11 @@ pub use self::{
     state::{QueueState, StoreState, intervals::Intervals, ledger::Positions, packed_map::PackedMap},
     stats::{Cause, Figures, Trimmed, wear::Wear},
     store::{
-        CommitId, Opened, Refusal, Store,
+        CommitId, Opened, Store,
         eviction::{Held, Reach, Room},
         image::{Image, ImageHandle},
         loader::{Loaded, LoadedMessage, Loader, Want},
+        shared::Refusal,
         steps::Step,
         writer::Writer,
     },

@@ -158,8 +158,8 @@ pub(crate) const WEAR_ALARM_AFTER: Duration = Duration::from_secs(300);
 pub(crate) const FORECAST_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const FORECAST_SAMPLES: u32 = 60;
 
-/// Maximum bytes of riders: changes waiting in memory for the next commit.
-pub(crate) const RIDERS_BYTES_MAX: usize = 64 << 10;
+/// Maximum bytes of deferred changes, which wait in memory for the next commit.
+pub(crate) const DEFERRED_BYTES_MAX: usize = 64 << 10;
 
 /// Duration of a busy writer's poll for the next draft: a little more than a round trip on the same machine.
 pub(crate) const WRITER_POLL: Duration = Duration::from_micros(200);

@@ -1,23 +1,23 @@
-//! Riders: changes not worth a separate write, waiting in memory for the next commit.
+//! Deferred changes: those that are not worth a separate write, and wait in memory for the next commit.
 
 use std::collections::BTreeMap;
 
 use super::draft::Draft;
 use crate::{
     format::change::{Change, QueueId},
-    limits::RIDERS_BYTES_MAX,
+    limits::DEFERRED_BYTES_MAX,
 };
 
 /// Changes waiting for the next commit.
 #[derive(Debug, Default)]
-pub(crate) struct Riders {
+pub(crate) struct DeferredChanges {
     /// The newest change of each entry.
     entries: BTreeMap<(QueueId, Box<[u8]>), Change>,
     others: Vec<Change>,
     bytes: usize,
 }
 
-impl Riders {
+impl DeferredChanges {
     /// Takes the changes of a draft with nothing else to write.
     pub(crate) fn add(&mut self, draft: &mut Draft) {
         draft.changes_len = 0;
@@ -34,7 +34,7 @@ impl Riders {
 
     /// Returns true if the changes take too much memory, and have to be written.
     pub(crate) const fn is_full(&self) -> bool {
-        self.bytes > RIDERS_BYTES_MAX
+        self.bytes > DEFERRED_BYTES_MAX
     }
 
     /// Returns all changes as a draft.

@@ -1,11 +1,12 @@
 //! Division of a group into commits: most messages share a commit, some require a commit of their own.
 
 use super::draft::Draft;
-use crate::{options::Sync, store::Shared};
+use crate::options::Sync;
 
-/// Returns the commits of a group: a single one, unless messages require commits of their own.
-pub(crate) fn commits_of(shared: &Shared, drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
-    let asks = |draft: &Draft| draft.sync.unwrap_or(shared.options.load().sync) == Sync::Each;
+/// Returns the commits of a group: a single one, unless messages require commits of their own. `usual` is the
+/// durability of a draft that asks for none.
+pub(crate) fn commits_of(drafts: Vec<Draft>, usual: Sync) -> Vec<Vec<Draft>> {
+    let asks = |draft: &Draft| draft.sync.unwrap_or(usual) == Sync::Each;
     if !drafts.iter().any(asks) {
         return vec![drafts];
     }
@@ -26,7 +27,7 @@ pub(crate) fn commits_of(shared: &Shared, drafts: Vec<Draft>) -> Vec<Vec<Draft>>
 fn one_by_one(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
     let mut commits = Vec::new();
     let mut commit = Vec::new();
-    for draft in drafts.into_iter().flat_map(apart) {
+    for draft in drafts.into_iter().flat_map(split) {
         let has_message = !draft.entries.is_empty();
         commit.push(draft);
         if has_message {
@@ -41,7 +42,7 @@ fn one_by_one(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
 
 /// Splits a draft without changes into one draft per message. A draft with changes stays whole: if a QoS 2 publish were
 /// stored without the note of its arrival, a retransmission would be accepted as a new message.
-fn apart(draft: Draft) -> Vec<Draft> {
+fn split(draft: Draft) -> Vec<Draft> {
     if !(draft.changes.is_empty() && draft.moves.is_empty()) {
         return vec![draft];
     }

@@ -56,7 +56,7 @@ impl Folder {
         let lock_path = path.join("LOCK");
         let lock = open(writable().create(true).truncate(false), &lock_path).map_err(unusable)?;
         hold(&lock, path)?;
-        crate::offline::finish(path).map_err(unusable)?;
+        super::replacement::finish(path).map_err(unusable)?;
         Ok(Self { path: path.to_owned(), _lock: Some(lock), is_read_only: false })
     }
 

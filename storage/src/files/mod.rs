@@ -6,6 +6,7 @@ pub(crate) mod identity;
 pub(crate) mod journal;
 pub(crate) mod manifest;
 pub(crate) mod mirror;
+pub(crate) mod replacement;
 pub(crate) mod reserve;
 pub(crate) mod row_index;
 pub(crate) mod run;

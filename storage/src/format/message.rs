@@ -16,7 +16,6 @@ use super::{
     record::{HEADER_BYTES, Kind, Row, record_len},
     varint::{self, VarintReader},
 };
-use crate::state::StoreState;
 
 /// Expiry of a message that never expires.
 pub(crate) const NEVER_UNIX_MS: u64 = u64::MAX;
@@ -160,15 +159,6 @@ pub(crate) fn beginning(row: &[u8]) -> Option<&[u8]> {
 pub(crate) fn chunk_count(row: &[u8]) -> u16 {
     let count = row.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk).filter(|_| Kind::of(row) == Some(Kind::Head));
     count.map_or(0, |count| u16::from_le_bytes(*count))
-}
-
-/// Returns true if a sound row begins a record that a queue still holds. Also true for a head whose destinations go on
-/// in the next row.
-pub(crate) fn is_wanted(row: &[u8], state: &StoreState) -> bool {
-    let Some(body) = beginning(row) else { return false };
-    let mut is_held = false;
-    let is_complete = split(body, |one| is_held = is_held || state.holds(one.queue, one.position)).is_some();
-    is_held || (!is_complete && Kind::of(row) == Some(Kind::Head))
 }
 
 /// Replaces `places` with the queues and positions that the sound rows of one record name.

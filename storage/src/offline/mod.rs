@@ -12,4 +12,3 @@ pub use self::{
     replace::Building,
 };
 pub use crate::disk::view::View;
-pub(crate) use replace::finish;

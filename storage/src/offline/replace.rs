@@ -1,16 +1,8 @@
 //! Atomic replacement of a store: after a crash, either the old store or the new one is complete.
-//!
-//! ```text
-//! next.building/  store under construction; removed if it was left behind
-//! next/           complete store; the old files must be removed. The rename to this name is the commit
-//! next.moving/    the old files are gone; the new segments are moved up one by one
-//! ```
-//!
-//! The next process to use the folder continues an interrupted replacement ([`finish`]).
+//! [`replacement`](crate::files::replacement) has the steps.
 
 use std::{
-    fs::{self, File},
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -19,9 +11,9 @@ use crate::{
     disk::Disk,
     files::{
         folder::Folder,
-        identity, journal, manifest, mirror, reserve,
-        segment::{About, Opener, Rows, is_unfinished, number_of},
-        summary,
+        identity,
+        replacement::{BUILDING, NEXT, finish, remove_all, sync},
+        segment::{About, Opener, Rows},
     },
     limits::ACTIVE_CACHE_BYTES,
     options::Options,
@@ -29,10 +21,6 @@ use crate::{
     stats::Stats,
     store::Store,
 };
-
-const BUILDING: &str = "next.building";
-const NEXT: &str = "next";
-const MOVING: &str = "next.moving";
 
 /// A store under construction. Removed on drop, unless [`take_place`](Self::take_place) was called.
 #[derive(Debug)]
@@ -100,81 +88,13 @@ impl Drop for Building {
     }
 }
 
-/// Completes an interrupted replacement. Removes a store whose construction was interrupted.
-pub(crate) fn finish(directory: &Path) -> io::Result<()> {
-    let next = directory.join(NEXT);
-    let moving = directory.join(MOVING);
-    remove_all(&directory.join(BUILDING))?;
-    if is_folder(&next) && !is_store(&next)? {
-        tracing::warn!(place = %next.display(), "a folder of somebody's own is left alone; a restore needs its name");
-    } else if is_folder(&next) {
-        each_file(directory, |_, path| fs::remove_file(path))?;
-        sync(directory)?;
-        fs::rename(&next, &moving)?;
-        sync(directory)?;
-    }
-    if is_folder(&moving) {
-        each_file(&moving, |name, path| fs::rename(path, directory.join(name)))?;
-        sync(directory)?; // makes the new names durable before the old ones are removed
-        sync(&moving)?;
-        remove_all(&moving)?;
-        sync(directory)?;
-    }
-    Ok(())
-}
-
-/// Returns true for a folder, but not for a link to one: the files of an unrelated folder must not be moved.
-fn is_folder(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|entry| entry.is_dir())
-}
-
-/// Returns true if the folder contains a store. A user may have created an unrelated folder with the same name.
-fn is_store(directory: &Path) -> io::Result<bool> {
-    let mut has_identity = false;
-    let mut has_segment = false;
-    each_file(directory, |name, path| {
-        has_identity |= name == identity::NAME && path.is_file();
-        has_segment |= number_of(name).is_some() && path.is_file();
-        Ok(())
-    })?;
-    Ok(has_identity && has_segment)
-}
-
-/// Calls `act` for every file that is part of a store.
-fn each_file(directory: &Path, mut act: impl FnMut(&str, &Path) -> io::Result<()>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let is_ours = |name: &&str| {
-            number_of(name).is_some()
-                || is_unfinished(name)
-                || summary::number_of(name).is_some()
-                || [identity::NAME, journal::NAME, manifest::NAME, mirror::NAME, reserve::NAME].contains(name)
-        };
-        if let Some(name) = name.to_str().filter(is_ours) {
-            act(name, &entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
-}
-
-fn remove_all(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 mod tests {
     use primer_scratch::ScratchDir;
 
     use super::*;
+    use crate::files::replacement::{MOVING, each_file};
 
     /// Creates a folder with an old and a new store, as after a crash.
     fn folder(name: &str, place: Option<&str>, has_old: bool, moved: bool) -> ScratchDir {

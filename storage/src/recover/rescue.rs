@@ -7,12 +7,9 @@ use crate::{
         salvage::{self, Salvaged, SortedRows},
         segment::{ALL, Part, Segment},
     },
-    format::{
-        cost::row_cost,
-        message::{chunk_count, is_wanted},
-    },
+    format::{cost::row_cost, message::chunk_count},
     limits::CLEAN_BYTES,
-    state::{StoreState, intervals::Intervals},
+    state::{StoreState, intervals::Intervals, is_wanted},
 };
 
 /// Whole records for one commit.

@@ -10,6 +10,8 @@ use self::{intervals::Intervals, packed_map::PackedMap};
 use crate::{
     format::{
         change::{QueueId, Written},
+        message::{beginning, split},
+        record::Kind,
         varint::VarintReader,
     },
     limits::BODY_BYTES_MAX,
@@ -243,6 +245,15 @@ impl Bodies {
         change.encode(&mut first);
         self.all.push(first);
     }
+}
+
+/// Returns true if a sound row begins a record that a queue still holds. Also true for a head whose destinations go on
+/// in the next row.
+pub(crate) fn is_wanted(row: &[u8], state: &StoreState) -> bool {
+    let Some(body) = beginning(row) else { return false };
+    let mut is_held = false;
+    let is_complete = split(body, |one| is_held = is_held || state.holds(one.queue, one.position)).is_some();
+    is_held || (!is_complete && Kind::of(row) == Some(Kind::Head))
 }
 
 #[cfg(test)]

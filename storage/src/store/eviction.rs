@@ -1,12 +1,6 @@
 //! Eviction requests: the store asks its owner to evict messages when the disk budget is used up.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
-};
-
-use super::{Shared, Store};
+use std::{collections::BTreeMap, time::Instant};
 
 /// Number of consecutive sequence numbers whose messages are counted, and evicted, together.
 const SLICE_ROWS: u64 = u64::BITS as u64;
@@ -96,39 +90,6 @@ impl Held {
     pub fn reach(&self) -> Reach {
         let below = self.slices.last_key_value().map_or(0, |(first, _)| self.end.min(first + SLICE_ROWS));
         Reach { below, bytes: self.bytes }
-    }
-}
-
-impl Shared {
-    /// Returns true if the owner has answered the last request and the evictions are committed.
-    pub(crate) fn has_evicted(&self) -> bool {
-        self.evicted_number.load(Ordering::Acquire) >= self.room.lock().number
-            && self.evicted_with.load(Ordering::Acquire) <= self.done.load(Ordering::Acquire)
-    }
-}
-
-impl Store {
-    /// Returns the bytes of file space that messages take, and the maximum.
-    #[must_use]
-    pub fn taken_of_room(&self) -> (u64, u64) {
-        let stats = &self.shared.stats;
-        (stats.taken_bytes.load(Ordering::Relaxed), stats.room_bytes.load(Ordering::Relaxed))
-    }
-
-    /// Returns the latest eviction request. The store makes a request when the disk budget is used up and messages may
-    /// be evicted. Each [number](Room::number) must be answered once.
-    #[must_use]
-    pub fn room(&self) -> Arc<Room> {
-        Arc::clone(&self.shared.room.lock())
-    }
-
-    /// Answers the [eviction request](Self::room) with this number, after the evictions were submitted. `bytes` is the
-    /// space that they free. Speeds up the commit, because publishers wait for the space.
-    pub fn evicted(&self, number: u64, bytes: u64) {
-        self.hurry();
-        self.shared.has_freed.store(bytes > 0, Ordering::Release);
-        self.shared.evicted_with.store(self.last().0, Ordering::Release);
-        self.shared.evicted_number.store(number, Ordering::Release);
     }
 }
 

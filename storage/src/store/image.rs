@@ -9,16 +9,16 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{Arc, atomic::Ordering::Relaxed, mpsc::sync_channel},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
 use super::{
-    Shared, Store,
     image_hold::{Held, ImageHold},
-    writer::{Errand, Writer},
+    shared::Shared,
+    writer::{Errand, stream::Stream},
 };
 use crate::{
     disk::Disk,
@@ -36,8 +36,6 @@ use crate::{
     state::StoreState,
 };
 
-const NO_ROOM: &str = "the store needs the room of old files that the backup has not read yet: download faster, try \
-                       again with less traffic, or raise the disk limit";
 const STOPPED: &str = "the store is closed";
 
 type Hold = ImageHold<Segment>;
@@ -66,28 +64,6 @@ pub struct ImageHandle {
 struct RunningFiles<'i> {
     shared: &'i Shared,
     hold: &'i Hold,
-}
-
-impl Store {
-    /// Takes an image with all commits that have ended. Blocks until the present commit is over.
-    ///
-    /// The store then commits nothing until [`ImageHandle::resume`], or until `pause` is over. Images of several stores
-    /// show the same moment if all are taken before the first store resumes.
-    ///
-    /// # Errors
-    /// Fails if the store is closed, or if a file of a log does not open.
-    pub fn image(&self, pause: Duration) -> io::Result<(Image, ImageHandle)> {
-        let (answer, answered) = sync_channel(1);
-        self.shared.send_errand(Errand(Box::new(move |writer| {
-            // The caller waits for the answer.
-            let _ = answer.try_send((writer.take_image(pause), Arc::clone(&writer.opener.disk)));
-        })));
-        let (image, disk) = answered.recv().map_err(|_| io::Error::other(STOPPED))?;
-        let handle = ImageHandle { shared: Arc::clone(&self.shared), hold: Arc::clone(&image.hold) };
-        // Records leave the store only after a file has them, so files that are opened later lack none.
-        image.hold.open_log_files(&*disk)?;
-        Ok((image, handle))
-    }
 }
 
 impl Image {
@@ -164,76 +140,41 @@ impl Drop for ImageHandle {
     }
 }
 
-impl Writer {
-    fn take_image(&mut self, pause: Duration) -> Image {
-        let tail = self.journal.tail.read();
-        // A later checkpoint writes only some rows of the journal to the segment.
-        let end = tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first);
-        let cursors = Cursor::all(&self.ledger, &BTreeMap::new(), &tail, end);
-        drop(tail);
-        let state = self.state.clone();
-        let paused_until = Some(self.now + pause);
-        let held = Held { unread: self.ledger.segments().collect(), paused_until, ..Held::nothing() };
-        let total_bytes = self.ledger.total().bytes.into();
-        let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
-        self.images.push(Arc::clone(&hold));
-        let report = Report { incarnation: self.incarnation, ..Report::default() };
-        Image {
-            shared: Arc::clone(&self.shared),
-            hold,
-            seal: self.seal,
-            state,
-            report,
-            cursors,
-            held: self.ledger.held(),
-        }
-    }
+/// Takes an image, as [`Store::image`](crate::Store::image) describes.
+pub(super) fn take(shared: &Arc<Shared>, pause: Duration) -> io::Result<(Image, ImageHandle)> {
+    let (answer, answered) = sync_channel(1);
+    shared.send_errand(Errand(Box::new(move |stream| {
+        // The caller waits for the answer.
+        let _ = answer.try_send((take_between_commits(stream, pause), Arc::clone(&stream.opener.disk)));
+    })));
+    let (image, disk) = answered.recv().map_err(|_| io::Error::other(STOPPED))?;
+    let handle = ImageHandle { shared: Arc::clone(shared), hold: Arc::clone(&image.hold) };
+    // Records leave the store only after a file has them, so files that are opened later lack none.
+    image.hold.open_log_files(&*disk)?;
+    Ok((image, handle))
+}
 
-    /// Returns the end of the pause that an image has asked for; `None` if the writer may go on.
-    pub(crate) fn pause_for_images(&self) -> Option<Instant> {
-        let paused_until = |hold: &Arc<Hold>| {
-            let mut held = hold.held.lock();
-            held.paused_until.take_if(|until| self.now >= *until);
-            held.paused_until
-        };
-        self.images.iter().filter_map(paused_until).max()
-    }
-
-    /// Keeps a removed segment open for the images that have not read it.
-    pub(crate) fn hand_to_images(&self, segment: &Arc<Segment>) {
-        for hold in &self.images {
-            let mut held = hold.held.lock();
-            if held.unread.contains(&segment.about.number) {
-                segment.pin();
-                held.removed.insert(segment.about.number, Arc::clone(segment));
-            }
-        }
-    }
-
-    /// Abandons the images whose removed files exceed the disk limit, or take room on a full disk.
-    pub(crate) fn limit_images(&mut self) {
-        self.images.retain(|hold| hold.held.lock().abandoned.is_none());
-        if self.images.is_empty() {
-            return;
-        }
-        let mut removed = BTreeMap::new();
-        for hold in &self.images {
-            removed.extend(hold.held.lock().removed.iter().map(|(number, segment)| (*number, self.charge(segment))));
-        }
-        let is_disk_full = self.reserve.lacks_room();
-        if !is_disk_full && removed.values().sum::<u64>() <= self.free_bytes() {
-            return;
-        }
-        let names = is_disk_full.then(|| self.opener.disk.list().ok()).flatten();
-        let is_deleted = |name: &String| names.as_ref().is_some_and(|names| !names.contains(name));
-        for hold in &self.images {
-            let held = hold.held.lock();
-            let takes_room = !held.removed.is_empty() || held.log_files.keys().any(is_deleted);
-            drop(held);
-            if takes_room {
-                hold.abandon(NO_ROOM);
-            }
-        }
+fn take_between_commits(stream: &mut Stream, pause: Duration) -> Image {
+    let tail = stream.journal.tail.read();
+    // A later checkpoint writes only some rows of the journal to the segment.
+    let end = tail.first_key_value().map_or(stream.next_sequence, |(first, _)| *first);
+    let cursors = Cursor::all(&stream.ledger, &BTreeMap::new(), &tail, end);
+    drop(tail);
+    let state = stream.state.clone();
+    let paused_until = Some(stream.now + pause);
+    let held = Held { unread: stream.ledger.segments().collect(), paused_until, ..Held::nothing() };
+    let total_bytes = stream.ledger.total().bytes.into();
+    let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
+    stream.images.push(Arc::clone(&hold));
+    let report = Report { incarnation: stream.incarnation, ..Report::default() };
+    Image {
+        shared: Arc::clone(&stream.shared),
+        hold,
+        seal: stream.seal,
+        state,
+        report,
+        cursors,
+        held: stream.ledger.held(),
     }
 }
 
@@ -248,14 +189,6 @@ impl Hold {
             self.held.lock().log_files.insert(name, file.into());
         }
         Ok(())
-    }
-
-    fn abandon(&self, why: &'static str) {
-        let mut held = self.held.lock();
-        let abandoned = held.abandoned.or(Some(why));
-        let files = std::mem::replace(&mut *held, Held { abandoned, ..Held::nothing() });
-        drop(held);
-        drop(files);
     }
 
     /// Returns a segment; `None` while the writer reopens the segment.

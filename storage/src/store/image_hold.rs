@@ -32,6 +32,17 @@ pub(crate) struct Held<S> {
     pub(crate) abandoned: Option<&'static str>,
 }
 
+impl<S> ImageHold<S> {
+    /// Releases all files. The image fails with the first reason that it was given.
+    pub(crate) fn abandon(&self, why: &'static str) {
+        let mut held = self.held.lock();
+        let abandoned = held.abandoned.or(Some(why));
+        let files = std::mem::replace(&mut *held, Held { abandoned, ..Held::nothing() });
+        drop(held);
+        drop(files);
+    }
+}
+
 impl<S> Held<S> {
     pub(crate) const fn nothing() -> Self {
         Self {

@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Shared, Store, steps::Step};
+use super::{shared::Shared, steps::Step};
 use crate::{
     files::{
         journal::{RowMap, Tail},
@@ -70,7 +70,7 @@ pub struct LoadedMessage<B = Vec<u8>> {
 }
 
 impl LoadedMessage<&[u8]> {
-    fn copy(&self) -> LoadedMessage {
+    pub(super) fn copy(&self) -> LoadedMessage {
         LoadedMessage {
             sequence: self.sequence,
             len: self.len,
@@ -110,7 +110,7 @@ impl std::fmt::Debug for Requests {
     }
 }
 
-/// The loader of a store. [`Store::open`] runs the steps on a separate thread.
+/// The loader of a store. [`Store::open`](crate::Store::open) runs the steps on a separate thread.
 #[derive(Debug)]
 pub struct Loader {
     shared: Arc<Shared>,
@@ -163,6 +163,34 @@ impl Loader {
     }
 }
 
+/// Asks the loader for messages. [`Store::load_with`](crate::Store::load_with) describes the arguments.
+pub(super) fn request<M: Send + 'static>(
+    shared: &Shared,
+    wants: Vec<Want>,
+    mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
+    take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
+) {
+    // Taken now, while the owner still wants the messages. A later checkpoint may leave them out.
+    let tail = Arc::clone(&shared.tail.lock());
+    let mut loaded: Vec<_> =
+        wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
+    let mut take = Some(take);
+    let job = move |loader: &Loader, is_last_attempt: bool| {
+        if !loader.read(&tail, &mut loaded, &mut decode) && !is_last_attempt {
+            return false;
+        }
+        let damaged = loaded.iter().filter(|one| one.message.is_none() && !one.is_unreadable).count();
+        Stats::add(&loader.shared.stats.damaged, damaged as u64);
+        take.take().into_iter().for_each(|take| take(std::mem::take(&mut loaded)));
+        true
+    };
+    let mut requests = shared.requests.lock();
+    requests.jobs.push_back(Box::new(job));
+    let waker = requests.waker.take();
+    drop(requests);
+    waker.into_iter().for_each(Waker::wake);
+}
+
 /// Place from which rows are read.
 enum Source<'s> {
     Segment(&'s Segment, Part),
@@ -191,42 +219,6 @@ impl Source<'_> {
             }
         }
         Ok(())
-    }
-}
-
-impl Store {
-    /// Reads messages in a step of the loader and passes them to `take`, in the order of `wants`.
-    pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
-        self.load_with(wants, |_, message| message.copy(), take);
-    }
-
-    /// Like [`load`](Self::load), without copies: `decode` gets the index of each want with its message, in any order.
-    /// `decode` runs within a read transaction, and must not wait.
-    pub fn load_with<M: Send + 'static>(
-        &self,
-        wants: Vec<Want>,
-        mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
-        take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
-    ) {
-        // Taken now, while the owner still wants the messages. A later checkpoint may leave them out.
-        let tail = Arc::clone(&self.shared.tail.lock());
-        let mut loaded: Vec<_> =
-            wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
-        let mut take = Some(take);
-        let job = move |loader: &Loader, is_last_attempt: bool| {
-            if !loader.read(&tail, &mut loaded, &mut decode) && !is_last_attempt {
-                return false;
-            }
-            let damaged = loaded.iter().filter(|one| one.message.is_none() && !one.is_unreadable).count();
-            Stats::add(&loader.shared.stats.damaged, damaged as u64);
-            take.take().into_iter().for_each(|take| take(std::mem::take(&mut loaded)));
-            true
-        };
-        let mut requests = self.shared.requests.lock();
-        requests.jobs.push_back(Box::new(job));
-        let waker = requests.waker.take();
-        drop(requests);
-        waker.into_iter().for_each(Waker::wake);
     }
 }
 

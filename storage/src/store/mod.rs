@@ -4,47 +4,43 @@ pub(crate) mod eviction;
 pub(crate) mod image;
 pub(crate) mod image_hold;
 pub(crate) mod loader;
+pub(crate) mod shared;
 pub(crate) mod steps;
 pub(crate) mod writer;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
-    },
+    io,
+    sync::{Arc, atomic::Ordering},
     task::Waker,
     thread::JoinHandle,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use arc_swap::ArcSwap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use self::{
     eviction::Room,
-    loader::{Loader, Requests},
-    steps,
-    writer::{Errand, Writer},
+    image::{Image, ImageHandle},
+    loader::{Loaded, LoadedMessage, Loader, Want},
+    shared::{Companion, Health, Refusal, Shared},
+    writer::Writer,
 };
 use crate::{
     commit::{
         draft::{Draft, Patience},
-        pending::{Pending, Urgency},
+        pending::Urgency,
     },
     disk::Disk,
-    files::{
-        journal::Tail,
-        run::{Outliner, Shown},
-        segment::{Segment, Symptoms},
+    files::run::{Outliner, Shown},
+    format::{
+        change::{Change, QueueId, Whereabouts},
+        ticket::Ticket,
     },
-    format::change::{Change, QueueId, Whereabouts},
-    limits::{GATHER_BELOW, GATHER_WINDOW, PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
+    limits::{PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
     options::{Options, Sync},
     recover::{self, OpenError, Report},
-    state::{StoreState, intervals::Intervals, ledger::Positions},
-    stats::{Cause, Figures, Stats, wear::Wear},
+    state::{StoreState, ledger::Positions},
+    stats::{Cause, Figures, Stats},
 };
 
 /// Identifier of the commit of one draft. Commits end in ascending order of their identifiers.
@@ -54,241 +50,6 @@ pub struct CommitId(pub(crate) u64);
 impl CommitId {
     /// A commit that is already durable, for callers that do not have to wait.
     pub const NOW: Self = Self(0);
-}
-
-/// Reason why the store accepts no messages.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Refusal {
-    /// The disk budget is used up, and no message may be evicted.
-    #[error("the disk budget is used up")]
-    BudgetUsedUp,
-    /// The disk is full.
-    #[error("the disk is full")]
-    DiskFull,
-    /// The disk does not take writes.
-    #[error("the disk does not take writes")]
-    DiskFailed,
-    /// Messages arrive faster than the disk can write them.
-    #[error("the disk is too slow for what is published")]
-    Overloaded,
-}
-
-/// Health of the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub(crate) enum Health {
-    Well = 0,
-    BudgetUsedUp = 1,
-    DiskFull = 2,
-    DiskFailed = 3,
-    /// The disk is full, and has no room for changes either.
-    ReserveUsedUp = 4,
-}
-
-impl Health {
-    const fn refusal(word: u8) -> Option<Refusal> {
-        match word {
-            1 => Some(Refusal::BudgetUsedUp),
-            2 | 4 => Some(Refusal::DiskFull),
-            3 => Some(Refusal::DiskFailed),
-            _ => None,
-        }
-    }
-}
-
-/// State shared by the callers of the store and the writer.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) options: ArcSwap<Options>,
-    pub(crate) pending: Mutex<Pending>,
-    pub(crate) requests: Mutex<Requests>,
-    /// Errands for the writer, one for each thread that waits. Locked under `pending`.
-    pub(crate) errands: Mutex<Vec<Errand>>,
-    /// Last draft that has ended. All drafts up to this number were written or have failed.
-    pub(crate) done: AtomicU64,
-    /// Last draft up to which the disk has everything that was written.
-    pub(crate) synced: AtomicU64,
-    pub(crate) tail: Mutex<Tail>,
-    pub(crate) failed: Mutex<Intervals>,
-    pub(crate) has_failed: AtomicBool,
-    /// Last draft refused by a read-only disk.
-    last_read_only: AtomicU64,
-    pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
-    pub(crate) segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
-    /// Segments that returned errors and must be reopened.
-    pub(crate) broken: Mutex<BTreeSet<u64>>,
-    /// Signs of damage, by segment. Locked before `broken`.
-    pub(crate) symptoms: Mutex<BTreeMap<u64, Symptoms>>,
-    /// Messages that were lost to damage, until the owner takes them.
-    pub(crate) lost: Mutex<Option<Positions>>,
-    pub(crate) health: AtomicU8,
-    /// Latest eviction request to the owner.
-    pub(crate) room: Mutex<Arc<Room>>,
-    /// True while publishers wait for an eviction.
-    pub(crate) is_making_room: AtomicBool,
-    /// Last eviction request that the owner has answered, and the commit of these evictions.
-    pub(crate) evicted_number: AtomicU64,
-    pub(crate) evicted_with: AtomicU64,
-    /// False if the last eviction found no messages to evict.
-    pub(crate) has_freed: AtomicBool,
-    /// Waker of the owner, for eviction requests, failed commits and changes of health.
-    pub(crate) alarm: Mutex<Option<Waker>>,
-    pub(crate) pending_bytes: AtomicU64,
-    pub(crate) stats: Arc<Stats>,
-    next_queue: AtomicU32,
-    pub(crate) companion: OnceLock<Companion>,
-}
-
-/// Callback that returns a change to write along with other commits.
-pub(crate) struct Companion(pub(crate) Box<dyn Fn() -> Change + Send + std::marker::Sync>);
-
-impl std::fmt::Debug for Companion {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Companion")
-    }
-}
-
-impl Shared {
-    /// Returns the durability of a draft: the stricter of its own request and the store's option.
-    pub(crate) fn sync_of(&self, draft: &Draft) -> Sync {
-        let usual = self.options.load().sync;
-        draft.sync.map_or(usual, |asked| asked.max(usual))
-    }
-
-    pub(crate) fn new(options: Options, stats: Arc<Stats>, next_queue: u32) -> Self {
-        Self {
-            options: ArcSwap::from_pointee(options),
-            pending: Mutex::default(),
-            requests: Mutex::default(),
-            errands: Mutex::default(),
-            tail: Mutex::default(),
-            synced: AtomicU64::new(0),
-            done: AtomicU64::new(0),
-            failed: Mutex::default(),
-            has_failed: AtomicBool::new(false),
-            last_read_only: AtomicU64::new(0),
-            waiters: Mutex::default(),
-            segments: RwLock::default(),
-            broken: Mutex::default(),
-            symptoms: Mutex::default(),
-            lost: Mutex::default(),
-            health: AtomicU8::new(Health::Well as u8),
-            companion: OnceLock::new(),
-            room: Mutex::default(),
-            is_making_room: AtomicBool::new(false),
-            evicted_number: AtomicU64::new(0),
-            evicted_with: AtomicU64::new(0),
-            has_freed: AtomicBool::new(true),
-            alarm: Mutex::new(None),
-            pending_bytes: AtomicU64::new(0),
-            stats,
-            next_queue: AtomicU32::new(next_queue),
-        }
-    }
-
-    /// Returns the time for which the sync of so many messages may wait for more.
-    pub(crate) fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
-        let is_asked_for = patience >= Patience::Unknown && messages < GATHER_BELOW;
-        let asked = if is_asked_for { self.options.load().gather } else { Duration::ZERO };
-        let spares_budget = patience == Patience::Patient && *self.stats.wear.lock() >= Wear::Gathering;
-        if spares_budget { asked.max(GATHER_WINDOW) } else { asked }
-    }
-
-    /// Changes the pending drafts, and makes the writer plan anew.
-    pub(crate) fn tell_writer(&self, change: impl FnOnce(&mut Pending)) {
-        let mut pending = self.pending.lock();
-        change(&mut pending);
-        let waker = pending.waker.take();
-        drop(pending);
-        waker.into_iter().for_each(Waker::wake);
-    }
-
-    /// Lets the writer run an errand between two commits. A writer that has stopped drops the errand.
-    pub(crate) fn send_errand(&self, errand: Errand) {
-        self.tell_writer(|pending| {
-            if !pending.is_stopped {
-                self.errands.lock().push(errand);
-                pending.has_errands = true;
-            }
-        });
-    }
-
-    pub(crate) fn next_queue(&self) -> u32 {
-        self.next_queue.load(Ordering::Relaxed)
-    }
-
-    fn is_read_only(&self) -> bool {
-        [Health::DiskFailed as u8, Health::ReserveUsedUp as u8].contains(&self.health.load(Ordering::Acquire))
-    }
-
-    pub(crate) fn set_health(&self, health: Health) {
-        if self.health.swap(health as u8, Ordering::AcqRel) != health as u8 {
-            self.call();
-        }
-    }
-
-    /// Wakes the owner.
-    pub(crate) fn call(&self) {
-        let waker = self.alarm.lock().clone();
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-    }
-
-    /// Marks drafts as ended, and wakes the tasks that wait for them.
-    pub(crate) fn end(&self, drafts: RangeInclusive<u64>, is_durable: bool) {
-        let (first, last) = drafts.into_inner();
-        if !is_durable {
-            if self.is_read_only() {
-                self.last_read_only.fetch_max(last, Ordering::AcqRel);
-            }
-            self.mark_failed(first, last);
-        }
-        self.done.fetch_max(last, Ordering::AcqRel);
-        let ready: Vec<_> = self.waiters.lock().extract_if(.., |(waits_for, _)| *waits_for <= last).collect();
-        ready.into_iter().for_each(|(_, waker)| waker.wake());
-        if !is_durable {
-            self.call(); // the owner must undo its moves
-        }
-    }
-
-    fn mark_failed(&self, first: u64, last: u64) {
-        self.failed.lock().insert(first, last);
-        self.has_failed.store(true, Ordering::Release);
-    }
-
-    pub(crate) fn is_any_broken(&self) -> bool {
-        !self.broken.lock().is_empty()
-    }
-
-    /// Schedules a segment to be reopened. After one error, redb returns only errors until the file is reopened.
-    pub(crate) fn report_broken(&self, number: u64) {
-        let is_new = self.broken.lock().insert(number);
-        if is_new {
-            self.tell_writer(|_| {});
-        }
-    }
-
-    /// Refuses all pending drafts and wakes all waiting tasks, because the writer has ended.
-    pub(crate) fn stop(&self) {
-        self.end(self.refuse_pending(), false);
-    }
-
-    /// Refuses all pending drafts, and returns their numbers. The drafts are marked as failed while they are locked.
-    /// From then on, another thread can end a later draft at any moment, and all earlier drafts without a mark count as
-    /// durable.
-    fn refuse_pending(&self) -> RangeInclusive<u64> {
-        let mut pending = self.pending.lock();
-        pending.is_stopped = true;
-        self.errands.lock().clear();
-        let count = pending.len();
-        pending.take(count).0.iter_mut().for_each(Draft::refuse);
-        pending.last += 1; // a caller may wait for the next commit
-        let first = self.done.load(Ordering::Acquire) + 1;
-        self.mark_failed(first, pending.last);
-        first..=pending.last
-    }
 }
 
 /// A newly opened store, with the writer and the loader.
@@ -570,7 +331,7 @@ impl Store {
     /// immediate, and a message without destinations is never written. Returns the location for
     /// [`Change::Gone`].
     #[must_use]
-    pub fn release(ticket: &Arc<crate::Ticket>) -> Whereabouts {
+    pub fn release(ticket: &Arc<Ticket>) -> Whereabouts {
         if ticket.release_unwritten() {
             Whereabouts::Released(Arc::clone(ticket))
         } else {
@@ -612,6 +373,75 @@ impl Store {
     }
 }
 
+/// Eviction requests.
+impl Store {
+    /// Returns the bytes of file space that messages take, and the maximum.
+    #[must_use]
+    pub fn taken_of_room(&self) -> (u64, u64) {
+        let stats = &self.shared.stats;
+        (stats.taken_bytes.load(Ordering::Relaxed), stats.room_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the latest eviction request. The store makes a request when the disk budget is used up and messages may
+    /// be evicted. Each [number](Room::number) must be answered once.
+    #[must_use]
+    pub fn room(&self) -> Arc<Room> {
+        Arc::clone(&self.shared.room.lock())
+    }
+
+    /// Answers the [eviction request](Self::room) with this number, after the evictions were submitted. `bytes` is the
+    /// space that they free. Speeds up the commit, because publishers wait for the space.
+    pub fn evicted(&self, number: u64, bytes: u64) {
+        self.hurry();
+        self.shared.has_freed.store(bytes > 0, Ordering::Release);
+        self.shared.evicted_with.store(self.last().0, Ordering::Release);
+        self.shared.evicted_number.store(number, Ordering::Release);
+    }
+}
+
+/// Images.
+impl Store {
+    /// Takes an image with all commits that have ended. Blocks until the present commit is over.
+    ///
+    /// The store then commits nothing until [`ImageHandle::resume`], or until `pause` is over. Images of several stores
+    /// show the same moment if all are taken before the first store resumes.
+    ///
+    /// # Errors
+    /// Fails if the store is closed, or if a file of a log does not open.
+    pub fn image(&self, pause: Duration) -> io::Result<(Image, ImageHandle)> {
+        image::take(&self.shared, pause)
+    }
+}
+
+/// Reading messages back.
+impl Store {
+    /// Reads messages in a step of the loader and passes them to `take`, in the order of `wants`.
+    pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
+        self.load_with(wants, |_, message| message.copy(), take);
+    }
+
+    /// Like [`load`](Self::load), without copies: `decode` gets the index of each want with its message, in any order.
+    /// `decode` runs within a read transaction, and must not wait.
+    pub fn load_with<M: Send + 'static>(
+        &self,
+        wants: Vec<Want>,
+        decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
+        take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
+    ) {
+        loader::request(&self.shared, wants, decode, take);
+    }
+}
+
+/// Damage under a running store.
+impl Store {
+    /// Returns the messages that were lost to damage since the last call; `None` if no repair has ended. The owner
+    /// has to remove them from their queues. The store [wakes](Self::on_alarm) the owner for this.
+    #[must_use]
+    pub fn take_lost(&self) -> Option<Positions> {
+        self.shared.lost.lock().take()
+    }
+}
+
 /// Waits for the end of a thread, unless the caller is this thread.
 fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
     let thread = thread.lock().take();
@@ -624,25 +454,5 @@ fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
 impl Drop for Store {
     fn drop(&mut self) {
         self.close();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A thread that submits a draft while the store stops ends its group at once. The groups before it were refused,
-    /// and once counted as durable for a moment: their publishers got acknowledgements for lost messages.
-    #[test]
-    fn refused_groups_are_never_durable_while_the_store_stops() {
-        let shared = Shared::new(Options::default(), Arc::default(), 0);
-        let mut draft = Draft::default();
-        draft.change(Change::Drop(QueueId(1)));
-        shared.pending.lock().add(draft, Urgency::Everything, false);
-        let refused = shared.refuse_pending();
-        assert!(refused.contains(&1));
-        shared.end(refused.end() + 1..=refused.end() + 1, false); // the other thread is faster
-        assert!(shared.done.load(Ordering::Acquire) > 1);
-        assert!(refused.clone().all(|group| shared.failed.lock().contains(group)), "{refused:?}");
     }
 }

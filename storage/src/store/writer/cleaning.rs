@@ -1,21 +1,183 @@
 //! Cleaning: moves the live records of an old segment to the active one, so that the old file can be removed.
 
-use std::{ops::ControlFlow, time::Instant};
+use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Instant};
 
+use super::stream::Stream;
 use crate::{
-    files::segment::{Part, Segment, SegmentError},
+    files::segment::{Part, Rows, Segment, SegmentError},
     format::{
-        message::{chunk_count, is_wanted},
-        record::Kind,
+        change::QueueId,
+        cost::row_cost,
+        message::{self, chunk_count},
+        record::{Kind, Numbered},
     },
-    limits::{CLEAN_BYTES, CLEAN_ROWS},
-    state::StoreState,
+    limits::{
+        CLEAN_ATTEMPTS, CLEAN_BYTES, CLEAN_REST, CLEAN_ROWS, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
+        SPARSE_SHARE,
+    },
+    state::{StoreState, is_wanted},
+    stats::{Cause, Stats},
 };
+
+/// Part of the writer that chooses the segment to clean, and cleans it in steps.
+#[derive(Debug, Default)]
+pub(super) struct Cleaner {
+    cleaning: Option<Cleaning>,
+    spared: Option<Spared>,
+    /// Failed attempts to clean, by segment.
+    clean_failures: BTreeMap<u64, u32>,
+    /// Bytes that the last cleaning without room on the disk had to move, and the end of the rest after it.
+    too_large_to_clean: Option<(u64, Instant)>,
+    /// Value of [`Stream::full_disk_errors`] at the last look.
+    full_disk_errors: u64,
+}
+
+impl Cleaner {
+    /// Returns the segment that is being cleaned.
+    pub(super) fn segment(&self) -> Option<u64> {
+        self.cleaning.map(|cleaning| cleaning.number)
+    }
+
+    /// Returns the time at which a segment that is still being emptied has to be looked at again.
+    pub(super) fn spared_until(&self) -> Option<Instant> {
+        self.spared.map(|spared| spared.until)
+    }
+
+    /// Forgets the segments that were removed. Gives up the cleaning if the disk has become full, because the rest of
+    /// the segment may not fit into the reserve.
+    pub(super) fn forget_obsolete(&mut self, stream: &Stream) {
+        let has_disk_filled = self.full_disk_errors != stream.full_disk_errors;
+        self.full_disk_errors = stream.full_disk_errors;
+        self.cleaning.take_if(|cleaning| has_disk_filled || !stream.has_segment(cleaning.number));
+        self.clean_failures.retain(|number, _| stream.has_segment(*number));
+    }
+
+    /// Forgets all attempts to clean a segment, because a repair has made the segment readable.
+    pub(super) fn start_over(&mut self, number: u64) {
+        self.clean_failures.remove(&number);
+        self.cleaning.take_if(|cleaning| cleaning.number == number);
+    }
+
+    /// Begins to clean a segment, unless that one is still being emptied.
+    ///
+    /// A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste.
+    pub(super) fn choose(&mut self, stream: &mut Stream) {
+        let spared = self.spared.take();
+        if self.cleaning.is_some() {
+            return;
+        }
+        let numbers: Vec<u64> = stream.shared.segments.read().keys().copied().collect();
+        let Some(Candidate { number, may_wait }) = self.worth_cleaning(stream, &numbers) else { return };
+        let cost = stream.ledger.cost(number);
+        let unchanged = spared.filter(|spared| (spared.number, spared.cost) == (number, cost));
+        let until = unchanged.map_or(stream.now + DRAIN_PAUSE_MAX, |spared| spared.until);
+        if may_wait && stream.now < until {
+            self.spared = Some(Spared { number, cost, until });
+        } else {
+            // A start then prefers the moved records to their originals.
+            stream.remove_summary(number);
+            self.cleaning = Some(Cleaning::of(number));
+        }
+    }
+
+    /// Returns the segment to clean: a damaged one first, so that later starts do not find the damage again, then an
+    /// oversized one, then the emptiest.
+    fn worth_cleaning(&self, stream: &Stream, numbers: &[u64]) -> Option<Candidate> {
+        let room = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
+        // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
+        let room = if stream.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
+        let too_large = self.too_large_to_clean.filter(|(_, until)| stream.now < *until);
+        let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
+        let may_be = |number: &&u64| {
+            let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
+            **number != stream.active_number && !has_failed && stream.ledger.cost(**number) < room
+        };
+        if let Some(suspect) = numbers.iter().filter(may_be).find(|number| stream.suspects.contains_key(number)) {
+            return Some(Candidate { number: *suspect, may_wait: false });
+        }
+        let segments = stream.shared.segments.read();
+        let is_oversized = |number: &&u64| segments.get(number).is_some_and(|segment| stream.is_oversized(segment));
+        if let Some(oversized) = numbers.iter().filter(may_be).find(is_oversized) {
+            return (!stream.is_making_room()).then_some(Candidate { number: *oversized, may_wait: false });
+        }
+        drop(segments);
+        // Cleaning is worthwhile for up to an eighth of a segment at any time, and for up to half a segment when space
+        // is needed and no eviction is in progress.
+        let is_needed = stream.is_pressed() && !stream.is_making_room();
+        let share = if is_needed { 2 } else { SPARSE_SHARE };
+        let sparse = || numbers.iter().filter(may_be).filter(|number| stream.is_emptier_than(**number, share));
+        let emptiest = sparse().min_by_key(|number| stream.ledger.cost(**number))?;
+        let may_wait = sparse().count() == 1 && !stream.is_pressed() && !stream.reserve.lacks_room();
+        Some(Candidate { number: *emptiest, may_wait })
+    }
+
+    /// Performs one step of cleaning. Returns true if the segment is done.
+    pub(super) fn step(&mut self, stream: &mut Stream) -> bool {
+        let Some(cleaning) = self.cleaning.take() else { return false };
+        let number = cleaning.number;
+        let segment = stream.shared.segments.read().get(&number).map(Arc::clone);
+        let Some(segment) = segment else { return false };
+        let step = match cleaning.next(&segment, &stream.state) {
+            Ok(step) => step,
+            Err(error) => {
+                tracing::warn!(%error, number, "a segment cannot be read to be cleaned");
+                *self.clean_failures.entry(number).or_default() += 1;
+                stream.shared.report_error(number, &error);
+                return false;
+            }
+        };
+        let is_salvaged = segment.is_salvaged();
+        drop(segment);
+        if step.damaged > 0 && !stream.suspects.contains_key(&number) {
+            stream.shared.report_error(number, &SegmentError::damaged_row());
+            self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+            return false;
+        }
+        match move_here(stream, number, &step.moving) {
+            Ok(()) if step.next.is_none() && is_salvaged => {
+                // The file stays until the owner has removed the lost messages.
+                stream.shared.report_lost(stream.ledger.positions_in(number));
+                self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+                return true;
+            }
+            // The file has hidden some of its rows.
+            Ok(()) if step.next.is_none() && stream.ledger.held_in(number) > 0 => {
+                stream.shared.report_error(number, &SegmentError::damaged_row());
+                self.clean_failures.insert(number, CLEAN_ATTEMPTS);
+            }
+            Ok(()) if step.next.is_none() => {
+                stream.drop_segments(&[number]);
+                return true;
+            }
+            Ok(()) => self.cleaning = step.next,
+            Err(error) => {
+                tracing::warn!(%error, number, "a segment could not be cleaned");
+                if matches!(error, SegmentError::DiskFull) {
+                    // A cleaning that fits into the reserve is cheap to repeat, and may be the only way to make room.
+                    let cost = stream.ledger.cost(number);
+                    let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_REST };
+                    self.too_large_to_clean = Some((cost, stream.now + rest));
+                } else {
+                    *self.clean_failures.entry(number).or_default() += 1;
+                }
+                stream.fail(&error);
+            }
+        }
+        false
+    }
+}
+
+/// Segment that is worth cleaning.
+struct Candidate {
+    number: u64,
+    /// True if no other segment is worth cleaning, and there is no lack of room.
+    may_wait: bool,
+}
 
 /// Progress of cleaning a segment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cleaning {
-    pub(crate) number: u64,
+struct Cleaning {
+    number: u64,
     /// Table to read next. The table `kept` comes first, because its records are older.
     part: Part,
     from: u64,
@@ -23,29 +185,29 @@ pub(crate) struct Cleaning {
 
 /// Segment that is not cleaned yet, because its records are still being released.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Spared {
-    pub(crate) number: u64,
+struct Spared {
+    number: u64,
     /// Bytes that its live records take.
-    pub(crate) cost: u64,
+    cost: u64,
     /// Time at which the cleaning begins, unless `cost` falls.
-    pub(crate) until: Instant,
+    until: Instant,
 }
 
 /// A record to move.
 #[derive(Debug)]
-pub(crate) struct Moving {
-    pub(crate) sequence: u64,
-    pub(crate) len: u32,
-    pub(crate) rows: Vec<(u64, Vec<u8>)>,
+struct Moving {
+    sequence: u64,
+    len: u32,
+    rows: Vec<(u64, Vec<u8>)>,
 }
 
 /// Result of one cleaning step.
 #[derive(Debug)]
-pub(crate) struct Step {
-    pub(crate) moving: Vec<Moving>,
+struct Step {
+    moving: Vec<Moving>,
     /// Number of damaged rows. They cannot be moved.
-    pub(crate) damaged: u64,
-    pub(crate) next: Option<Cleaning>,
+    damaged: u64,
+    next: Option<Cleaning>,
 }
 
 impl Moving {
@@ -56,12 +218,12 @@ impl Moving {
 }
 
 impl Cleaning {
-    pub(crate) const fn of(number: u64) -> Self {
+    const fn of(number: u64) -> Self {
         Self { number, part: Part::Kept, from: 0 }
     }
 
     /// Returns the next live records, and the progress after them or `None` at the end.
-    pub(crate) fn next(&self, segment: &Segment, state: &StoreState) -> Result<Step, SegmentError> {
+    fn next(&self, segment: &Segment, state: &StoreState) -> Result<Step, SegmentError> {
         let mut moving: Vec<Moving> = Vec::new();
         let mut damaged: u64 = 0;
         let mut bytes = 0;
@@ -115,4 +277,45 @@ impl Cleaning {
         let is_open = takes_chunks && moving.last().is_some_and(|last| last.sequence > self.from);
         if is_open && let Some(last) = moving.pop() { last.sequence } else { from }
     }
+}
+
+/// Moves records from the segment `from` to the active one, unless an earlier attempt has moved them.
+fn move_here(stream: &mut Stream, from: u64, records: &[Moving]) -> Result<(), SegmentError> {
+    let mut moving: Vec<(&Moving, Vec<(QueueId, u64)>)> = Vec::new();
+    let mut rows: Vec<Numbered<'_>> = Vec::new();
+    for record in records {
+        let mut held = Vec::new();
+        message::read_places(record.rows.iter().map(|(_, row)| row.as_slice()), &mut held);
+        held.retain(|(queue, position)| stream.ledger.is_in(from, *queue, *position));
+        if !held.is_empty() {
+            rows.extend(record.rows.iter().map(|(key, row)| (*key, row.as_slice())));
+            moving.push((record, held));
+        }
+    }
+    if moving.is_empty() {
+        return Ok(());
+    }
+    let cost: u64 = rows.iter().map(|(_, row)| row_cost(row.len())).sum();
+    let rows = Rows { stream: &[], kept: &rows };
+    stream.shared.stats.set_cause(Cause::Cleaning);
+    if stream.stream_bytes() + cost > stream.leave_at() {
+        stream.begin_next()?;
+    }
+    let weight = match stream.active()?.append(rows) {
+        Err(SegmentError::Bound) => {
+            stream.learn_room();
+            stream.reopen()?;
+            stream.begin_next()?;
+            stream.active()?.append(rows)?
+        }
+        other => other?,
+    };
+    stream.active_bytes += weight.file_bytes;
+    stream.ledger.weigh(stream.active_number, weight);
+    stream.has_unconfirmed_commit = true;
+    for (record, held) in moving {
+        stream.ledger.write(stream.active_number, record.sequence, record.len, &held);
+        Stats::add(&stream.shared.stats.cleaned_bytes, u64::from(record.len));
+    }
+    Ok(())
 }

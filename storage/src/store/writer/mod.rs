@@ -1,29 +1,35 @@
-//! The writer: a step function that commits drafts and keeps the store in order. The module `checkpoint` brings the
-//! commits to the disk, `disk_space` manages the space, `reopen` recovers after failures, and `repair` after damage.
+//! The writer: a step function that commits drafts and keeps the store in order.
+//!
+//! The [`Writer`] decides what is done next. The [`Stream`] brings commits to the disk, and recovers after failures.
+//! Four tasks work on the stream between commits: the [`Cleaner`], the [`Evictor`], the [`Repairer`] after damage, and
+//! the [`Scrubber`].
 
-pub(crate) mod checkpoint;
-pub(crate) mod cleaning;
-pub(crate) mod disk_space;
-pub(crate) mod reopen;
-pub(crate) mod repair;
-pub(crate) mod scrub;
-pub(crate) mod summaries;
+mod cleaning;
+mod eviction;
+mod repair;
+mod scrub;
+pub(super) mod stream;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     task::Waker,
     time::{Duration, Instant},
 };
 
 use self::{
-    cleaning::{Cleaning, Spared},
-    scrub::{Scrub, Walk},
+    cleaning::Cleaner,
+    eviction::Evictor,
+    repair::{Diagnosis, Repairer},
+    scrub::Scrubber,
+    stream::Stream,
 };
-use super::{Health, Shared, image_hold::ImageHold, steps::Step};
+use super::{
+    shared::{Health, Shared},
+    steps::Step,
+};
 use crate::{
     commit::{
-        deferred::Riders,
+        deferred::DeferredChanges,
         delay::{CommitDelay, Waiting},
         draft::Draft,
         pending::{Pending, Plan},
@@ -31,18 +37,14 @@ use crate::{
         split,
     },
     files::{
-        journal::Journal,
-        manifest::Manifest,
-        mirror::{Mirror, Need},
-        reserve::Reserve,
+        mirror::Need,
         run::Outliner,
-        salvage::Search,
-        segment::{Opener, Segment, SegmentError},
+        segment::{Segment, SegmentError},
     },
-    format::record::Seal,
-    limits::{CLEAN_STEPS, COMPANION_INTERVAL, IDLE_COMMIT, WALK_BYTES},
+    limits::{
+        CLEAN_STEPS, COMPANION_INTERVAL, FORECAST_INTERVAL, IDLE_COMMIT, RETRY_PAUSE, SEGMENTS_RESERVED, WALK_BYTES,
+    },
     recover::Recovered,
-    state::{StoreState, ledger::Ledger},
     stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
 };
 
@@ -50,84 +52,24 @@ use crate::{
 ///
 /// Dropping the writer refuses all drafts that are not written, like the end of the process.
 pub struct Writer {
-    /// Time of the present step.
-    pub(crate) now: Instant,
-    pub(crate) journal: Journal,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) opener: Opener,
-    pub(crate) seal: Seal,
-    /// Active segment; `None` while the file cannot be opened.
-    pub(crate) active: Option<Arc<Segment>>,
-    pub(crate) active_number: u64,
-    pub(crate) state: StoreState,
-    pub(crate) ledger: Ledger,
-    pub(crate) next_sequence: u64,
-    pub(crate) incarnation: u64,
-    pub(crate) manifest: Manifest,
-    pub(crate) mirror: Mirror,
-    pub(crate) reserve: Reserve,
-    /// Segment that is being searched for sound rows, and that no reader can use meanwhile.
-    pub(crate) repair: Option<(u64, Search)>,
-    pub(crate) scrub: Scrub,
-    pub(crate) outliner: Option<Outliner>,
-    /// Walk through a segment that has no summary yet.
-    pub(crate) summarizing: Option<Walk>,
-    /// Lengths of the summaries, by segment; 0 after an attempt without a result.
-    pub(crate) summary_lens: BTreeMap<u64, u64>,
-    pub(crate) usual_segment_bytes: u64,
-    pub(crate) cleaning: Option<Cleaning>,
-    pub(crate) spared: Option<Spared>,
-    /// Images that are being read.
-    pub(crate) images: Vec<Arc<ImageHold<Segment>>>,
-    /// Segments with damaged rows or a failed sync, and the number of damaged rows.
-    pub(crate) suspects: BTreeMap<u64, u64>,
-    /// Failed attempts to clean, by segment.
-    pub(crate) clean_failures: BTreeMap<u64, u32>,
-    /// Bytes that the last cleaning without room on the disk had to move, and the end of the rest after it.
-    pub(crate) too_large_to_clean: Option<(u64, Instant)>,
-    /// Bytes that the rows of the active segment take.
-    pub(crate) active_bytes: u64,
-    /// Value of `active_bytes` when the segment was started; 0 for a segment of an earlier process.
-    pub(crate) begun_bytes: u64,
-    /// Bytes that the largest recent commit took. Decays with every commit.
-    pub(crate) large_commit: u64,
-    /// Capacity of a segment file in bytes of rows, as learned from files that were full too early.
-    pub(crate) learned_room: u64,
-    /// True after a failed commit: the state in memory is ahead of the files until the whole state is written again.
-    pub(crate) is_ahead: bool,
-    /// True if the active segment may have a successor on disk that the writer does not use. Rows written to the active
-    /// segment now would count as older than the successor's snapshot.
-    pub(crate) is_superseded: bool,
-    /// True after a failed sync of the active segment. The kernel treats the unwritten pages as written, and reads do
-    /// not reveal the loss. The writer leaves the segment and moves its live records to another one.
-    pub(crate) is_doubtful: bool,
-    /// Number of failed syncs that the writer has handled.
-    pub(crate) failed_syncs: u64,
-    /// True if rows were committed after the last [`Segment::confirm_last_commit`].
-    pub(crate) has_unconfirmed_commit: bool,
-    /// Sequence number of the last row that this writer knows to be in the active segment.
-    pub(crate) last_checkpoint: Option<u64>,
+    stream: Stream,
+    cleaner: Cleaner,
+    evictor: Evictor,
+    repairer: Repairer,
+    scrubber: Scrubber,
     /// True from a commit until the next quiet time.
     is_busy: bool,
-    /// True during the last commit, which marks a clean stop.
-    pub(crate) is_closing: bool,
     /// Time at which the last commit began.
     committed_at: Instant,
     /// True until the next step, whose time tells how long the commit took.
     is_timing: bool,
     /// True from an attempt to recover until the next step, whose time tells how long the attempt took.
     is_recovering: bool,
-    /// Time until which publishers wait for an eviction.
-    pub(crate) making_room_until: Option<Instant>,
     wear_meter: WearMeter,
-    pub(crate) forecast: Forecast,
+    forecast: Forecast,
     /// Time at which the forecast is renewed if nothing happens; `None` while there is none.
-    pub(crate) forecast_at: Option<Instant>,
-    riders: Riders,
-    /// Time of the next attempt to write; `None` while the disk takes writes.
-    pub(crate) retry_at: Option<Instant>,
-    /// Time of the next attempt to reopen segments that returned errors.
-    pub(crate) reopen_at: Option<Instant>,
+    forecast_at: Option<Instant>,
+    deferred: DeferredChanges,
     commit_delay: CommitDelay,
     /// End of the present commit delay.
     delayed_until: Option<Instant>,
@@ -139,7 +81,7 @@ pub struct Writer {
 }
 
 /// Work of another thread that needs the writer between two commits.
-pub(crate) struct Errand(pub(crate) Box<dyn FnOnce(&mut Writer) + Send>);
+pub(crate) struct Errand(pub(crate) Box<dyn FnOnce(&mut Stream) + Send>);
 
 impl std::fmt::Debug for Errand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -176,7 +118,7 @@ struct Group {
 
 impl std::fmt::Debug for Writer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Writer").field("next_sequence", &self.next_sequence).finish_non_exhaustive()
+        f.debug_struct("Writer").field("next_sequence", &self.stream.next_sequence).finish_non_exhaustive()
     }
 }
 
@@ -184,69 +126,23 @@ impl Writer {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
     pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered, outliner: Option<Outliner>, now: Instant) -> Self {
-        let Recovered { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
-        let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
-        let active_number = active.about.number;
-        // A start after damage leaves older segments open. The reopening seals them.
-        let unsealed = segments.range(..active_number).filter(|(_, segment)| segment.sealed_bounds().is_none());
-        unsealed.for_each(|(number, _)| shared.report_broken(*number));
-        *shared.segments.write() = segments;
-        let reserve = Reserve::open(&*opener.disk, now);
-        let journal = Journal::open(&opener, tail, now);
-        *shared.tail.lock() = Arc::clone(&journal.tail);
-        let wear_meter =
-            WearMeter::new(shared.options.load().daily_write_budget_bytes, shared.stats.written_bytes(), now);
-        let usual_segment_bytes = shared.options.load().usual_segment_bytes();
-        let last_checkpoint = active.last().ok().flatten().map(|(sequence, _)| sequence);
+        let budget_bytes = shared.options.load().daily_write_budget_bytes;
+        let stream = Stream::new(shared, recovered, now);
+        let wear_meter = WearMeter::new(budget_bytes, stream.shared.stats.written_bytes(), now);
         let mut writer = Self {
-            now,
-            journal,
-            shared,
-            seal: opener.seal(),
-            opener,
-            active: Some(active),
-            active_number,
-            state,
-            ledger,
-            next_sequence: recovered.next_sequence,
-            incarnation: recovered.report.incarnation,
-            manifest,
-            mirror: Mirror::new(recovered.last_sequence, now),
-            reserve,
-            repair: None,
-            scrub: Scrub::new(now),
-            outliner,
-            summarizing: None,
-            summary_lens: recovered.summaries.iter().map(|(number, head)| (*number, head.len)).collect(),
-            usual_segment_bytes,
-            cleaning: None,
-            spared: None,
-            images: Vec::new(),
-            suspects,
-            clean_failures: BTreeMap::new(),
-            too_large_to_clean: None,
-            active_bytes: recovered.active_bytes,
-            begun_bytes: 0,
-            large_commit: 0,
-            learned_room: u64::MAX,
-            is_ahead: false,
-            is_superseded: false,
-            is_doubtful: false,
-            failed_syncs: 0,
-            has_unconfirmed_commit: true,
-            last_checkpoint,
+            stream,
+            cleaner: Cleaner::default(),
+            evictor: Evictor::default(),
+            repairer: Repairer::default(),
+            scrubber: Scrubber::new(outliner, now),
             is_busy: false,
-            is_closing: false,
             committed_at: now,
             is_timing: false,
             is_recovering: false,
-            making_room_until: None,
             wear_meter,
             forecast: Forecast::default(),
             forecast_at: None,
-            riders: Riders::default(),
-            retry_at: None,
-            reopen_at: None,
+            deferred: DeferredChanges::default(),
             commit_delay: CommitDelay::default(),
             delayed_until: None,
             accompanied_at: None,
@@ -261,31 +157,32 @@ impl Writer {
     /// step that returned [`Step::Wait`] has to be repeated early, and must be the same in all steps.
     pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
         if self.is_recovering {
-            self.postpone_attempts(now - self.now);
+            self.stream.postpone_attempts(now - self.stream.now);
         }
-        self.now = now;
+        self.stream.now = now;
         if std::mem::take(&mut self.is_timing) {
             self.last_commit = now - self.committed_at;
-            self.shared.stats.time_commit(self.last_commit);
+            self.stream.shared.stats.time_commit(self.last_commit);
         }
-        let stats = &self.shared.stats;
-        self.wear_meter.set_budget(self.shared.options.load().daily_write_budget_bytes, now);
+        let stats = &self.stream.shared.stats;
+        self.wear_meter.set_budget(self.stream.shared.options.load().daily_write_budget_bytes, now);
         *stats.wear.lock() = self.wear_meter.update(stats.written_bytes(), now);
         stats.set_cause(Cause::Checkpoints);
-        self.limit_images();
+        self.stream.limit_images();
+        self.forget_obsolete_work();
         let work = self.next_work(waker);
         self.is_recovering = matches!(work, Work::Reopen | Work::Retry);
         match work {
             Work::Commit(group) => self.group(group),
             Work::Sync => self.sync_unawaited(),
-            Work::Errands(errands) => errands.into_iter().for_each(|Errand(run)| run(self)),
+            Work::Errands(errands) => errands.into_iter().for_each(|Errand(run)| run(&mut self.stream)),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
-            Work::Mirror => self.write_mirror(),
+            Work::Mirror => self.stream.write_mirror(),
             Work::Reopen => self.reopen_broken(),
             Work::Repair => self.continue_repair(),
             Work::Scrub => self.scrub(),
-            Work::Summarize => self.summarize(),
+            Work::Summarize => self.scrubber.summarize(&mut self.stream, &self.cleaner),
             Work::Retry => self.come_back(),
             Work::Tend => self.tend(),
             Work::Wait(until) => return Step::Wait(until),
@@ -298,10 +195,10 @@ impl Writer {
     }
 
     fn next_work(&mut self, waker: &Waker) -> Work {
-        let shared = Arc::clone(&self.shared);
-        let now = self.now;
-        if self.making_room_until.is_some_and(|until| now >= until) {
-            self.set_making_room(None);
+        let shared = Arc::clone(&self.stream.shared);
+        let now = self.stream.now;
+        if self.evictor.making_room_until().is_some_and(|until| now >= until) {
+            self.evictor.set_making_room(&self.stream, None);
         }
         let mut pending = shared.pending.lock();
         // Registered first: a segment that breaks after the look below must wake the writer.
@@ -309,21 +206,21 @@ impl Writer {
         if std::mem::take(&mut pending.has_errands) {
             return Work::Errands(std::mem::take(&mut *shared.errands.lock()));
         }
-        if let Some(until) = self.pause_for_images() {
+        if let Some(until) = self.stream.pause_for_images() {
             return Work::Wait(Some(until));
         }
-        let is_well = self.retry_at.is_none();
+        let is_well = self.stream.retry_at.is_none();
         let timers = [
-            (self.retry_at, Work::Retry),
-            (self.reserve.try_at().filter(|_| is_well), Work::Tend),
-            (self.spared.map(|spared| spared.until).filter(|_| is_well), Work::Tend),
-            (shared.is_any_broken().then(|| self.reopen_at.unwrap_or(now)), Work::Reopen),
-            (self.journal.sync_at.filter(|_| is_well), Work::Sync),
-            (self.mirror.due_at.filter(|_| is_well && self.may_write_mirror()), Work::Mirror),
+            (self.stream.retry_at, Work::Retry),
+            (self.stream.reserve.try_at().filter(|_| is_well), Work::Tend),
+            (self.cleaner.spared_until().filter(|_| is_well), Work::Tend),
+            (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), Work::Reopen),
+            (self.stream.journal.sync_at.filter(|_| is_well), Work::Sync),
+            (self.stream.mirror.due_at.filter(|_| is_well && self.stream.may_write_mirror()), Work::Mirror),
             (self.forecast_at.filter(|_| is_well), Work::Tend),
-            (is_well.then_some(self.scrub.due_at), Work::Scrub),
+            (is_well.then_some(self.scrubber.due_at()), Work::Scrub),
         ];
-        let mut until = self.making_room_until.into_iter().chain(self.wear_meter.deadline(now)).min();
+        let mut until = self.evictor.making_room_until().into_iter().chain(self.wear_meter.deadline(now)).min();
         let mut wait_for = |at: Instant| until = Some(until.map_or(at, |until| until.min(at)));
         for (at, work) in timers.into_iter().filter(|_| !pending.is_closed) {
             match at {
@@ -341,11 +238,11 @@ impl Writer {
                 return Work::Commit(Group { drafts, last, must_sync: matches!(plan, Plan::Sync(_)) });
             }
             None if pending.is_closed => return Work::Stop,
-            None if self.repair.is_some() => return Work::Repair,
+            None if self.repairer.is_searching() => return Work::Repair,
             None if !is_well => {}
-            None if self.cleaning.is_some() => return Work::Clean,
-            None if self.summarizing.is_some() => return Work::Summarize,
-            None if !(self.has_unconfirmed_commit || self.is_busy) => {}
+            None if self.cleaner.segment().is_some() => return Work::Clean,
+            None if self.scrubber.is_summarizing() => return Work::Summarize,
+            None if !(self.stream.has_unconfirmed_commit || self.is_busy) => {}
             None if now >= self.committed_at + IDLE_COMMIT => return Work::Idle,
             None => wait_for(self.committed_at + IDLE_COMMIT),
         }
@@ -355,15 +252,15 @@ impl Writer {
     /// Plans the next commit. A sync waits a moment for more messages if such delays have paid off.
     fn plan(&mut self, pending: &mut Pending, waker: &Waker) -> Option<Plan> {
         if let Some(until) = self.delayed_until {
-            if pending.messages < pending.wake_at && self.now < until && !pending.is_closed {
+            if pending.messages < pending.wake_at && self.stream.now < until && !pending.is_closed {
                 return Some(Plan::Wait(until));
             }
             self.commit_delay.learn(pending.messages);
         }
         let was_delayed = self.delayed_until.take().is_some();
         pending.wake_at = 0;
-        let gather = |patience, messages| self.shared.gather_time(patience, messages);
-        let plan = pending.plan(self.now, waker, self.shared.options.load().delivery_wait, gather)?;
+        let gather = |patience, messages| self.stream.shared.gather_time(patience, messages);
+        let plan = pending.plan(self.stream.now, waker, self.stream.shared.options.load().delivery_wait, gather)?;
         if was_delayed || !matches!(plan, Plan::Sync(_)) {
             return Some(plan);
         }
@@ -372,7 +269,7 @@ impl Writer {
             return Some(plan);
         };
         pending.wake_at = delay.messages;
-        self.delayed_until = Some(self.now + delay.patience);
+        self.delayed_until = Some(self.stream.now + delay.patience);
         self.delayed_until.map(Plan::Wait)
     }
 
@@ -380,76 +277,82 @@ impl Writer {
         let mut is_durable = true;
         let mut spent = Vec::new();
         let answered: usize = drafts.iter().map(|draft| draft.entries.len()).sum();
-        let commits = if must_sync { split::commits_of(&self.shared, drafts) } else { vec![drafts] };
+        let usual = self.stream.shared.options.load().sync;
+        let commits = if must_sync { split::commits_of(drafts, usual) } else { vec![drafts] };
         for drafts in commits {
             let (prepared, written) = self.commit(drafts, must_sync);
             is_durable &= written;
             spent.push(prepared);
         }
-        self.committed_at = self.now;
+        self.committed_at = self.stream.now;
         self.is_timing = must_sync;
-        self.on_their_way = answered + self.shared.pending.lock().messages;
-        if self.journal.sync_at.is_none() && !self.is_ahead {
-            self.shared.synced.store(last, Ordering::Release);
+        self.on_their_way = answered + self.stream.shared.pending.lock().messages;
+        if self.stream.journal.sync_at.is_none() && !self.stream.is_ahead {
+            self.stream.shared.synced.store(last, Ordering::Release);
         }
-        self.shared.end(self.shared.done.load(Ordering::Acquire) + 1..=last, is_durable);
+        self.stream.shared.end(self.stream.shared.done.load(Ordering::Acquire) + 1..=last, is_durable);
         let written_bytes: u64 = spent.iter().map(|prepared| prepared.cost).sum();
         drop(spent); // slow, so it runs after the waiting tasks were woken
         self.is_busy = true;
+        self.forget_obsolete_work();
         self.continue_repair();
         self.tend();
         // The walk reads twice as fast as commits write, so that a writer that is never idle keeps up.
         for _ in 0..=2 * written_bytes / WALK_BYTES as u64 {
-            self.summarize();
+            self.scrubber.summarize(&mut self.stream, &self.cleaner);
         }
         for _ in 0..CLEAN_STEPS {
-            let is_urgent = self.cleaning.is_some() && (self.is_pressed() || self.has_oversized());
-            if is_urgent && self.retry_at.is_none() {
+            let is_urgent =
+                self.cleaner.segment().is_some() && (self.stream.is_pressed() || self.stream.has_oversized());
+            if is_urgent && self.stream.retry_at.is_none() {
                 self.clean();
             }
         }
     }
 
     fn sync_unawaited(&mut self) {
-        self.shared.stats.set_cause(Cause::Unawaited);
-        match self.write(&mut Prepared::empty(self.next_sequence), true) {
-            Ok(()) => self.shared.synced.store(self.shared.done.load(Ordering::Acquire), Ordering::Release),
-            Err(error) => self.fail(&error),
+        self.stream.shared.stats.set_cause(Cause::Unawaited);
+        match self.stream.write(&mut Prepared::empty(self.stream.next_sequence), true) {
+            Ok(()) => {
+                let shared = &self.stream.shared;
+                shared.synced.store(shared.done.load(Ordering::Acquire), Ordering::Release);
+            }
+            Err(error) => self.stream.fail(&error),
         }
     }
 
     /// Commits the drafts, but no messages that all queues have released. Returns the written rows, and true
     /// if all drafts are written.
     fn commit(&mut self, mut drafts: Vec<Draft>, must_sync: bool) -> (Prepared, bool) {
-        let is_refused = self.refuse(&mut drafts);
-        let need = Need::of(&drafts, &self.state);
+        let is_refused = self.stream.refuse(&mut drafts);
+        let need = Need::of(&drafts, &self.stream.state);
         let is_wanted = must_sync || drafts.iter().any(Draft::is_wanted);
         if !is_wanted {
-            drafts.iter_mut().for_each(|draft| self.riders.add(draft));
+            drafts.iter_mut().for_each(|draft| self.deferred.add(draft));
         }
-        if is_wanted || self.riders.is_full() {
+        if is_wanted || self.deferred.is_full() {
             drafts.extend(self.companion(&drafts));
-            drafts.insert(0, self.riders.take());
+            drafts.insert(0, self.deferred.take());
         }
-        let mut prepared = Prepared::new(drafts, self.next_sequence, self.seal, &mut self.state);
-        Stats::add(&self.shared.stats.skipped, prepared.skipped);
+        let mut prepared = Prepared::new(drafts, self.stream.next_sequence, self.stream.seal, &mut self.stream.state);
+        Stats::add(&self.stream.shared.stats.skipped, prepared.skipped);
         let messages = prepared.messages();
         let has_rows = !prepared.is_empty();
-        self.shared.stats.set_cause(match (must_sync, messages) {
+        self.stream.shared.stats.set_cause(match (must_sync, messages) {
             (false, _) => Cause::Unawaited,
             (true, _) if !has_rows => Cause::Unawaited, // only earlier commits are synced
             (true, 0) => Cause::State,
             (true, _) => Cause::Messages,
         });
-        match self.write(&mut prepared, must_sync) {
+        match self.stream.write(&mut prepared, must_sync) {
             Ok(()) => {
-                prepared.finish(self.active_number, &mut self.ledger, &mut self.state);
-                self.mirror.add(&prepared, need, self.now);
-                Stats::add(&self.shared.stats.commits, u64::from(has_rows));
-                Stats::add(&self.shared.stats.messages, messages);
-                Stats::add(&self.shared.stats.payload_bytes, prepared.payload_bytes);
-                if self.retry_at.is_some() && !self.is_ahead {
-                    self.recover();
+                prepared.finish(self.stream.active_number, &mut self.stream.ledger, &mut self.stream.state);
+                self.stream.mirror.add(&prepared, need, self.stream.now);
+                Stats::add(&self.stream.shared.stats.commits, u64::from(has_rows));
+                Stats::add(&self.stream.shared.stats.messages, messages);
+                Stats::add(&self.stream.shared.stats.payload_bytes, prepared.payload_bytes);
+                if self.stream.retry_at.is_some() && !self.stream.is_ahead {
+                    self.stream.recover();
                 }
                 (prepared, !is_refused)
             }
@@ -459,40 +362,25 @@ impl Writer {
                 } else {
                     tracing::debug!(%error, "a commit failed; its changes come with a later one");
                 }
-                Stats::add(&self.shared.stats.failed_commits, 1);
-                prepared.withdraw(&mut self.ledger);
-                self.fail(&error);
-                (Prepared::empty(self.next_sequence), false)
+                Stats::add(&self.stream.shared.stats.failed_commits, 1);
+                prepared.withdraw(&mut self.stream.ledger);
+                self.stream.fail(&error);
+                (Prepared::empty(self.stream.next_sequence), false)
             }
         }
     }
 
     /// Returns the companion change if one is due and the drafts contain anything to write.
     fn companion(&mut self, drafts: &[Draft]) -> Option<Draft> {
-        let companion = self.shared.companion.get()?;
-        let is_time = self.accompanied_at.is_none_or(|at| self.now >= at + COMPANION_INTERVAL);
+        let companion = self.stream.shared.companion.get()?;
+        let is_time = self.accompanied_at.is_none_or(|at| self.stream.now >= at + COMPANION_INTERVAL);
         if !is_time || !drafts.iter().any(Draft::is_wanted) {
             return None;
         }
-        self.accompanied_at = Some(self.now);
+        self.accompanied_at = Some(self.stream.now);
         let mut draft = Draft::default();
         draft.change((companion.0)());
         Some(draft)
-    }
-
-    pub(crate) fn active(&self) -> Result<&Segment, SegmentError> {
-        self.active.as_deref().ok_or_else(|| SegmentError::Io("the segment is not open".to_owned()))
-    }
-
-    /// Returns true if the state in memory is durable, and the disk has room for a copy of it.
-    const fn may_write_mirror(&self) -> bool {
-        self.journal.sync_at.is_none() && !self.is_ahead && !self.reserve.lacks_room()
-    }
-
-    fn write_mirror(&mut self) {
-        assert!(self.may_write_mirror(), "the copy is never ahead of the other files");
-        let about = self.about(self.active_number, self.next_sequence, &[]);
-        self.mirror.write(&self.opener, &self.state, &about, self.now);
     }
 
     /// Uses an idle moment for the commit that confirms the last one.
@@ -500,32 +388,167 @@ impl Writer {
         if std::mem::take(&mut self.is_busy) {
             self.tend();
         }
-        if self.cleaning.is_some() || !std::mem::take(&mut self.has_unconfirmed_commit) {
+        if self.cleaner.segment().is_some() || !std::mem::take(&mut self.stream.has_unconfirmed_commit) {
             return;
         }
-        if let Err(error) = self.active().and_then(Segment::confirm_last_commit) {
-            self.fail(&error);
+        if let Err(error) = self.stream.active().and_then(Segment::confirm_last_commit) {
+            self.stream.fail(&error);
         }
     }
 
     /// Writes the last checkpoint, and closes the files.
     fn say_goodbye(&mut self) {
-        if std::mem::replace(&mut self.is_closing, true) {
+        if std::mem::replace(&mut self.stream.is_closing, true) {
             return;
         }
-        let mut last = Prepared::new(vec![self.riders.take()], self.next_sequence, self.seal, &mut self.state);
-        let said = self.checkpoint(&mut last);
-        if said.is_ok() && self.may_write_mirror() {
-            self.mirror.add(&last, Need::WithOthers, self.now);
-            self.write_mirror();
+        let mut last = Prepared::new(
+            vec![self.deferred.take()],
+            self.stream.next_sequence,
+            self.stream.seal,
+            &mut self.stream.state,
+        );
+        let said = self.stream.checkpoint(&mut last);
+        if said.is_ok() && self.stream.may_write_mirror() {
+            self.stream.mirror.add(&last, Need::WithOthers, self.stream.now);
+            self.stream.write_mirror();
         }
-        if let Err(error) = said.and_then(|()| self.active()?.confirm_last_commit()) {
-            let is_synced = self.journal.sync().is_ok();
+        if let Err(error) = said.and_then(|()| self.stream.active()?.confirm_last_commit()) {
+            let is_synced = self.stream.journal.sync().is_ok();
             tracing::warn!(%error, is_synced, "the store was not closed cleanly");
         }
-        self.active = None;
-        self.shared.segments.write().clear();
-        self.shared.stop();
+        self.stream.active = None;
+        self.stream.shared.segments.write().clear();
+        self.stream.shared.stop();
+    }
+}
+
+/// Upkeep between commits.
+impl Writer {
+    /// Manages the disk space: removes segments, selects one to clean, requests evictions, and updates the health.
+    fn tend(&mut self) {
+        self.stream.leave_oversized();
+        self.stream.leave_on_full_disk();
+        self.stream.drop_dead();
+        self.forget_obsolete_work();
+        self.update_stats();
+        if !self.stream.is_pressed() || self.stream.shared.has_evicted() {
+            self.evictor.set_making_room(&self.stream, None);
+        }
+        // Eviction frees a whole segment without any writes. Cleaning is for space that eviction cannot free.
+        if self.stream.is_pressed() && self.evictor.making_room_until().is_none() {
+            self.evictor.evict_oldest(&self.stream);
+        }
+        self.cleaner.choose(&mut self.stream);
+        self.scrubber.choose_summary(&self.stream, &self.cleaner);
+        // The oldest segments may hold messages that must stay. The next request is then for newer messages, but only
+        // after the owner has answered: a slow owner would otherwise evict more with every second.
+        if self.stream.is_pressed() && self.stream.shared.has_evicted() && self.cleaner.segment().is_none() {
+            self.evictor.evict_more(&self.stream);
+        }
+        if self.stream.retry_at.is_none() {
+            self.stream.look_at_health();
+        }
+    }
+
+    /// Updates the figures of the disk space, and the forecast of the time until the high watermark.
+    fn update_stats(&mut self) {
+        let stream = &self.stream;
+        let live = stream.ledger.total();
+        stream.shared.stats.live_bytes.store(live.bytes, Ordering::Relaxed);
+        let usable = stream.shared.options.load().slots().saturating_sub(SEGMENTS_RESERVED + 3) * stream.rotate_at();
+        let taken: u64 = stream.ledger.segments().map(|number| stream.ledger.cost(number)).sum();
+        stream.shared.stats.room_bytes.store(usable, Ordering::Relaxed);
+        stream.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
+        stream.shared.stats.live_records.store(live.records, Ordering::Relaxed);
+        let room_bytes = stream.ledger.weight().row_bytes_of(usable.saturating_sub(taken));
+        let full_in = self.forecast.update(stream.now, live.bytes, room_bytes);
+        *stream.shared.stats.full_in.lock() = full_in;
+        self.forecast_at = full_in.map(|_| stream.now + FORECAST_INTERVAL);
+    }
+
+    /// Ends the cleaning and the repair if the stream has made them pointless.
+    fn forget_obsolete_work(&mut self) {
+        self.cleaner.forget_obsolete(&self.stream);
+        self.repairer.forget_obsolete(&self.stream);
+    }
+
+    fn clean(&mut self) {
+        let is_segment_done = self.cleaner.step(&mut self.stream);
+        if is_segment_done {
+            self.tend();
+        }
+    }
+
+    fn scrub(&mut self) {
+        let is_segment_done = self.scrubber.scrub(&mut self.stream, &self.cleaner);
+        if is_segment_done {
+            self.tend();
+        }
+    }
+
+    fn continue_repair(&mut self) {
+        if let Some(number) = self.repairer.step(&mut self.stream) {
+            self.on_repaired(number);
+        }
+    }
+
+    fn on_repaired(&mut self, number: u64) {
+        self.cleaner.start_over(number);
+        self.tend();
+    }
+
+    /// Reopens the segments that returned errors, or begins to repair them.
+    fn reopen_broken(&mut self) {
+        self.stream.reopen_at = Some(self.stream.now + RETRY_PAUSE);
+        let numbers: Vec<u64> = self.stream.shared.broken.lock().iter().copied().collect();
+        for number in numbers {
+            // A backup may still read a segment that the store has removed.
+            if !self.stream.has_segment(number) {
+                self.stream.shared.symptoms.lock().remove(&number);
+                self.stream.shared.broken.lock().remove(&number);
+                continue;
+            }
+            let diagnosis = self.repairer.begin(&mut self.stream, number);
+            if diagnosis == Diagnosis::Repaired {
+                self.on_repaired(number);
+            }
+            if diagnosis != Diagnosis::Reopen {
+                continue;
+            }
+            if self.stream.shared.segments.read().get(&number).is_some_and(|segment| segment.is_unverified()) {
+                self.stream.shared.broken.lock().remove(&number); // nothing is open, and the next read tries again
+                continue;
+            }
+            if number == self.stream.active_number {
+                self.stream.active = None;
+            }
+            match self.stream.open_anew(number) {
+                Ok(()) => tracing::debug!(number, "a segment was opened anew"),
+                Err(error) => tracing::warn!(number, %error, "a segment cannot be read"),
+            }
+        }
+        self.tend();
+    }
+
+    /// Tries to write again after a failure.
+    fn come_back(&mut self) {
+        self.stream.drop_dead();
+        if let Err(error) = self.stream.reopen() {
+            tracing::debug!(%error, "the segment that was written does not open yet");
+        }
+        match self.stream.checkpoint(&mut Prepared::empty(self.stream.next_sequence)) {
+            Ok(()) => {
+                self.stream.recover();
+                self.tend();
+            }
+            Err(error) => {
+                tracing::debug!(%error, "the disk does not take writes yet");
+                if matches!(error, SegmentError::Bound) {
+                    self.evictor.evict_oldest(&self.stream); // nothing else frees space
+                }
+                self.stream.fail(&error);
+            }
+        }
     }
 }
 
@@ -533,8 +556,8 @@ impl Drop for Writer {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!("the store's writer has panicked: nothing is written any more");
-            self.shared.set_health(Health::DiskFailed);
+            self.stream.shared.set_health(Health::DiskFailed);
         }
-        self.shared.stop();
+        self.stream.shared.stop();
     }
 }

@@ -9,146 +9,141 @@
 
 use std::sync::Arc;
 
-use super::Writer;
+use super::stream::Stream;
 use crate::{
     files::{
         identity,
         row_index::RowIndex,
         salvage::Search,
-        segment::{Segment, SegmentError, name_of},
+        segment::{Segment, name_of},
     },
-    state::ledger::Positions,
     stats::Stats,
-    store::{Shared, Store},
 };
 
-impl Store {
-    /// Returns the messages that were lost to damage since the last call; `None` if no repair has ended. The owner
-    /// has to remove them from their queues. The store [wakes](Self::on_alarm) the owner for this.
-    #[must_use]
-    pub fn take_lost(&self) -> Option<Positions> {
-        self.shared.lost.lock().take()
-    }
+/// Part of the writer that searches damaged segments for their sound rows, one at a time.
+#[derive(Default)]
+pub(super) struct Repairer {
+    /// Segment that is being searched for sound rows, and that no reader can use meanwhile.
+    repair: Option<(u64, Search)>,
 }
 
-impl Shared {
-    /// Reports an error of a segment. The writer reopens the segment, or repairs it.
-    pub(crate) fn report_error(&self, number: u64, error: &SegmentError) {
-        let mut all = self.symptoms.lock();
-        let symptoms = all.entry(number).or_default();
-        symptoms.is_corrupt |= matches!(error, SegmentError::Failed(_));
-        // Until the segment is reopened, redb repeats the error.
-        symptoms.read_errors += u32::from(!self.broken.lock().contains(&number));
-        drop(all);
-        self.report_broken(number);
-    }
-
-    /// Tells the owner the result of a repair.
-    pub(crate) fn report_lost(&self, positions: Positions) {
-        let mut guard = self.lost.lock();
-        let lost = guard.get_or_insert_default();
-        for (queue, intervals) in positions {
-            let known = lost.entry(queue).or_default();
-            intervals.iter().for_each(|(first, last)| known.insert(first, last));
-        }
-        drop(guard);
-        self.call();
-    }
+/// Result of a look at a segment that has returned errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Diagnosis {
+    /// No damage is certain, so the segment is to be reopened.
+    Reopen,
+    /// The segment is being searched, or waits for its search.
+    Damaged,
+    /// The repair has ended without a search, because the file is gone.
+    Repaired,
 }
 
-impl Writer {
-    /// Begins to repair a broken segment, if it is damaged. Returns false if the segment is to be reopened instead.
-    pub(crate) fn try_repair(&mut self, number: u64) -> bool {
+impl Repairer {
+    pub(super) const fn is_searching(&self) -> bool {
+        self.repair.is_some()
+    }
+
+    /// Ends the search if its segment was removed.
+    pub(super) fn forget_obsolete(&mut self, stream: &Stream) {
+        self.repair.take_if(|(number, _)| !stream.has_segment(*number));
+    }
+
+    /// Begins to repair a broken segment, if it is damaged.
+    pub(super) fn begin(&mut self, stream: &mut Stream, number: u64) -> Diagnosis {
         if self.repair.as_ref().is_some_and(|(searched, _)| *searched == number) {
-            return true;
+            return Diagnosis::Damaged;
         }
-        let symptoms = self.shared.symptoms.lock().get(&number).copied().unwrap_or_default();
+        let symptoms = stream.shared.symptoms.lock().get(&number).copied().unwrap_or_default();
         // While the disk takes no writes, its read errors say nothing about single pages.
-        let is_conclusive = symptoms.is_corrupt || self.retry_at.is_none();
+        let is_conclusive = symptoms.is_corrupt || stream.retry_at.is_none();
         if !symptoms.need_repair() || !is_conclusive {
-            return false;
+            return Diagnosis::Reopen;
         }
-        if number == self.active_number && !self.leave_damaged() {
-            return false;
+        if number == stream.active_number && !leave_damaged(stream) {
+            return Diagnosis::Reopen;
         }
         if self.repair.is_some() {
-            return true; // one search at a time
+            return Diagnosis::Damaged; // one search at a time
         }
-        self.close_segment(number);
-        match self.opener.disk.open(&name_of(number), false) {
-            Ok(file) => self.repair = Some((number, Search::new(file, self.seal))),
-            Err(_) if self.is_file_gone(number) => self.use_index(number, RowIndex::default()),
+        stream.close_segment(number);
+        match stream.opener.disk.open(&name_of(number), false) {
+            Ok(file) => self.repair = Some((number, Search::new(file, stream.seal))),
+            Err(_) if is_file_gone(stream, number) => {
+                use_index(stream, number, RowIndex::default());
+                return Diagnosis::Repaired;
+            }
             // A corrupt file never goes back to redb, which could hide sound rows.
-            Err(_) => return symptoms.is_corrupt,
+            Err(_) if symptoms.is_corrupt => {}
+            Err(_) => return Diagnosis::Reopen,
         }
-        true
+        Diagnosis::Damaged
     }
 
-    /// Returns true if the folder lacks a segment, and is not the empty place at which it was mounted.
-    fn is_file_gone(&self, number: u64) -> bool {
-        let names = self.opener.disk.list().unwrap_or_default();
-        names.iter().any(|name| name == identity::NAME) && !names.contains(&name_of(number))
-    }
-
-    /// Returns true if the disk opens a file and makes a write durable. A read would prove nothing: the kernel may
-    /// answer it from its cache.
-    fn is_disk_there(&mut self) -> bool {
-        if self.opener.disk.open(identity::NAME, false).is_err() {
-            return false;
-        }
-        self.active().and_then(Segment::confirm_last_commit).inspect_err(|error| self.fail(error)).is_ok()
-    }
-
-    /// Begins the next segment, whose snapshot replaces the state in the damaged one. Returns false after a failure.
-    fn leave_damaged(&mut self) -> bool {
-        self.is_doubtful = true;
-        if self.retry_at.is_some() {
-            return false; // the next attempt to write begins a segment
-        }
-        self.begin_next().inspect_err(|error| self.fail(error)).is_ok()
-    }
-
-    /// Performs one step of the search.
-    pub(crate) fn continue_repair(&mut self) {
-        let Some((number, mut search)) = self.repair.take() else { return };
-        let is_corrupt = self.shared.symptoms.lock().get(&number).is_some_and(|symptoms| symptoms.is_corrupt);
+    /// Performs one step of the search. Returns the segment if its sound rows can now be read.
+    pub(super) fn step(&mut self, stream: &mut Stream) -> Option<u64> {
+        let (number, mut search) = self.repair.take()?;
+        let is_corrupt = stream.shared.symptoms.lock().get(&number).is_some_and(|symptoms| symptoms.is_corrupt);
         let is_conclusive = match search.step() {
             Ok(false) => {
                 self.repair = Some((number, search));
-                return;
+                return None;
             }
             Ok(true) if search.has_bad_pages() => {
-                self.is_disk_there() && search.are_pages_still_bad() && self.is_disk_there()
+                is_disk_there(stream) && search.are_pages_still_bad() && is_disk_there(stream)
             }
             Ok(true) => is_corrupt,
             Err(_) => false,
         };
         if is_conclusive {
-            self.use_index(number, search.into_index());
-        } else if !is_corrupt {
-            tracing::debug!(number, "no bad page was found; the segment is opened anew");
-            self.shared.symptoms.lock().remove(&number);
-            self.reopen_at = None; // readers have waited long enough
+            use_index(stream, number, search.into_index());
+            return Some(number);
         }
+        if !is_corrupt {
+            tracing::debug!(number, "no bad page was found; the segment is opened anew");
+            stream.shared.symptoms.lock().remove(&number);
+            stream.reopen_at = None; // readers have waited long enough
+        }
+        None
     }
+}
 
-    /// Lets readers use the sound rows of a damaged segment.
-    fn use_index(&mut self, number: u64, index: RowIndex) {
-        let file = name_of(number);
-        tracing::error!("The file {file} of the store is damaged. Its intact records are saved. Replace the disk");
-        let about = self.about(number, self.ledger.range(number).start, &[]);
-        let segment = Segment::of_index(about, index);
-        self.shared.segments.write().insert(number, Arc::new(segment));
-        self.shared.symptoms.lock().entry(number).or_default().is_corrupt = true;
-        self.shared.broken.lock().remove(&number);
-        self.suspects.entry(number).or_default();
-        self.remove_summary(number);
-        self.clean_failures.remove(&number);
-        self.cleaning.take_if(|cleaning| cleaning.number == number);
-        // A disk that has damaged one file may have damaged this one.
-        self.mirror.renew(self.now);
-        Stats::add(&self.shared.stats.damaged_files, 1);
-        self.shared.call();
-        self.tend();
+/// Returns true if the folder lacks a segment, and is not the empty place at which it was mounted.
+fn is_file_gone(stream: &Stream, number: u64) -> bool {
+    let names = stream.opener.disk.list().unwrap_or_default();
+    names.iter().any(|name| name == identity::NAME) && !names.contains(&name_of(number))
+}
+
+/// Returns true if the disk opens a file and makes a write durable. A read would prove nothing: the kernel may
+/// answer it from its cache.
+fn is_disk_there(stream: &mut Stream) -> bool {
+    if stream.opener.disk.open(identity::NAME, false).is_err() {
+        return false;
     }
+    stream.active().and_then(Segment::confirm_last_commit).inspect_err(|error| stream.fail(error)).is_ok()
+}
+
+/// Begins the next segment, whose snapshot replaces the state in the damaged one. Returns false after a failure.
+fn leave_damaged(stream: &mut Stream) -> bool {
+    stream.is_doubtful = true;
+    if stream.retry_at.is_some() {
+        return false; // the next attempt to write begins a segment
+    }
+    stream.begin_next().inspect_err(|error| stream.fail(error)).is_ok()
+}
+
+/// Lets readers use the sound rows of a damaged segment.
+fn use_index(stream: &mut Stream, number: u64, index: RowIndex) {
+    let file = name_of(number);
+    tracing::error!("The file {file} of the store is damaged. Its intact records are saved. Replace the disk");
+    let about = stream.about(number, stream.ledger.range(number).start, &[]);
+    let segment = Segment::of_index(about, index);
+    stream.shared.segments.write().insert(number, Arc::new(segment));
+    stream.shared.symptoms.lock().entry(number).or_default().is_corrupt = true;
+    stream.shared.broken.lock().remove(&number);
+    stream.suspects.entry(number).or_default();
+    stream.remove_summary(number);
+    // A disk that has damaged one file may have damaged this one.
+    stream.mirror.renew(stream.now);
+    Stats::add(&stream.shared.stats.damaged_files, 1);
+    stream.shared.call();
 }
