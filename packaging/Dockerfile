@@ -1,4 +1,4 @@
-# An image with the statically linked program and nothing else. The build context is the directory of that program:
+# An image with the statically linked program and its licences. The build context is the directory of these:
 #
 #   docker build -f packaging/Dockerfile -t primer target/package/static-amd64
 #
@@ -15,6 +15,7 @@ FROM scratch
 # A new named volume inherits the owner of /data.
 COPY --from=skeleton --chown=10001:10001 /skeleton/ /
 COPY primer /usr/local/bin/primer
+COPY LICENSE-APACHE LICENSE-MIT THIRD-PARTY-LICENSES /usr/share/doc/primer/
 ENV PATH=/usr/local/bin PRIMER_DATA=/data
 # Commands in the container use this socket, and need no password.
 ENV PRIMER_LISTENERS__UNIX__OPERATORS__BIND=/run/primer/primer.sock PRIMER_LISTENERS__UNIX__OPERATORS__OPERATORS=true

@@ -1,83 +1,67 @@
-# Builds the packages for each push to main, and publishes a release for a tag v*.
-# What of this has been tried, and what not: docs/guides/packages.md.
+# Makes a release from a tag v*: runs all tests, builds the files, and publishes them and the crates.
+# Started by hand, it only builds the files. docs/guides/packages.md says what has been tried.
 name: release
 
 on:
   push:
-    branches: [main]
     tags: ["v*"]
   workflow_dispatch:
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
-  package:
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - { arch: amd64, target: x86_64-unknown-linux-gnu, cross: "", linker: gcc }
-          - { arch: arm64, target: aarch64-unknown-linux-gnu, cross: crossbuild-essential-arm64, linker: aarch64-linux-gnu-gcc }
-          - { arch: armhf, target: armv7-unknown-linux-gnueabihf, cross: crossbuild-essential-armhf, linker: arm-linux-gnueabihf-gcc }
+  test:
+    uses: ./.github/workflows/ci.yml
+
+  build:
     runs-on: ubuntu-24.04
-    # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
-    container: debian:12
+    container:
+      # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
+      image: rust:1.95-bookworm
+      # Buildah mounts the layers of an image.
+      options: --privileged
     env:
-      TARGET: ${{ matrix.target }}
-      CROSS: ${{ matrix.cross }}
+      STORAGE_DRIVER: vfs
+      DEBFULLNAME: ${{ github.repository_owner }}
+      DEBEMAIL: ${{ github.repository_owner }}@users.noreply.github.com
     steps:
       - uses: actions/checkout@v4
-      - name: Install what builds
+      - name: Install the tools
         run: |
-          apt-get update
-          apt-get install -y --no-install-recommends build-essential ca-certificates curl git lintian $CROSS
-          curl -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal --target "$TARGET"
-          echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update
+          apt-get install -y --no-install-recommends buildah crossbuild-essential-arm64 crossbuild-essential-armhf \
+            lintian python3-venv qemu-user
+          rustup target add aarch64-unknown-linux-gnu armv7-unknown-linux-gnueabihf
       - name: Build
         run: |
-          cargo build --locked --package primer-daemon --profile dist --target "$TARGET" \
-            --config "target.$TARGET.linker = '${{ matrix.linker }}'"
-          install -D "target/$TARGET/dist/primer" target/shipped/primer
-          # Manual and completions are written by a program that runs here.
-          cargo build --locked --package primer-daemon
-      - name: Package
-        env:
-          DEBFULLNAME: ${{ github.repository_owner }}
-          DEBEMAIL: ${{ github.repository_owner }}@users.noreply.github.com
-        run: |
-          cargo xtask package --bin "target/shipped/primer" --native target/debug/primer --out packages
-          lintian --allow-root --fail-on error packages/*.deb
-          tar -C "target/shipped" -czf "packages/primer-$TARGET.tar.gz" primer
-      - name: Wheel
-        run: |
-          apt-get install -y --no-install-recommends python3-venv
-          python3 -m venv target/venv
-          target/venv/bin/pip install -r packaging/python/requirements-build.txt
-          PRIMER_WHEEL_PROGRAM="$PWD/target/shipped/primer" \
-            target/venv/bin/pip wheel --no-deps --no-build-isolation -w packages ./packaging/python
+          cargo xtask release
+          lintian --allow-root --fail-on error target/dist-files/*.deb
       - uses: actions/upload-artifact@v4
         with:
-          name: packages-${{ matrix.arch }}
-          path: |
-            packages/*.deb
-            packages/*.tar.gz
-            packages/*.whl
+          name: dist-files
+          path: target/dist-files
 
-  release:
-    needs: package
+  publish:
+    needs: [test, build]
     if: startsWith(github.ref, 'refs/tags/')
     runs-on: ubuntu-24.04
+    permissions:
+      contents: write
     steps:
+      - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          merge-multiple: true
-          path: packages
-      - name: Publish
+          name: dist-files
+          path: target/dist-files
+      - name: Check that the tag is the version in Cargo.toml
+        run: test -f "target/dist-files/primer_${GITHUB_REF_NAME#v}_amd64.deb"
+      - name: Publish the crates
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+        run: cargo publish --locked --workspace
+      - name: Publish the files
         env:
           GH_TOKEN: ${{ github.token }}
-        run: |
-          cd packages
-          sha256sum * > SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --generate-notes *
+        run: gh release create "$GITHUB_REF_NAME" --notes-file CHANGELOG.md target/dist-files/*

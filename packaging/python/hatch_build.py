@@ -26,7 +26,8 @@ class ProgramHook(BuildHookInterface):
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-{read_platform(program)}"
         build_data["shared_scripts"] = {str(program): "primer"}
-        licenses = Path(self.root).parents[1].glob("LICENSE-*")
+        # `cargo xtask release` puts the licences of the dependencies beside the program.
+        licenses = [*Path(self.root).parents[1].glob("LICENSE-*"), *program.parent.glob("THIRD-PARTY-LICENSES")]
         build_data["extra_metadata"] = {str(file): file.name for file in licenses}
 
 

@@ -2,7 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -14,7 +14,7 @@ use crate::workspace::Workspace;
 pub(crate) struct Processor {
     pub(crate) debian: &'static str,
     /// Rust's target.
-    target: &'static str,
+    pub(crate) target: &'static str,
     /// Prefix of GCC's programs.
     gnu: &'static str,
     /// Platform of a container image.
@@ -100,4 +100,12 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("{program} does not start"))?;
     ensure!(status.success(), "{program} has failed: {status}");
     Ok(())
+}
+
+/// Runs a command to its end, and returns what it has printed. Fails if the command fails.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let program = command.get_program().display().to_string();
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{program} does not start"))?;
+    ensure!(output.status.success(), "{program} has failed: {}", output.status);
+    String::from_utf8(output.stdout).with_context(|| format!("the output of {program} is not UTF-8"))
 }

@@ -10,6 +10,7 @@ mod build;
 mod check;
 mod conformance;
 mod embeddable;
+mod licences;
 mod package;
 mod perf;
 mod release;
@@ -27,7 +28,7 @@ use crate::workspace::Workspace;
 
 const HELP: &str = "\
 cargo xtask check                the gate: formatting, tidy, conformance, deny, clippy, the quick tests
-cargo xtask tidy                 edges between crates, rings of imports, sizes of files, replay of seeds, links
+cargo xtask tidy                 edges between crates, layers of modules, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
@@ -39,7 +40,7 @@ cargo xtask perf [--record]      instructions a message on the main paths, besid
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
-                                 a package for Debian, a static program and an image for each processor";
+                                 a package for Debian, a static program, an image and a wheel for each processor";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

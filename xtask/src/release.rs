@@ -1,4 +1,7 @@
-//! `cargo xtask release`: a Debian package, a static program and a container image for each processor.
+//! `cargo xtask release`: all files of a release, in `target/dist-files`.
+//!
+//! Each processor gets a Debian package, an archive with the static program, a container image and a Python wheel. Each
+//! of these has the licences. `SHA256SUMS` lists them all.
 
 use std::{
     fs,
@@ -10,12 +13,29 @@ use anyhow::{Context, Result};
 
 use crate::{
     build::{self, PROCESSORS, Processor},
-    package,
+    licences, package,
     workspace::Workspace,
 };
 
-/// Programs that can build an image. All take the same options.
+/// Programs that can build an image. All take the same options for that.
 const IMAGE_BUILDERS: [&str; 3] = ["buildah", "podman", "docker"];
+
+/// Files of the repository that go with the static program.
+const DOCUMENTS: [&str; 3] = ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
+
+/// Tools and folders of one release.
+struct Release<'a> {
+    workspace: &'a Workspace,
+    version: String,
+    profile: &'a str,
+    image_builder: &'static str,
+    /// Program that runs on this machine, for the manual and the completions.
+    native: PathBuf,
+    /// Folder for the steps in between.
+    work: PathBuf,
+    /// Folder for the files of the release.
+    out: PathBuf,
+}
 
 /// Builds everything for the named processors, or for all.
 pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
@@ -34,31 +54,114 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
         processors.extend(&PROCESSORS);
     }
     let is_installed = |name: &&str| Command::new(name).arg("--version").output().is_ok();
-    let builder = IMAGE_BUILDERS.into_iter().find(is_installed).context("install buildah, podman or docker")?;
-    let native = native.map_or_else(|| build::native(workspace), Ok)?;
-    let out = workspace.target_directory()?.join("package");
+    let release = Release {
+        workspace,
+        version: package::version(workspace)?,
+        profile,
+        image_builder: IMAGE_BUILDERS.into_iter().find(is_installed).context("install buildah, podman or docker")?,
+        native: native.map_or_else(|| build::native(workspace), Ok)?,
+        work: workspace.target_directory()?.join("package"),
+        out: workspace.target_directory()?.join("dist-files"),
+    };
+    release.begin()?;
     for processor in processors {
-        // A package uses the system's C library, for its updates and for its ways to resolve names, such as mDNS.
-        let dynamic = processor.build(workspace, profile, &[])?;
-        package::pack(workspace, &dynamic, &native, &out)?;
-        let folder = out.join(format!("static-{}", processor.debian));
-        build_static(workspace, processor, profile, &folder)?;
-        let tag = format!("primer:{}", processor.debian);
-        let mut image = Command::new(builder);
+        release.build_package(processor)?;
+        let folder = release.build_static(processor)?;
+        release.pack_archive(processor, &folder)?;
+        release.pack_image(processor, &folder)?;
+        release.pack_wheel(&folder)?;
+    }
+    release.write_checksums()
+}
+
+impl Release<'_> {
+    /// Empties the folder, so that the checksums cover no file of an earlier run. Installs the tools for wheels now,
+    /// because the builds take long.
+    fn begin(&self) -> Result<()> {
+        if self.out.exists() {
+            fs::remove_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
+        }
+        fs::create_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
+        build::run(Command::new("python3").args(["-m", "venv"]).arg(self.work.join("venv")))
+            .context("the wheel needs Python with its module venv")?;
+        build::run(self.pip().args(["install", "--quiet", "--requirement", "packaging/python/requirements-build.txt"]))
+    }
+
+    /// A package uses the system's C library, for its updates and for its ways to resolve names, such as mDNS.
+    fn build_package(&self, processor: &Processor) -> Result<()> {
+        let program = processor.build(self.workspace, self.profile, &[])?;
+        let package = package::pack(self.workspace, &program, &self.native, &self.work)?;
+        copy_into(&package, &self.out)
+    }
+
+    /// Returns a folder with the static program and its documents.
+    fn build_static(&self, processor: &Processor) -> Result<PathBuf> {
+        let program = processor.build(self.workspace, self.profile, &["-Ctarget-feature=+crt-static"])?;
+        processor.try_out(&program)?;
+        let folder = self.work.join(format!("static-{}", processor.debian));
+        fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+        copy_into(&program, &folder)?;
+        for document in DOCUMENTS {
+            copy_into(&self.workspace.root().join(document), &folder)?;
+        }
+        fs::write(folder.join(licences::FILE_NAME), licences::list(self.workspace, processor.target)?)?;
+        Ok(folder)
+    }
+
+    fn pack_archive(&self, processor: &Processor, folder: &Path) -> Result<()> {
+        let archive = self.out.join(format!("primer_{}_{}.tar.gz", self.version, processor.debian));
+        let mut tar = Command::new("tar");
+        tar.args(["--create", "--gzip", "--owner=0", "--group=0", "--file"]).arg(archive);
+        build::run(tar.args(["primer", licences::FILE_NAME]).args(DOCUMENTS).current_dir(folder))
+    }
+
+    /// Builds the image, and saves it as a file for `docker load`.
+    fn pack_image(&self, processor: &Processor, folder: &Path) -> Result<()> {
+        let tag = format!("primer:{}-{}", self.version, processor.debian);
+        let mut image = Command::new(self.image_builder);
         image.args(["build", "--file", "packaging/Dockerfile", "--platform", processor.platform, "--tag", &tag]);
         // The default format of Buildah and Podman has no HEALTHCHECK.
         image.env("BUILDAH_FORMAT", "docker");
-        build::run(image.arg(&folder).current_dir(workspace.root()))?;
+        build::run(image.arg(folder).current_dir(self.workspace.root()))?;
+
+        let file = self.out.join(format!("primer_{}_{}.image.tar", self.version, processor.debian));
+        let mut save = Command::new(self.image_builder);
+        if self.image_builder == "buildah" {
+            save.args(["push", &tag, &format!("docker-archive:{}:{tag}", file.display())]);
+        } else {
+            save.args(["save", "--output"]).arg(file).arg(&tag);
+        }
+        build::run(&mut save)
     }
-    Ok(())
+
+    /// A wheel with the static program runs with any C library.
+    fn pack_wheel(&self, folder: &Path) -> Result<()> {
+        let mut pip = self.pip();
+        pip.args(["wheel", "--quiet", "--no-deps", "--no-build-isolation", "--wheel-dir"]).arg(&self.out);
+        build::run(pip.arg("./packaging/python").env("PRIMER_WHEEL_PROGRAM", folder.join("primer")))
+    }
+
+    fn write_checksums(&self) -> Result<()> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.out)? {
+            names.push(entry?.file_name());
+        }
+        names.sort();
+        let sums = build::output(Command::new("sha256sum").args(names).current_dir(&self.out))?;
+        fs::write(self.out.join("SHA256SUMS"), &sums)?;
+        print!("{}:\n{sums}", self.out.display());
+        Ok(())
+    }
+
+    fn pip(&self) -> Command {
+        let mut pip = Command::new(self.work.join("venv/bin/pip"));
+        pip.arg("--disable-pip-version-check").current_dir(self.workspace.root());
+        pip
+    }
 }
 
-fn build_static(workspace: &Workspace, processor: &Processor, profile: &str, folder: &Path) -> Result<()> {
-    let built = processor.build(workspace, profile, &["-Ctarget-feature=+crt-static"])?;
-    processor.try_out(&built)?;
-    let program = folder.join("primer");
-    let copied = fs::create_dir_all(folder).and_then(|()| fs::copy(built, &program));
-    copied.with_context(|| format!("cannot write {}", program.display()))?;
-    println!("{}", program.display());
+fn copy_into(file: &Path, folder: &Path) -> Result<()> {
+    let copy = folder.join(file.file_name().unwrap_or_default());
+    fs::copy(file, &copy).with_context(|| format!("cannot copy {} to {}", file.display(), copy.display()))?;
     Ok(())
 }

@@ -26,21 +26,24 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let options = read(args)?;
     let bin = options.bin.map_or_else(|| Processor::of_this_machine()?.build(workspace, "dist", &[]), Ok)?;
     let out = options.out.unwrap_or(workspace.target_directory()?.join("package"));
-    pack(workspace, &bin, options.native.as_deref().unwrap_or(&bin), &out)
+    let package = pack(workspace, &bin, options.native.as_deref().unwrap_or(&bin), &out)?;
+    println!("{}", package.display());
+    Ok(())
 }
 
-/// Packs the program `bin` into the folder `out`. The program `native` writes the manual and the completions.
-pub(crate) fn pack(workspace: &Workspace, bin: &Path, native: &Path, out: &Path) -> Result<()> {
+/// Packs the program `bin` into the folder `out`, and returns the path of the package. The program `native` writes
+/// the manual and the completions.
+pub(crate) fn pack(workspace: &Workspace, bin: &Path, native: &Path, out: &Path) -> Result<PathBuf> {
     let program = Program::read(bin)?;
-    let version = version(&workspace.read("Cargo.toml")?)?;
+    let version = version(workspace)?;
     let name = format!("primer_{version}_{}", program.architecture);
     let tree = Tree::begin(out.join(&name))?;
     tree.fill(workspace, bin, native)?;
+    tree.add_licences(workspace, Processor::named(program.architecture)?)?;
     tree.describe(workspace, &version, &program)?;
     let package = out.join(format!("{name}.deb"));
     tree.pack(&package)?;
-    println!("{}", package.display());
-    Ok(())
+    Ok(package)
 }
 
 fn read(args: &[&str]) -> Result<Options> {
@@ -57,8 +60,8 @@ fn read(args: &[&str]) -> Result<Options> {
 }
 
 /// Returns the version of the workspace.
-fn version(manifest: &str) -> Result<String> {
-    let manifest: toml::Table = manifest.parse().context("Cargo.toml")?;
+pub(crate) fn version(workspace: &Workspace) -> Result<String> {
+    let manifest: toml::Table = workspace.read("Cargo.toml")?.parse().context("Cargo.toml")?;
     let version = manifest.get("workspace").and_then(|it| it.get("package")).and_then(|it| it.get("version"));
     version.and_then(toml::Value::as_str).map(str::to_owned).context("Cargo.toml has no workspace.package.version")
 }
@@ -72,6 +75,6 @@ mod tests {
         let options = read(&["--bin", "a", "--out", "b"]).unwrap();
         assert_eq!((options.bin, options.out, options.native), (Some("a".into()), Some("b".into()), None));
         assert!(read(&["--bin"]).is_err() && read(&["--nothing", "x"]).is_err());
-        assert_eq!(version("[workspace.package]\nversion = \"1.2.3\"\n").unwrap(), "1.2.3");
+        assert_eq!(version(&Workspace::find().unwrap()).unwrap(), env!("CARGO_PKG_VERSION"));
     }
 }

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use super::program::Program;
-use crate::workspace::Workspace;
+use crate::{build::Processor, licences, workspace::Workspace};
 
 /// Files of the repository, with their paths in the package.
 const FILES: &[(&str, &str)] = &[
@@ -61,7 +61,7 @@ impl Tree {
         Ok(Self(root))
     }
 
-    /// Adds all files except the metadata of the package. `native` is a program that runs on this machine.
+    /// Adds all files except licences and metadata. `native` is a program that runs on this machine.
     pub(super) fn fill(&self, workspace: &Workspace, bin: &Path, native: &Path) -> Result<()> {
         let program = self.place("usr/bin/primer")?;
         fs::copy(bin, &program).with_context(|| bin.display().to_string())?;
@@ -73,9 +73,6 @@ impl Tree {
             self.write(to, workspace.read(from)?.as_bytes())?;
             self.gzip(to)?;
         }
-        let licence =
-            workspace.read("packaging/debian/copyright")? + &as_field("Expat", &workspace.read("LICENSE-MIT")?);
-        self.write("usr/share/doc/primer/copyright", licence.as_bytes())?;
         for (shell, to) in COMPLETIONS {
             self.write(to, &output(native, &["completions", shell])?)?;
         }
@@ -86,6 +83,15 @@ impl Tree {
             self.gzip(&format!("{MANUAL}/{}", page?.file_name().to_string_lossy()))?;
         }
         Ok(())
+    }
+
+    /// Adds the licence of Primer, and those of the crates in the program for a processor.
+    pub(super) fn add_licences(&self, workspace: &Workspace, processor: &Processor) -> Result<()> {
+        let own = workspace.read("packaging/debian/copyright")? + &as_field("Expat", &workspace.read("LICENSE-MIT")?);
+        self.write("usr/share/doc/primer/copyright", own.as_bytes())?;
+        let others = format!("usr/share/doc/primer/{}", licences::FILE_NAME);
+        self.write(&others, licences::list(workspace, processor.target)?.as_bytes())?;
+        self.gzip(&others)
     }
 
     /// Adds the metadata that dpkg reads.

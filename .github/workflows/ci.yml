@@ -1,0 +1,32 @@
+# Runs the gate and both tiers of tests, with the script that a contributor can run too.
+name: ci
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # Tests mount file systems on loop devices, and make network namespaces. Tests of `kill -9` need an init that
+      # reaps orphans.
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+      # Debian 12 has Node 18, and the tests of the dashboard need 20.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Test
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+          .ci/run

@@ -1,0 +1,90 @@
+//! The licences of the crates that the program is built of. Most of them ask that their text goes with each copy.
+
+use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
+
+use anyhow::{Context, Result};
+use serde::Deserialize;
+
+use crate::{build, workspace::Workspace};
+
+/// Name of the list in each package.
+pub(crate) const FILE_NAME: &str = "THIRD-PARTY-LICENSES";
+
+/// Beginnings of the names of a crate's files with licences and notices, in upper case.
+const NOTICE_FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
+
+#[derive(Deserialize)]
+struct Metadata {
+    packages: Vec<Crate>,
+}
+
+/// A crate in the output of `cargo metadata`.
+#[derive(Deserialize)]
+struct Crate {
+    name: String,
+    version: String,
+    /// SPDX expression.
+    license: Option<String>,
+    /// `None` for a crate of the workspace.
+    source: Option<String>,
+    manifest_path: Box<Path>,
+}
+
+/// Returns the list of the crates with their licences, and then each different text of a licence once.
+pub(crate) fn list(workspace: &Workspace, target: &str) -> Result<String> {
+    // `cargo metadata` also has the dependencies of tests, so the tree selects the crates.
+    let mut tree = workspace.cargo(&["tree", "--locked", "--package", "primer-daemon", "--target", target]);
+    let tree = build::output(tree.args(["--edges", "normal,no-proc-macro", "--prefix", "none"]))?;
+    let mut metadata = workspace.cargo(&["metadata", "--locked", "--format-version", "1", "--filter-platform", target]);
+    let Metadata { packages } = serde_json::from_str(&build::output(&mut metadata)?).context("cargo metadata")?;
+
+    let mut list = "Primer is built of these crates.\n\n".to_owned();
+    let mut users_of_texts: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for foreign in packages.iter().filter(|one| one.source.is_some() && is_in_tree(&tree, one)) {
+        let licence = foreign.license.as_deref().unwrap_or("see its text below");
+        writeln!(list, "{} {}: {licence}", foreign.name, foreign.version)?;
+        for text in notices_of(foreign)? {
+            users_of_texts.entry(text).or_default().push(&foreign.name);
+        }
+    }
+    for (text, users) in users_of_texts {
+        writeln!(list, "\n{:=<80}\n{}\n\n{text}", "", users.join(", "))?;
+    }
+    Ok(list)
+}
+
+/// Returns true if a line of the tree, such as `bytes v1.12.0 (*)`, names the crate.
+fn is_in_tree(tree: &str, one: &Crate) -> bool {
+    let version = format!("v{}", one.version);
+    tree.lines().any(|line| line.split(' ').take(2).eq([one.name.as_str(), version.as_str()]))
+}
+
+fn notices_of(one: &Crate) -> Result<Vec<String>> {
+    let folder = one.manifest_path.parent().context("a manifest is in a folder")?;
+    let mut texts = Vec::new();
+    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+        let path = entry?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
+        if path.is_file() && NOTICE_FILES.iter().any(|beginning| name.starts_with(beginning)) {
+            let bytes = fs::read(&path).with_context(|| path.display().to_string())?;
+            texts.push(String::from_utf8_lossy(&bytes).trim().to_owned());
+        }
+    }
+    Ok(texts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::build::Processor;
+
+    #[test]
+    fn the_list_has_the_crates_of_the_program_and_not_those_of_its_tests() {
+        let target = Processor::of_this_machine().unwrap().target;
+        let list = list(&Workspace::find().unwrap(), target).unwrap();
+        let lists = |name: &str| list.lines().any(|line| line.starts_with(&format!("{name} ")));
+        assert!(lists("redb") && lists("rhai") && lists("ring"));
+        assert!(!lists("proptest") && !lists("primer-core"));
+        assert!(list.contains("Permission is hereby granted, free of charge"));
+    }
+}
