@@ -2,8 +2,8 @@
 
 mod documents;
 mod edges;
+mod imports;
 mod replay;
-mod rings;
 mod stack;
 
 use std::fmt;
@@ -55,14 +55,15 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
 
 fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    let mut rings = rings::Rings::default();
+    let mut imports = imports::Imports::default();
     for file in workspace.files_ending(".rs").filter(|file| is_shipped(file)) {
-        let source = RustSource::new(&workspace.read(file)?);
+        let text = workspace.read(file)?;
+        let source = RustSource::new(&text);
         findings.extend(check_size(file, source.code_lines()));
         findings.extend(replay::check(file, &source));
-        rings.read(file, &source);
+        imports.read(file, &text, &source);
     }
-    findings.extend(rings.check(&workspace.read(rings::RATCHET)?)?);
+    findings.extend(imports.check());
     Ok(findings)
 }
 

@@ -1,0 +1,262 @@
+//! Check that the imports within a crate run one way. Modules that import each other cannot be read, tested or moved on
+//! their own.
+//!
+//! A large crate lists its modules under the heading `# Layers` of its `lib.rs`, and each module imports only those
+//! before it. In other crates, a ring of imports may have four modules. A module is a file or a whole folder directly
+//! under `src`. Its imports are the `use` trees and paths that begin with `crate`, `self` or `super`. Tests are
+//! excluded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Finding;
+use crate::rust_source::RustSource;
+
+/// Most modules in a ring, in a crate without layers.
+const RING_MODULES_MAX: usize = 4;
+
+const REMEDY: &str = "have one take what it needs as an argument, or move what both need to an earlier module";
+
+type Path = Vec<String>;
+
+/// Code of a crate's files, by module path.
+type Files = BTreeMap<Path, String>;
+
+/// Files and layers of all crates, by the folder of the crate.
+#[derive(Debug, Default)]
+pub(super) struct Imports {
+    crates: BTreeMap<String, Files>,
+    layers: BTreeMap<String, Vec<String>>,
+}
+
+impl Imports {
+    /// Adds a file if the file is in a crate's `src`. `source` is the code of `text`.
+    pub(super) fn read(&mut self, file: &str, text: &str, source: &RustSource) {
+        let Some((name, inside)) = file.split_once("/src/") else { return };
+        let mut path: Path = inside.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
+        if path.last().is_some_and(|last| last == "mod") {
+            path.pop();
+        }
+        if path == ["lib"] || path == ["main"] {
+            self.layers.extend(layers_in(text).map(|layers| (name.to_owned(), layers)));
+            return;
+        }
+        let shipped = source.lines().filter(|(_, line)| !line.is_test);
+        let code: Vec<&str> = shipped.map(|(_, line)| &*line.code).collect();
+        self.crates.entry(name.to_owned()).or_default().insert(path, code.join("\n"));
+    }
+
+    pub(super) fn check(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for (name, files) in &self.crates {
+            let faults = match self.layers.get(name) {
+                Some(layers) => faults_of_layers(files, layers),
+                None => fault_of_ring(files).into_iter().collect(),
+            };
+            findings.extend(faults.into_iter().map(|says| Finding::new(&format!("{name}/src"), 0, says)));
+        }
+        findings
+    }
+}
+
+/// Returns the modules in the numbered list under the heading `# Layers`. An item names them before its colon.
+fn layers_in(text: &str) -> Option<Vec<String>> {
+    let (_, section) = text.split_once("//! # Layers\n")?;
+    let lines = section.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim);
+    let items = lines.filter(|line| line.starts_with(|char: char| char.is_ascii_digit()));
+    let heads = items.filter_map(|item| item.split(':').next());
+    let quoted = heads.flat_map(|head| head.split('`').skip(1).step_by(2));
+    Some(quoted.map(str::to_owned).collect())
+}
+
+fn faults_of_layers(files: &Files, layers: &[String]) -> BTreeSet<String> {
+    let level = |module: &str| layers.iter().position(|layer| layer == module);
+    let gone = layers.iter().filter(|layer| !files.keys().any(|path| path[0] == **layer));
+    let mut faults: BTreeSet<String> = gone.map(|layer| format!("the layer {layer} in lib.rs is no module")).collect();
+    for (path, code) in files {
+        let Some(own) = level(&path[0]) else {
+            faults.insert(format!("the module {} is missing in the layers in lib.rs", path[0]));
+            continue;
+        };
+        let file = path.join("/");
+        for named in paths_in(code) {
+            let is_through_root =
+                named[0] == "crate" && named.get(1).is_some_and(|name| name.starts_with(char::is_uppercase));
+            if is_through_root {
+                faults
+                    .insert(format!("{file} names {}: name the module too, so that its layer shows", named.join("::")));
+            }
+            if let Some(target) = resolve(files, path, &named).filter(|target| level(&target[0]) > Some(own)) {
+                faults.insert(format!("{file} imports {}, which is in a later layer: {REMEDY}", target.join("/")));
+            }
+        }
+    }
+    faults
+}
+
+fn fault_of_ring(files: &Files) -> Option<String> {
+    let ring = largest_ring(files);
+    let says = format!("{} import each other in a ring, {RING_MODULES_MAX} at most: {REMEDY}", ring.join(", "));
+    (ring.len() > RING_MODULES_MAX).then_some(says)
+}
+
+/// Returns the modules of the largest ring, in the order of their names.
+fn largest_ring(files: &Files) -> Vec<&str> {
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (path, code) in files {
+        let module = path[0].as_str();
+        let named = paths_in(code);
+        let imported = named.iter().filter_map(|named| resolve(files, path, named)).map(|target| target[0].as_str());
+        imports.entry(module).or_default().extend(imported.filter(|other| *other != module));
+    }
+    let reached: BTreeMap<&str, BTreeSet<&str>> =
+        imports.keys().map(|module| (*module, reachable(&imports, module))).collect();
+    let ring = |module: &&str| -> Vec<&str> {
+        reached[*module].iter().copied().filter(|other| reached[other].contains(module)).collect()
+    };
+    imports.keys().map(ring).max_by_key(Vec::len).unwrap_or_default()
+}
+
+/// Returns all modules that a module imports directly or indirectly.
+fn reachable<'m>(imports: &BTreeMap<&'m str, BTreeSet<&'m str>>, from: &str) -> BTreeSet<&'m str> {
+    let mut seen = BTreeSet::new();
+    let mut next: Vec<&str> = imports[from].iter().copied().collect();
+    while let Some(module) = next.pop() {
+        if seen.insert(module) {
+            next.extend(&imports[module]);
+        }
+    }
+    seen
+}
+
+/// Returns the paths that begin with `crate`, `self` or `super`.
+fn paths_in(code: &str) -> Vec<Path> {
+    let mut paths = Vec::new();
+    for root in ["crate", "self", "super"] {
+        for (start, _) in code.match_indices(&format!("{root}::")) {
+            let before = code[..start].chars().next_back();
+            if !before.is_some_and(|char| char.is_alphanumeric() || char == '_' || char == ':') {
+                read_tree(&code[start..], &mut Vec::new(), &mut paths);
+            }
+        }
+    }
+    paths
+}
+
+/// Parses one tree of paths, such as `a::{b, c::d}`, and returns the remaining text.
+fn read_tree<'t>(mut text: &'t str, prefix: &mut Path, paths: &mut Vec<Path>) -> &'t str {
+    let depth = prefix.len();
+    loop {
+        text = text.trim_start();
+        if let Some(mut inner) = text.strip_prefix('{') {
+            loop {
+                inner = read_tree(inner, prefix, paths).trim_start();
+                match inner.strip_prefix(',') {
+                    Some(more) if !more.trim_start().starts_with('}') => inner = more,
+                    more => {
+                        inner = more.unwrap_or(inner).trim_start();
+                        break;
+                    }
+                }
+            }
+            prefix.truncate(depth);
+            return inner.strip_prefix('}').unwrap_or(inner);
+        }
+        let len = text.find(|char: char| !char.is_alphanumeric() && char != '_').unwrap_or(text.len());
+        let (name, rest) = text.split_at(len);
+        if !name.is_empty() {
+            prefix.push(name.to_owned());
+        }
+        match rest.strip_prefix("::") {
+            Some(more) if !name.is_empty() => text = more,
+            _ => {
+                paths.push(prefix.clone());
+                prefix.truncate(depth);
+                let rest = rest.trim_start();
+                return rest.strip_prefix("as ").map_or(rest, |alias| {
+                    alias.trim_start_matches(|char: char| char.is_alphanumeric() || char == '_')
+                });
+            }
+        }
+    }
+}
+
+/// Returns the module that a path points into: the longest prefix of the path that is a module.
+fn resolve<'m>(modules: &'m Files, from: &Path, path: &[String]) -> Option<&'m Path> {
+    let mut base = from.clone();
+    let mut names = path.iter().peekable();
+    while let Some(name) = names.next_if(|name| matches!(name.as_str(), "crate" | "self" | "super")) {
+        match name.as_str() {
+            "crate" => base.clear(),
+            "super" => drop(base.pop()),
+            _ => {}
+        }
+    }
+    let mut found = None;
+    for len in 0..=names.len() {
+        let mut whole = base.clone();
+        whole.extend(names.clone().take(len).cloned());
+        found = modules.get_key_value(&whole).map(|(known, _)| known).or(found);
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn imports(files: &[(&str, &str)]) -> Imports {
+        let mut imports = Imports::default();
+        files.iter().for_each(|(file, text)| imports.read(file, text, &RustSource::new(text)));
+        imports
+    }
+
+    fn ring(files: &[(&str, &str)]) -> usize {
+        largest_ring(&imports(files).crates["x"]).len()
+    }
+
+    fn faults(files: &[(&str, &str)]) -> String {
+        imports(files).check().iter().map(Finding::to_string).collect()
+    }
+
+    #[test]
+    fn a_ring_is_found_through_trees_and_paths() {
+        let a = ("x/src/a.rs", "use crate::{\n    b::{self, Thing as Other},\n    d,\n};\n");
+        let b = ("x/src/b/mod.rs", "fn f() { crate::c::g(); }\n");
+        assert_eq!(ring(&[a, b, ("x/src/c.rs", "use super::a::Name;\n"), ("x/src/d.rs", "")]), 3);
+        assert_eq!(ring(&[a, b, ("x/src/c.rs", "// crate::a::Name\n"), ("x/src/d.rs", "")]), 0);
+        assert_eq!(ring(&[a, b, ("x/src/c.rs", "#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n")]), 0);
+    }
+
+    #[test]
+    fn a_folder_counts_as_one_module() {
+        let inner = ("x/src/a/inner.rs", "use super::Thing;\nuse crate::b::Name;\n");
+        let outer = ("x/src/a/mod.rs", "use self::inner::Part;\n");
+        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "")]), 0);
+        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "use crate::a::Thing;\n")]), 2);
+    }
+
+    #[test]
+    fn a_ring_of_five_is_too_large() {
+        let tail = [
+            ("x/src/b.rs", "use crate::c::X;"),
+            ("x/src/c.rs", "use crate::d::X;"),
+            ("x/src/d.rs", "use crate::e::X;"),
+        ];
+        let with_head = |a, e| faults(&[&tail[..], &[("x/src/a.rs", a), ("x/src/e.rs", e)]].concat());
+        assert!(with_head("use crate::b::X;", "use crate::a::X;").contains("a, b, c, d, e import each other"));
+        assert_eq!(with_head("use crate::b::X;", "use crate::b::X;"), "");
+    }
+
+    #[test]
+    fn a_module_imports_only_earlier_layers() {
+        let lib =
+            ("x/src/lib.rs", "//! # Layers\n//!\n//! 1. `a`, `b`: unlike `c`.\n//! 2. `c`: the rest.\n\nmod a;\n");
+        let c = ("x/src/c/mod.rs", "use crate::b::X;");
+        let with_b = |code| faults(&[lib, ("x/src/a.rs", ""), ("x/src/b.rs", code), c]);
+        assert_eq!(with_b("use crate::a::X;"), "");
+        assert!(with_b("use super::c::X;").contains("b imports c, which is in a later layer"));
+        assert!(with_b("use crate::{X, a};").contains("b names crate::X"));
+        let renamed = faults(&[lib, ("x/src/d.rs", ""), ("x/src/b.rs", ""), c]);
+        assert!(renamed.contains("the layer a in lib.rs is no module") && renamed.contains("the module d is missing"));
+    }
+}
