@@ -13,7 +13,7 @@ use primer_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{feed::RowValue, log::LogMember, wire::Content};
+use crate::{feed::RowValue, membership::LogMember, wire::Content};
 
 const RETAIN: u8 = 4;
 const HAS_EXPIRY: u8 = 8;

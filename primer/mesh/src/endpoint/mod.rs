@@ -14,7 +14,6 @@ pub mod content;
 mod members;
 mod outflow;
 mod peer;
-mod redundancy;
 mod remarks;
 mod saved_row;
 mod sending;
@@ -43,12 +42,12 @@ use crate::{
 pub use self::{
     connections::{BadFrames, LinkState, Target},
     peer::{Peer, blocked_pairs},
-    redundancy::{CopySync, Redundancy},
     remarks::{Remark, Severity},
     saved_row::{SavedRow, read_writer, writer_entry},
     sending::Receivers,
     waits::Signal,
 };
+pub use crate::redundancy::{CopySync, Redundancy};
 
 /// Frame between two nodes.
 pub type NodeFrame = Frame<Value<Common>, Forwarded>;

@@ -6,7 +6,7 @@ use crate::{
     limits::{SETTLED_MS, SILENT_MS},
     membership::ObservedMember,
     mesh::{PeerInfo, Presence},
-    replica::Candidate,
+    placement::Candidate,
 };
 
 /// A node of the cluster, as this node sees it.

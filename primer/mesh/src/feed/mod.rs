@@ -19,6 +19,7 @@
 //! The design follows `riak_core`'s cluster metadata, and the observed-remove sets with version vectors of Bieniusa et
 //! al. (An Optimized Conflict-free Replicated Set, 2012).
 
+pub mod claim;
 mod deletions;
 mod history;
 mod index;
@@ -43,7 +44,6 @@ use crate::{
         DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DELETIONS_SPARE_PART, DIFFERENCE_BYTES_MAX, ROWS_PER_DIFFERENCE_MAX,
         STAMP_LEAD_MS, TIME_MS_MAX, TIME_TOLERANCE_MS,
     },
-    replica::claim,
 };
 
 /// Highest time of a value from before the cluster.

@@ -10,9 +10,9 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use super::{Feed, Row, RowValue};
 use crate::{
+    feed::claim,
     id::{Mark, Stamp},
     limits::{RESTAMPED_LAG_MS_MIN, TIME_MS_MAX, TIME_STEPS_MAX},
-    replica::claim,
 };
 
 #[derive(Debug, Clone)]

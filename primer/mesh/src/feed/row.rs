@@ -17,7 +17,7 @@ pub trait RowValue: Clone {
     /// Returns true if a node that has written this key before it knew the time may date its [claim] anew, although the
     /// key [may not be restamped](Self::may_be_restamped) otherwise.
     ///
-    /// [claim]: crate::replica::claim
+    /// [claim]: crate::feed::claim
     fn has_movable_claim(_key: &[u8]) -> bool {
         false
     }

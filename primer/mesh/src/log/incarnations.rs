@@ -13,11 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     limits::KNOWN_INCARNATIONS_MAX,
-    member::LogMember,
     view::{LogPeer, LogView},
     wire::{Identity, Incarnation, KnownIncarnation},
 };
-use crate::{id::NodeId, limits::LOST_MS, membership::ObservedMember, placement::Candidate};
+use crate::{
+    id::NodeId,
+    limits::LOST_MS,
+    membership::{LogMember, ObservedMember},
+    placement::Candidate,
+};
 
 /// Cluster of a node at one moment.
 #[derive(Debug, Clone, Copy)]

@@ -19,7 +19,6 @@ mod incarnations;
 pub mod last;
 pub mod limits;
 mod local;
-pub(crate) mod member;
 mod node;
 pub mod pace;
 pub mod provisional;
@@ -39,9 +38,9 @@ pub use self::{
     head::{Admitted, Rejection},
     incarnations::{Incarnations, Reach, Surroundings},
     local::{Divergence, LocalLog},
-    member::LogMember,
     node::{LogNode, Writes},
     register::Register,
     replica::{Replica, ReplicaWrite, StoredReplica},
     view::{LogPeer, LogView},
 };
+pub use crate::membership::LogMember;

@@ -215,7 +215,7 @@ impl<W> QueueReplica<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::{Candidate, View};
+    use crate::placement::{Candidate, View};
 
     type Replica = QueueReplica<()>;
 

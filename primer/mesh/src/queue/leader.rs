@@ -7,7 +7,7 @@ use super::{QueueReplica, summary::Leadership};
 use crate::{
     id::NodeId,
     limits::{FULL_HAND_OVER_MS, HAND_OVER_MS, LOST_MS, QUIET_MS},
-    replica::View,
+    placement::View,
 };
 
 impl<W> QueueReplica<W> {

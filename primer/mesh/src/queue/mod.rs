@@ -38,7 +38,8 @@ pub use self::{
 use crate::{
     id::NodeId,
     limits::{FORMER_MAX, REFUSAL_MS},
-    replica::{MessageId, MessageIdSet, View},
+    placement::View,
+    replica::{MessageId, MessageIdSet},
     run_map::{Run, RunMap},
 };
 

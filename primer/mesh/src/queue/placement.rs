@@ -16,7 +16,8 @@ use super::{QueueReplica, round::Round};
 use crate::{
     id::NodeId,
     limits::{LARGE_BACKLOG_BYTES, SURPLUS_PATIENCE_MS},
-    replica::{Candidate, MessageId, View},
+    placement::{Candidate, View},
+    replica::MessageId,
 };
 
 /// Choice of one node.

@@ -4,7 +4,7 @@ use super::{QueueReplica, round::Mark};
 use crate::{
     id::NodeId,
     limits::PRUNE_INTERVAL,
-    replica::{Candidate, View},
+    placement::{Candidate, View},
 };
 
 impl<W> QueueReplica<W> {

@@ -10,29 +10,16 @@
 mod tests;
 
 use primer_core::commit::Refused;
-use serde::{Deserialize, Serialize};
 
 use super::{MessageId, Replica, Supply, View};
 use crate::id::NodeId;
+pub use crate::redundancy::UnderReplicated;
 
 /// Answer of a holder that does not know a session yet, or has no room for a copy. No reason code of a PUBACK.
 pub const NOT_HELD_CODE: u8 = 0x11;
 
 /// The same answer as a refusal.
 pub const NOT_HELD: Refused = Refused::ByNode(NOT_HELD_CODE);
-
-/// Treatment of a message while too few nodes can take a copy. A later variant is stricter.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum UnderReplicated {
-    /// Acknowledges and counts the message, and copies it later.
-    #[default]
-    Accept,
-    /// Stores and delivers the message, and holds the acknowledgement back until the copies exist.
-    Wait,
-    /// Refuses the message.
-    Reject,
-}
 
 /// New message at the publisher's node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Tests of the incarnations that one node meets.
 
 use super::*;
-use crate::replica::Candidate;
+use crate::placement::Candidate;
 
 const OWN: Incarnation = 10;
 const OTHER: Incarnation = 20;

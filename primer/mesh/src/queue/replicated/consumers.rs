@@ -12,8 +12,9 @@ use super::{Replicable, ReplicatedQueue};
 use crate::{
     id::NodeId,
     limits::{LOST_MS, PAGE_BYTES_MAX, QUIET_MS},
+    placement::View,
     queue::wire::{self, Part, QueueMessage, VerdictKind},
-    replica::{MessageId, View},
+    replica::MessageId,
 };
 
 /// Place in which the host collects the deliveries to one consumer.

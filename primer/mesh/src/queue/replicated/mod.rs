@@ -42,11 +42,12 @@ use super::{
     wire::{FinishedId, Message as _},
 };
 use crate::{
-    endpoint::Redundancy,
     id::NodeId,
     limits::{SLOW_MS, SUMMARY_BYTES_MAX, SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS},
     membership::Membership,
-    replica::{MessageId, View, intake::UnderReplicated},
+    placement::View,
+    redundancy::{Redundancy, UnderReplicated},
+    replica::MessageId,
     run_map::RunMap,
 };
 

@@ -7,7 +7,7 @@ use primer_core::{
 };
 
 use super::*;
-use crate::replica::Candidate;
+use crate::placement::Candidate;
 
 const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);

@@ -2,7 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::replica::intake::UnderReplicated;
+/// Treatment of a message while too few nodes can take a copy. A later variant is stricter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnderReplicated {
+    /// Acknowledges and counts the message, and copies it later.
+    #[default]
+    Accept,
+    /// Stores and delivers the message, and holds the acknowledgement back until the copies exist.
+    Wait,
+    /// Refuses the message.
+    Reject,
+}
 
 /// Moment at which the copy at another node counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
