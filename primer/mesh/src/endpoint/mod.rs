@@ -2,52 +2,49 @@
 //!
 //! The driver keeps the [`Endpoint`] under one lock, and uses it in three steps:
 //!
-//! 1. It passes an input: from a connection (`connections.rs`), a client (`sending.rs`) or the timer (`members.rs`).
+//! 1. It passes an input: from a connection, a client or the timer.
 //! 2. It calls [`Endpoint::poll`], and carries out the [signals](Endpoint::signals) while it still has the lock.
 //! 3. It releases the lock, and carries out the [`Todo`].
 //!
 //! `W` stands for somebody who waits for answers. The endpoint only keeps such values and hands them back, and does the
-//! same with the [`Waker`](std::task::Waker) of a connection's task.
+//! same with the [`Waker`] of a connection's task.
 
 mod connections;
 pub mod content;
-mod members;
 mod outflow;
 mod peer;
 mod remarks;
 mod saved_row;
-mod sending;
-#[cfg(test)]
-mod tests;
 mod waits;
 
-use std::{collections::BTreeMap, ops::DerefMut};
+use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
 
 use primer_core::{commit::Refused, shares::PartyId};
-
-use self::{
-    content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key},
-    outflow::Outflow,
-    remarks::Remarks,
-    waits::Waits,
-};
-use crate::{
-    frame::Frame,
-    id::{NodeId, Origin},
-    link_shares::Usage,
-    mesh::{Event, Mesh, Output, Presence, Value},
-    routes::Audience,
-};
 
 pub use self::{
     connections::{BadFrames, LinkState, Target},
     peer::{Peer, blocked_pairs},
     remarks::{Remark, Severity},
     saved_row::{SavedRow, read_writer, writer_entry},
-    sending::Receivers,
     waits::Signal,
 };
+use self::{
+    content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key, retained_key},
+    outflow::Outflow,
+    remarks::Remarks,
+    waits::Waits,
+};
 pub use crate::redundancy::{CopySync, Redundancy};
+use crate::{
+    forwards::{Parcel, QUOTA_EXCEEDED, Reply},
+    frame::Frame,
+    id::{NodeId, Origin, Stamp},
+    limits::{ADDRESSES_MAX, DIALS_MAX, LOST_MS, UNSTEADY_PATIENCE_MS},
+    link_shares::{Load, Usage},
+    membership::Observation,
+    mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Value, Weight},
+    routes::{Audience, Reach},
+};
 
 /// Frame between two nodes.
 pub type NodeFrame = Frame<Value<Common>, Forwarded>;
@@ -107,6 +104,18 @@ pub struct Todo {
     pub change: Option<u64>,
     /// Number of messages that were dropped because too many waited for another node.
     pub dropped: u64,
+}
+
+/// Nodes that get a message.
+#[derive(Debug)]
+pub enum Receivers<W> {
+    /// No other node has subscribers.
+    None,
+    /// Another node gets the message, and the publisher does not wait: the node does not answer at the moment, or the
+    /// message was sent with QoS 0.
+    Some,
+    /// The acknowledgement of the publisher has to wait for this waiter.
+    Awaited(W),
 }
 
 /// State of a node in its cluster.
@@ -249,3 +258,303 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 }
+
+/// Connections to other nodes, from the attempt to dial to their end.
+impl<W: Clone> Endpoint<W> {
+    /// Begins an attempt to connect, and returns the addresses to try; `None` if too many attempts are on their way.
+    pub fn begin_dial(&mut self, target: Target, seeds: &[String]) -> Option<Vec<String>> {
+        let attempts = self.dialling.entry(target).or_insert(0);
+        if *attempts >= DIALS_MAX {
+            return None;
+        }
+        *attempts += 1;
+        Some(match target {
+            Target::Seed(seed) => seeds.get(seed).cloned().into_iter().collect(),
+            Target::Node(node) => self.member(node).map(|member| member.addresses.clone()).unwrap_or_default(),
+        })
+    }
+
+    /// Ends an attempt to connect, whatever its result.
+    ///
+    /// # Panics
+    /// Panics if no attempt has begun.
+    pub fn end_dial(&mut self, target: Target) {
+        let attempts = self.dialling.get_mut(&target).filter(|attempts| **attempts > 0);
+        *attempts.expect("each attempt ends once") -= 1;
+    }
+
+    /// Adds a connection to `node` at `address`. `dialled` is the target if the local node has opened it.
+    pub fn handle_opened(
+        &mut self,
+        now_ms: u64,
+        node: NodeId,
+        address: String,
+        dialled: Option<Target>,
+    ) -> ConnectionId {
+        self.last_connection += 1;
+        let connection = ConnectionId(self.last_connection);
+        let seed = match dialled {
+            Some(Target::Seed(seed)) => Some(seed),
+            Some(Target::Node(_)) | None => None,
+        };
+        self.outflow.open(connection, address);
+        self.mesh.handle_handshake(now_ms, node);
+        self.mesh.handle_opened(now_ms, connection, dialled.is_some(), seed);
+        connection
+    }
+
+    /// Handles the frames that `bytes` bytes have completed.
+    pub fn handle_frames(&mut self, now_ms: u64, connection: ConnectionId, bytes: usize, frames: Vec<NodeFrame>) {
+        self.mesh.handle_bytes(now_ms, connection, bytes);
+        for frame in frames {
+            self.mesh.handle_frame(now_ms, connection, frame);
+        }
+    }
+
+    /// Moves about `bytes_max` of the bytes that wait for a connection to `out`, which is empty. If none wait, `waker`
+    /// is signalled when some do.
+    ///
+    /// # Panics
+    /// Panics if `out` has bytes.
+    pub fn poll_transmit(
+        &mut self,
+        clock_ms: u64,
+        connection: ConnectionId,
+        out: &mut Vec<u8>,
+        bytes_max: usize,
+        waker: &Waker,
+    ) -> LinkState {
+        assert!(out.is_empty(), "the task has written all earlier bytes");
+        let Some(must_resume) = self.outflow.take(clock_ms, connection, out, bytes_max, waker) else {
+            return LinkState::Closed;
+        };
+        self.check_busy_period();
+        if must_resume { LinkState::MustResume } else { LinkState::Open }
+    }
+
+    /// Removes a connection whose task has ended.
+    pub fn handle_closed(&mut self, connection: ConnectionId) {
+        if self.outflow.close(connection) {
+            self.mesh.handle_closed(connection);
+        }
+    }
+}
+
+/// Messages and rows of the local node, and the waits for their answers.
+impl<W: Clone> Endpoint<W> {
+    /// Sends a message to the nodes with subscribers.
+    pub fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, party: PartyId) -> Receivers<W> {
+        let message = &forwarded.message;
+        let needs_answer = forwarded.qos > 0;
+        let weight = Weight { bytes: message.len(), party };
+        match self.mesh.publish(message.topic(), reach, needs_answer, weight, forwarded) {
+            sent if sent.is_empty() => Receivers::None,
+            sent if needs_answer => self.await_answers(sent),
+            _ => Receivers::Some,
+        }
+    }
+
+    /// Sends a message to one node.
+    ///
+    /// After a silence, the peer may count this node as steady first, and ask questions. Messages for a peer that was
+    /// heard recently are therefore kept and sent. Their wait is given up at once.
+    pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: Parcel<Forwarded>) -> W {
+        if self.mesh.is_wavering(now_ms, node) {
+            self.mesh.send_or_keep(node, parcel);
+        } else if let Some(waiter) = self.try_send_to(node, parcel) {
+            return waiter;
+        }
+        let waiter = self.waits.waiter_for(1);
+        self.waits.signal(Signal::GiveUp(waiter.clone()));
+        waiter
+    }
+
+    /// Sends a message to one node. Returns `None` if the message was not sent, and never arrives.
+    pub fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<W> {
+        let is_publish = parcel.audience.addressees.is_some();
+        let number = self.mesh.send_to(node, parcel)?;
+        let waiter = self.waits.waiter_for(1);
+        let is_impatient = is_publish && self.is_impatient(node, number);
+        self.waits.await_message(node, number, waiter.clone(), is_impatient);
+        Some(waiter)
+    }
+
+    /// Answers messages of other nodes.
+    pub fn answer(&mut self, answers: &[(ReplyTo, impl Clone + Into<Reply>)]) {
+        for same in answers.chunk_by(|(a, _), (b, _)| a.from == b.from) {
+            let Some((first, _)) = same.first() else { continue };
+            self.mesh.answer(first.from, same.iter().map(|(to, answer)| (to.number, answer.clone().into())));
+        }
+    }
+
+    /// Writes the retained message of a topic; an empty payload deletes it. Returns what the publisher has to wait for.
+    pub fn retain(&mut self, now_ms: u64, forwarded: &Forwarded, stamp: Stamp) -> Option<W> {
+        let message = &forwarded.message;
+        let value = (!message.payload().is_empty()).then(|| Common::Retained(forwarded.clone()));
+        let number = self.mesh.write_at(now_ms, &retained_key(message.topic()), value, stamp)?;
+        self.await_row(number)
+    }
+
+    /// Adds a subscriber for each of the filters. Returns what the SUBACK has to wait for.
+    pub fn subscribe<'f>(&mut self, now_ms: u64, filters: impl Iterator<Item = &'f str>) -> Option<W> {
+        for filter in filters {
+            self.mesh.subscribe(now_ms, filter);
+        }
+        // A client that subscribes again may do so before all nodes know its first subscription.
+        self.await_row(self.mesh.written())
+    }
+
+    /// Ends the waits for unsteady nodes that began before the last call.
+    pub fn end_long_waits(&mut self) {
+        self.waits.tick();
+    }
+
+    /// Returns what a user has to wait for who has spent its share of the links; `None` if the user has a share.
+    pub fn await_share(&mut self, usage: &mut Usage) -> Option<W> {
+        self.load().is_spent(usage).then(|| self.waits.await_share())
+    }
+
+    /// Lets all users go on that wait for a share, because the node stops.
+    pub fn release_users(&mut self) {
+        self.waits.release_users();
+    }
+
+    /// Returns the load of the links.
+    #[must_use]
+    pub const fn load(&self) -> &Load {
+        &self.outflow.load
+    }
+
+    /// Returns the bytes that were ever added to busy links, messages at QoS 0 apart.
+    #[must_use]
+    pub const fn busy_bytes(&self) -> u64 {
+        self.outflow.busy_bytes
+    }
+
+    /// Passes the answer to a message on to a waiter that expects it.
+    fn await_answer(&mut self, Sent { to, number, .. }: Sent, waiter: W) {
+        match number {
+            Some(number) => self.waits.await_message(to, number, waiter, self.is_impatient(to, number)),
+            None => self.waits.signal(Signal::Answer(waiter, Err(Refused::ByNode(QUOTA_EXCEEDED)))),
+        }
+    }
+
+    fn await_answers(&mut self, mut sent: Vec<Sent>) -> Receivers<W> {
+        // Nobody waits for a node that is away. What does not fit into its messages is dropped.
+        self.dropped += sent.iter().filter(|sent| !sent.is_awaited && sent.number.is_none()).count() as u64;
+        sent.retain(|sent| sent.is_awaited);
+        if sent.is_empty() {
+            return Receivers::Some;
+        }
+        let waiter = self.waits.waiter_for(sent.len());
+        for one in sent {
+            self.await_answer(one, waiter.clone());
+        }
+        Receivers::Awaited(waiter)
+    }
+
+    fn await_row(&mut self, number: u64) -> Option<W> {
+        (!self.mesh.is_known(number)).then(|| self.waits.await_row(number))
+    }
+
+    /// Returns true if a publisher waits only briefly for an answer. A message for a share group has no other receiver.
+    fn is_impatient(&self, to: NodeId, number: u64) -> bool {
+        self.mesh.unsteady().any(|node| node == to) && !self.mesh.is_for_group(to, number)
+    }
+}
+
+/// Members of the cluster: their data, their addresses, and the nodes that a new disk has replaced.
+impl<W: Clone> Endpoint<W> {
+    /// Sends the heartbeats, and notices silent nodes. Returns the time of the next tick.
+    pub fn handle_tick(&mut self, now_ms: u64) -> u64 {
+        self.mesh.handle_tick(now_ms);
+        // The driver ends the long waits for unsteady nodes after each tick.
+        let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
+        self.mesh.next_deadline_ms().min(tick_ms)
+    }
+
+    /// Changes the data of the local node at all nodes.
+    pub fn change_member(&mut self, now_ms: u64, change: impl FnOnce(&mut Member)) {
+        if let Some(mut member) = self.member(self.mesh.node()).cloned() {
+            change(&mut member);
+            self.mesh.set_member(now_ms, Common::Member(Box::new(member)));
+        }
+    }
+
+    /// Adds an address at which another node has reached this one, unless the addresses are configured.
+    pub fn learn_address(&mut self, now_ms: u64, address: &str) {
+        let has_room = |own: &Member| own.addresses.len() < ADDRESSES_MAX;
+        let is_new = |own: &Member| own.addresses.iter().all(|known| known != address);
+        if self.learns_addresses && self.member(self.mesh.node()).is_some_and(|own| has_room(own) && is_new(own)) {
+            self.change_member(now_ms, |own| own.addresses.push(address.to_owned()));
+        }
+    }
+
+    /// Forgets and returns the lost nodes whose name and address this node has now: the same machine has started with
+    /// an empty disk.
+    pub fn forget_predecessors(&mut self, now_ms: u64) -> Vec<NodeId> {
+        if now_ms < self.started_ms + 2 * LOST_MS {
+            return Vec::new(); // other nodes may not have answered yet
+        }
+        let Some(own) = self.member(self.mesh.node()) else { return Vec::new() };
+        let is_same_machine = |other: &Member| {
+            other.name == own.name && other.addresses.iter().any(|address| own.addresses.contains(address))
+        };
+        let lost = self.mesh.peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
+        let predecessors: Vec<NodeId> = lost.filter(|node| self.member(*node).is_some_and(is_same_machine)).collect();
+        for &node in &predecessors {
+            let lost = self.name_of(node);
+            let text = format!("Removed the lost {lost} from the cluster: this node has the same name and address");
+            self.remarks.add(Severity::Info, text);
+            self.mesh.forget(now_ms, node);
+        }
+        predecessors
+    }
+
+    /// Remarks on the links that have become slow or fast, and on the wall clocks that have begun or ceased to disagree
+    /// with the local one.
+    pub fn check_links(&mut self, now_ms: u64) {
+        self.remarks.check_links(now_ms, &self.mesh);
+    }
+
+    /// Remarks on a trouble that recurs with each connection, the first time only.
+    pub fn warn_once(&mut self, text: String) {
+        self.remarks.warn_once(text);
+    }
+
+    /// Returns all nodes of the cluster, this one first.
+    #[must_use]
+    pub fn peers(&self, now_ms: u64) -> Vec<Peer> {
+        let peer = |id, term, link| {
+            let member = self.member(id).cloned().unwrap_or_default();
+            Peer { id, term, member, link, copy_at: self.remarks.copy_at(id) }
+        };
+        let own = self.mesh.feed().origin();
+        let others = self.mesh.infos(now_ms).into_iter().map(|link| peer(link.node, link.term, Some(link)));
+        std::iter::once(peer(own.node, own.term, None)).chain(others).collect()
+    }
+
+    /// Returns the input for the [`Membership`](crate::membership::Membership).
+    #[must_use]
+    pub fn observation(&self, now_ms: u64) -> Observation {
+        let peers = self.peers(now_ms);
+        Observation {
+            cluster_ms: self.mesh.feed().stamp(now_ms).unix_ms,
+            members: peers.into_iter().map(Peer::into_observed).collect(),
+            has_backlog: self.mesh.has_backlog(),
+        }
+    }
+
+    /// Returns the name of a node for people.
+    #[must_use]
+    pub fn name_of(&self, node: NodeId) -> String {
+        remarks::name_of(&self.mesh, node)
+    }
+
+    fn member(&self, node: NodeId) -> Option<&Member> {
+        self.mesh.member(node)?.as_member()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -10,18 +10,15 @@
 //! [`dispatch`](Dispatching::dispatch), [`publish`](Dispatching::publish), the commit that the dispatch asks for, and
 //! [`answer`](Dispatching::answer).
 
-#[cfg(test)]
-mod tests;
-
 use primer_core::queue::Credit;
 
 use super::{
-    GROUP, LocalLog,
+    GROUP, LocalLog, Past,
     dispatcher::{Death, Dispatched, Dispatcher},
     encoded::{self, Row},
     limits::{BEAT_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
     provisional::{self, ProvisionalGroup},
-    query::{Answer, Dispatch, Pull, Verdict, fault},
+    query::{Answer, Dispatch, Pull, Verdict},
     wire::{Bytes, Entry, Message as _, Progress, Put},
 };
 use crate::limits::PROCESS_STALL_MS;
@@ -78,15 +75,6 @@ pub enum Source {
     Log(u64),
     /// The outbox, from this offset on.
     Outbox(u64),
-}
-
-/// History of a record at the provisional dispatchers of this node.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Past {
-    /// True if the record has been in an outbox with provisional readers.
-    was_provisional: bool,
-    /// True if the group has acknowledged it there.
-    is_done: bool,
 }
 
 /// Records that have been dispatched, and not delivered yet.
@@ -378,49 +366,6 @@ impl<A> Dispatching<A> {
     }
 }
 
-impl LocalLog {
-    /// Returns the committed progress of a group, if this node is the one to dispatch it.
-    ///
-    /// # Errors
-    /// Returns the [`fault`] for the consumer.
-    pub fn group_entry(&self, group: &str) -> Result<Bytes, u32> {
-        // A head that has just started may not know yet that the group is committed.
-        let is_removed = self.is_head && self.has_caught_up;
-        let entry = self.groups.get(group).filter(|_| self.is_head).cloned();
-        entry.ok_or(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })
-    }
-
-    /// Returns the history of a record for a group.
-    #[must_use]
-    pub fn past_of(&self, group: &str, &(offset, _, ref record): &Row) -> Past {
-        // A record of the log names the groups that are done with it. One in the outbox does not.
-        match self.provisional.place_of(offset, record) {
-            Some(place) => Past { was_provisional: true, is_done: place.done_by.iter().any(|done| done == group) },
-            None => Past { was_provisional: false, is_done: self.provisional.is_done(group, offset) },
-        }
-    }
-
-    /// Returns true if the last provisional dispatcher of a group may take further requests.
-    #[must_use]
-    pub fn continues_provisional(&self, now_ms: u64, group: &str) -> bool {
-        self.current_provisional(now_ms, group).is_some()
-    }
-
-    /// Lets a provisional group go on with the outbox in place of records that it cannot get. Returns false if the
-    /// group has to wait.
-    pub fn overtake(&mut self, now_ms: u64, group: &str) -> bool {
-        let may_overtake = self.may_overtake(now_ms);
-        let Some(group) = self.provisional.groups.get_mut(group).filter(|_| may_overtake) else { return false };
-        group.has_overtaken = true;
-        true
-    }
-
-    fn current_provisional(&self, now_ms: u64, group: &str) -> Option<&ProvisionalGroup> {
-        // Once the log is back, a dispatcher only takes the last verdicts.
-        self.provisional.groups.get(group).filter(|known| known.base == self.committed || !self.is_provisional(now_ms))
-    }
-}
-
 /// Returns the name and the filter of a group in one text, by which the log knows the group.
 #[must_use]
 pub fn group_key(name: &str, filter: Option<&str>) -> String {
@@ -432,3 +377,6 @@ pub fn group_key(name: &str, filter: Option<&str>) -> String {
 pub fn split_key(key: &str) -> (&str, Option<&str>) {
     key.split_once(SEPARATOR).map_or((key, None), |(name, filter)| (name, Some(filter)))
 }
+
+#[cfg(test)]
+mod tests;

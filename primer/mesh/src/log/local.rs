@@ -7,12 +7,30 @@ use super::{
     entries::{GAP, GROUP, TRIM},
     incarnations::Reach,
     limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_PATIENCE_MS},
-    provisional::Provisional,
-    query::{GroupStatus, Page, Span, Status},
+    provisional::{Provisional, ProvisionalGroup},
+    query::{GroupStatus, Page, Span, Status, fault},
     replica::Replica,
     wire::{Batch, Bytes, Incarnation, Layout, Mark, Message as _},
 };
 use crate::limits::LOST_MS;
+
+/// History of a record at the provisional dispatchers of this node.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Past {
+    /// True if the record has been in an outbox with provisional readers.
+    pub(super) was_provisional: bool,
+    /// True if the group has acknowledged it there.
+    pub(super) is_done: bool,
+}
+
+/// End of a history that a node has written on an old image of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Divergence {
+    /// First offset at which the log has another record.
+    pub offset: u64,
+    /// Time at which the records from there on had moved to the end of the log.
+    pub at_ms: u64,
+}
 
 /// Committed state of one log at one node. The host has the files, and tells what is in them.
 #[derive(Debug, Default)]
@@ -28,7 +46,7 @@ pub struct LocalLog {
     /// True once the log is deleted.
     pub is_deleted: bool,
     /// True once the replica has had no uncommitted batches in this process.
-    pub(super) has_caught_up: bool,
+    has_caught_up: bool,
     /// Time from which requests fail, while a replica does not answer or the range is sealed.
     pub blocked_from_ms: Option<u64>,
     /// End of the last outage, time of the last failed request, or the present time during an outage; 0 without any.
@@ -77,15 +95,6 @@ pub struct LocalLog {
     pub must_reconcile: bool,
     /// Last history of this node that has lost.
     pub divergence: Option<Divergence>,
-}
-
-/// End of a history that a node has written on an old image of its disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Divergence {
-    /// First offset at which the log has another record.
-    pub offset: u64,
-    /// Time at which the records from there on had moved to the end of the log.
-    pub at_ms: u64,
 }
 
 impl LocalLog {
@@ -329,6 +338,68 @@ impl LocalLog {
             joins
         });
         held
+    }
+}
+
+/// Consumer groups of the log.
+impl LocalLog {
+    /// Returns the committed progress of a group, if this node is the one to dispatch it.
+    ///
+    /// # Errors
+    /// Returns the [`fault`] for the consumer.
+    pub fn group_entry(&self, group: &str) -> Result<Bytes, u32> {
+        // A head that has just started may not know yet that the group is committed.
+        let is_removed = self.is_head && self.has_caught_up;
+        let entry = self.groups.get(group).filter(|_| self.is_head).cloned();
+        entry.ok_or(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })
+    }
+
+    /// Returns the history of a record for a group.
+    #[must_use]
+    pub fn past_of(&self, group: &str, &(offset, _, ref record): &Row) -> Past {
+        // A record of the log names the groups that are done with it. One in the outbox does not.
+        match self.provisional.place_of(offset, record) {
+            Some(place) => Past { was_provisional: true, is_done: place.done_by.iter().any(|done| done == group) },
+            None => Past { was_provisional: false, is_done: self.provisional.is_done(group, offset) },
+        }
+    }
+
+    /// Returns true if the last provisional dispatcher of a group may take further requests.
+    #[must_use]
+    pub fn continues_provisional(&self, now_ms: u64, group: &str) -> bool {
+        self.current_provisional(now_ms, group).is_some()
+    }
+
+    /// Lets a provisional group go on with the outbox in place of records that it cannot get. Returns false if the
+    /// group has to wait.
+    pub fn overtake(&mut self, now_ms: u64, group: &str) -> bool {
+        let may_overtake = self.may_overtake(now_ms);
+        let Some(group) = self.provisional.groups.get_mut(group).filter(|_| may_overtake) else { return false };
+        group.has_overtaken = true;
+        true
+    }
+
+    pub(super) fn current_provisional(&self, now_ms: u64, group: &str) -> Option<&ProvisionalGroup> {
+        // Once the log is back, a dispatcher only takes the last verdicts.
+        self.provisional.groups.get(group).filter(|known| known.base == self.committed || !self.is_provisional(now_ms))
+    }
+}
+
+/// Retention of the records.
+impl LocalLog {
+    /// Returns a value that is highest for the log whose files go first: an old replica, then the largest log.
+    #[must_use]
+    pub fn eviction_rank(&self) -> impl Ord + use<> {
+        (self.file_bytes > 0, !self.is_member, self.file_bytes)
+    }
+
+    /// Records that the disk limit has removed the records before an offset. Returns true the first time.
+    pub fn handle_eviction(&mut self, now_ms: u64, offset: u64, is_alone: bool) -> bool {
+        // The trim point holds for all nodes, and another one may have room. The repair raises it once none has.
+        if self.is_head && is_alone {
+            self.raise_first(offset);
+        }
+        self.evicted_at_ms.replace(now_ms).is_none()
     }
 }
 

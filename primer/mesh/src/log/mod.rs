@@ -14,7 +14,6 @@ pub mod encoded;
 mod entries;
 pub mod fork;
 mod generations;
-mod head;
 mod incarnations;
 pub mod last;
 pub mod limits;
@@ -26,7 +25,6 @@ pub mod query;
 mod register;
 mod replica;
 pub mod retention;
-mod sealer;
 pub mod search;
 mod view;
 pub mod wire;
@@ -35,12 +33,11 @@ pub use self::{
     directory::Amendment,
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
-    head::{Admitted, Rejection},
     incarnations::{Incarnations, Reach, Surroundings},
-    local::{Divergence, LocalLog},
+    local::{Divergence, LocalLog, Past},
     node::{LogNode, Writes},
     register::Register,
-    replica::{Replica, ReplicaWrite, StoredReplica},
+    replica::{Admitted, Rejection, Replica, ReplicaWrite, StoredReplica},
     view::{LogPeer, LogView},
 };
 pub use crate::membership::LogMember;

@@ -112,23 +112,6 @@ pub fn file_bytes(bytes_max: u64, disk_limit: u64) -> u64 {
     (bytes_max.min(disk_limit / 4) / RETENTION_STEPS).clamp(1_024, FILE_BYTES_MAX)
 }
 
-impl LocalLog {
-    /// Returns a value that is highest for the log whose files go first: an old replica, then the largest log.
-    #[must_use]
-    pub fn eviction_rank(&self) -> impl Ord + use<> {
-        (self.file_bytes > 0, !self.is_member, self.file_bytes)
-    }
-
-    /// Records that the disk limit has removed the records before an offset. Returns true the first time.
-    pub fn handle_eviction(&mut self, now_ms: u64, offset: u64, is_alone: bool) -> bool {
-        // The trim point holds for all nodes, and another one may have room. The repair raises it once none has.
-        if self.is_head && is_alone {
-            self.raise_first(offset);
-        }
-        self.evicted_at_ms.replace(now_ms).is_none()
-    }
-}
-
 /// Timer for the move of a log's records from the store to the files.
 #[derive(Debug, Default)]
 pub struct Mover {

@@ -76,14 +76,6 @@ impl Bundle {
     }
 }
 
-impl Addressee {
-    /// Returns the addressee of the message that comes `count` messages later.
-    #[must_use]
-    pub fn later(&self, count: usize) -> Self {
-        Self { number: self.number + count as u64, ..self.clone() }
-    }
-}
-
 /// Cuts the ranges for each node at all their borders, so that no publication goes to a node twice.
 pub fn cut_at_borders(addressings: Vec<Addressing>) -> impl Iterator<Item = Piece> {
     let borders: BTreeSet<(NodeId, usize)> =

@@ -1,17 +1,15 @@
 //! Decisions about one message for a session: who gets it, who may refuse it, where a holder puts it, and who stands
 //! in for a holder that cannot take it (hinted handoff; DeCandia et al., Dynamo, 2007).
 //!
-//! 1. The publisher's node calls [`Replica::address`], and sends the message to the holders.
-//! 2. Each holder calls [`Arrival::storage`] and [`Replica::take_in`], and answers with a [`Holding`].
+//! 1. The publisher's node calls [`Replica::address`](super::Replica::address), and sends the message to the holders.
+//! 2. Each holder calls [`Arrival::storage`] and [`Replica::take_in`](super::Replica::take_in), and answers with a
+//!    [`Holding`].
 //! 3. The publisher's node calls [`Reaction::to`] for each answer. If it has to stand in, it holds the message as in
 //!    step 2, and [`Holding::awaits_copies`] says whether the publisher has to wait.
 
-#[cfg(test)]
-mod tests;
-
 use primer_core::commit::Refused;
 
-use super::{MessageId, Replica, Supply, View};
+use super::{MessageId, Supply};
 use crate::id::NodeId;
 pub use crate::redundancy::UnderReplicated;
 
@@ -32,7 +30,7 @@ pub struct Addressed {
     pub first: Option<NodeId>,
     /// True if the message gets fewer copies than it should have.
     pub is_under_replicated: bool,
-    short: UnderReplicated,
+    pub(super) short: UnderReplicated,
 }
 
 /// State of a holder's disk.
@@ -121,95 +119,6 @@ pub enum Dropped {
     },
 }
 
-impl Replica {
-    /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a
-    /// full disk does not. Returns true if the message now lacks a copy.
-    pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
-        let is_first = view.first_holder(self.holders()) == Some(view.own);
-        match dropped {
-            Dropped::ByPolicy | Dropped::Expired { is_in_doubt: false } if is_first => self.finish(position),
-            // The leader may have sent the message, which then does not expire [MQTT-4.3.3-7].
-            Dropped::Expired { .. } => self.remove(position),
-            Dropped::ByPolicy | Dropped::Evicted => {
-                self.lose(now_ms, position);
-                return true;
-            }
-        }
-        false
-    }
-
-    /// Numbers a new message, and chooses the holder that decides about it.
-    ///
-    /// # Errors
-    /// Too few nodes answer for [`UnderReplicated::Reject`].
-    pub fn address(&mut self, view: &View, short: UnderReplicated) -> Result<Addressed, Refused> {
-        let holders = self.holders().to_vec();
-        let is_under_replicated = holders.len() < view.copies;
-        if is_under_replicated && short == UnderReplicated::Reject {
-            return Err(Refused::TooFewCopies);
-        }
-        // A message that needs all its copies cannot do without the leader's disk.
-        let first =
-            if short == UnderReplicated::Accept { view.first_holder(&holders) } else { holders.first().copied() };
-        Ok(Addressed { message_id: self.next_message_id(), holders, first, is_under_replicated, short })
-    }
-
-    /// Handles the refusal of a message by the publisher's own node. Returns true if the publish is refused: if that
-    /// node decides, or if every copy is required. Otherwise only a copy is missing.
-    ///
-    /// # Panics
-    /// Panics if the replica has numbered another message since.
-    pub fn handle_own_refusal(&mut self, own: NodeId, message: &mut Addressed) -> bool {
-        assert_eq!(message.message_id, self.last, "no other node has seen the ID, and taking it back leaves no gap");
-        let is_refused = message.first == Some(own) || message.short != UnderReplicated::Accept;
-        if is_refused {
-            self.revoke_message_id();
-        }
-        message.is_under_replicated = true;
-        is_refused
-    }
-
-    /// Gives up the spare copy of a fetched message, which then takes its place in the order of its source. Returns the
-    /// position that the host removes before it [takes the message in](Self::take_in). Without room, the spare copy
-    /// stays where it is, and waits no longer.
-    pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
-        let Arrival { message_id, supply, .. } = arrival;
-        let is_fetched = supply == Supply::Repaired && self.is_catching_up();
-        let is_twin = is_fetched && self.order.take_spare(message_id);
-        if !is_twin || !has_room {
-            return None;
-        }
-        let (position, _) = self.held.find(&message_id.into()).next()?;
-        self.held.remove(position);
-        self.seen.remove(message_id);
-        self.order.remove(message_id);
-        Some(position)
-    }
-
-    /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
-    /// `end` is the position behind the host's queue.
-    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> Intake {
-        let Arrival { message_id, supply, .. } = arrival;
-        if self.has_seen(message_id) {
-            return Intake::Known;
-        }
-        // The copy is not admitted, so that later messages see the gap and wait behind it.
-        if let Some(why) = room.err().filter(|_| !arrival.decides()) {
-            if supply.is_new() {
-                self.miss(now_ms, message_id);
-            }
-            return Intake::Miss(why);
-        }
-        // The overflow policy must not drop or refuse messages for a client that is waiting for them.
-        let overflows = matches!(room, Err(Refused::QueueFull | Refused::MemoryFull));
-        if overflows && self.held_back() > 0 {
-            self.stop_waiting();
-        }
-        let position = self.admit(now_ms, message_id, supply, end).expect("the message is neither held nor done");
-        if arrival.decides() { Intake::ByPolicy(position) } else { Intake::Keep(position) }
-    }
-}
-
 impl Addressed {
     /// Returns true if the message is to be acknowledged although it lacks a copy.
     #[must_use]
@@ -292,3 +201,6 @@ impl Reaction {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -23,33 +23,32 @@ pub mod ownership;
 pub mod packet_ids;
 mod report;
 mod send_order;
-mod sending;
 pub mod stopping;
-mod stub;
 pub mod take_over;
-#[cfg(test)]
-mod tests;
 pub mod wills;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_core::commit::Refused;
+
 use self::{
     catch_up::{CatchUp, Step},
     gaps::Gaps,
     held::HeldMessages,
+    intake::{Addressed, Arrival, Dropped, Intake},
     send_order::SendOrder,
 };
 pub use self::{
     message_ids::{MessageId, MessageIdSet, new_writer},
     report::{Purpose, Report},
     send_order::in_sending_order,
-    stub::ReplicaStub,
 };
 pub use crate::placement::{Candidate, View};
 use crate::{
     id::NodeId,
     limits::{DONE_RUNS_MAX, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
+    redundancy::UnderReplicated,
 };
 
 /// Way on which a message reaches a replica.
@@ -76,6 +75,18 @@ impl Supply {
     pub const fn is_new(self) -> bool {
         matches!(self, Self::Published { .. })
     }
+}
+
+/// Replica without messages and work. It knows how to number and address the next message.
+#[derive(Debug, Default)]
+pub struct ReplicaStub {
+    last: MessageId,
+    holders: Box<[NodeId]>,
+    placement: u32,
+    is_new_holder: bool,
+    defers_backlog: bool,
+    rounds: u64,
+    past: Option<Box<Past>>,
 }
 
 /// Knowledge of one node about the messages of one session.
@@ -598,3 +609,285 @@ impl Replica {
         }
     }
 }
+
+/// Intake of one message, in the steps that [`intake`] lists.
+impl Replica {
+    /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a
+    /// full disk does not. Returns true if the message now lacks a copy.
+    pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
+        let is_first = view.first_holder(self.holders()) == Some(view.own);
+        match dropped {
+            Dropped::ByPolicy | Dropped::Expired { is_in_doubt: false } if is_first => self.finish(position),
+            // The leader may have sent the message, which then does not expire [MQTT-4.3.3-7].
+            Dropped::Expired { .. } => self.remove(position),
+            Dropped::ByPolicy | Dropped::Evicted => {
+                self.lose(now_ms, position);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Numbers a new message, and chooses the holder that decides about it.
+    ///
+    /// # Errors
+    /// Too few nodes answer for [`UnderReplicated::Reject`].
+    pub fn address(&mut self, view: &View, short: UnderReplicated) -> Result<Addressed, Refused> {
+        let holders = self.holders().to_vec();
+        let is_under_replicated = holders.len() < view.copies;
+        if is_under_replicated && short == UnderReplicated::Reject {
+            return Err(Refused::TooFewCopies);
+        }
+        // A message that needs all its copies cannot do without the leader's disk.
+        let first =
+            if short == UnderReplicated::Accept { view.first_holder(&holders) } else { holders.first().copied() };
+        Ok(Addressed { message_id: self.next_message_id(), holders, first, is_under_replicated, short })
+    }
+
+    /// Handles the refusal of a message by the publisher's own node. Returns true if the publish is refused: if that
+    /// node decides, or if every copy is required. Otherwise only a copy is missing.
+    ///
+    /// # Panics
+    /// Panics if the replica has numbered another message since.
+    pub fn handle_own_refusal(&mut self, own: NodeId, message: &mut Addressed) -> bool {
+        assert_eq!(message.message_id, self.last, "no other node has seen the ID, and taking it back leaves no gap");
+        let is_refused = message.first == Some(own) || message.short != UnderReplicated::Accept;
+        if is_refused {
+            self.revoke_message_id();
+        }
+        message.is_under_replicated = true;
+        is_refused
+    }
+
+    /// Gives up the spare copy of a fetched message, which then takes its place in the order of its source. Returns the
+    /// position that the host removes before it [takes the message in](Self::take_in). Without room, the spare copy
+    /// stays where it is, and waits no longer.
+    pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
+        let Arrival { message_id, supply, .. } = arrival;
+        let is_fetched = supply == Supply::Repaired && self.is_catching_up();
+        let is_twin = is_fetched && self.order.take_spare(message_id);
+        if !is_twin || !has_room {
+            return None;
+        }
+        let (position, _) = self.held.find(&message_id.into()).next()?;
+        self.held.remove(position);
+        self.seen.remove(message_id);
+        self.order.remove(message_id);
+        Some(position)
+    }
+
+    /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
+    /// `end` is the position behind the host's queue.
+    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> Intake {
+        let Arrival { message_id, supply, .. } = arrival;
+        if self.has_seen(message_id) {
+            return Intake::Known;
+        }
+        // The copy is not admitted, so that later messages see the gap and wait behind it.
+        if let Some(why) = room.err().filter(|_| !arrival.decides()) {
+            if supply.is_new() {
+                self.miss(now_ms, message_id);
+            }
+            return Intake::Miss(why);
+        }
+        // The overflow policy must not drop or refuse messages for a client that is waiting for them.
+        let overflows = matches!(room, Err(Refused::QueueFull | Refused::MemoryFull));
+        if overflows && self.held_back() > 0 {
+            self.stop_waiting();
+        }
+        let position = self.admit(now_ms, message_id, supply, end).expect("the message is neither held nor done");
+        if arrival.decides() { Intake::ByPolicy(position) } else { Intake::Keep(position) }
+    }
+}
+
+/// Messages for the client. `send_order` and `gaps` have the rules.
+impl Replica {
+    /// Returns the position of the message that the client gets next; `None` if all have to wait. Begins a search for
+    /// missing messages that are in the way.
+    ///
+    /// `first_from` returns the first unsent message of the host's queue from a position on. The host calls
+    /// [`handle_sent`](Self::handle_sent) for the message. It asks again after each [`poll`](Self::poll) while the
+    /// replica [holds messages back](Self::held_back), and polls if the replica [may unblock](Self::may_unblock).
+    pub fn next_to_send(&mut self, now_ms: u64, first_from: impl Fn(u64) -> Option<u64>) -> Option<u64> {
+        let with_message_id = |from| first_from(from).map(|position| (position, self.held.get(position)));
+        let next = self.order.next(self.catch_up.is_some(), with_message_id, |message_id| {
+            let missing = self.gaps.before(message_id, &self.seen);
+            let mut unsearched = self.gaps.searchable(&missing);
+            if let Some(catch_up) = &self.catch_up {
+                unsearched = unsearched.without(catch_up.gaps());
+            }
+            if !unsearched.is_empty() {
+                // One search settles all gaps of the writer, of which a long backlog may have thousands.
+                let newest =
+                    self.held.message_ids().run_up_to(message_id.with(u64::MAX)).map_or(message_id, |(first, _)| first);
+                let all = self.gaps.before(newest, &self.seen);
+                self.catch_up.get_or_insert_default().add_gaps(now_ms, &self.gaps.searchable(&all));
+            }
+            !missing.is_empty()
+        });
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.has_client_waited |= self.order.held_back_len() > 0;
+        }
+        next
+    }
+
+    /// Lets the messages go that wait for older ones, at the cost of the order.
+    pub fn stop_waiting(&mut self) {
+        let searched = self.catch_up.as_ref().map(|catch_up| catch_up.gaps().clone());
+        self.gaps.give_up_all(&searched.unwrap_or_default());
+        self.order.end_parking();
+    }
+
+    /// Records that a message is on its way to the client.
+    pub fn handle_sent(&mut self, position: u64) {
+        if let Some(message_id) = self.held.get(position) {
+            self.order.remove(message_id);
+        }
+    }
+
+    /// Records that all held messages have to be sent anew.
+    pub fn handle_all_unsent(&mut self) {
+        self.order.take_back(self.held.message_ids());
+    }
+
+    /// Records that the client has gone, and waits for no message.
+    pub fn handle_disconnect(&mut self) {
+        self.order.rewind();
+    }
+
+    /// Returns the number of messages that have had to wait for their turn, and are still unsent.
+    #[must_use]
+    pub fn held_back(&self) -> usize {
+        self.order.held_back_len()
+    }
+
+    /// Returns true if the client could take a message, and all have to wait.
+    #[must_use]
+    pub const fn is_blocked(&self) -> bool {
+        self.order.is_blocked()
+    }
+
+    /// Returns true if the replica [is blocked](Self::is_blocked), and something has changed since.
+    #[must_use]
+    pub const fn may_unblock(&self) -> bool {
+        self.order.may_unblock()
+    }
+
+    /// Returns the lowest position that a later message may get, if that lies before the end of the host's queue.
+    #[must_use]
+    pub fn first_reserved(&self) -> Option<u64> {
+        self.order.first_reserved()
+    }
+
+    /// Returns the missing messages that are known to exist, if the host's store has to learn of a change.
+    pub fn take_unstored_gaps(&mut self) -> Option<&MessageIdSet> {
+        self.gaps.take_unstored()
+    }
+
+    /// Takes back the messages of [`take_unstored_gaps`](Self::take_unstored_gaps) after a restart.
+    pub fn restore_gaps(&mut self, missing: MessageIdSet) {
+        self.gaps.restore(missing);
+    }
+
+    /// Returns the position from which messages are spare copies, if the host's store has to learn of a change.
+    pub fn take_unstored_spares(&mut self) -> Option<u64> {
+        self.order.take_unstored_spares()
+    }
+
+    /// Takes back the last result of [`take_unstored_spares`](Self::take_unstored_spares), after the messages.
+    pub fn restore_spares(&mut self, from: u64) {
+        if from < u64::MAX {
+            self.order.restore_spares(from, self.held.iter());
+        }
+    }
+}
+
+/// Change into a [`ReplicaStub`], the small form of a replica that holds no message (docs/decisions/0073).
+impl Replica {
+    /// Returns true if the replica knows no message, and has nothing to do.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.seen.is_empty() && self.gaps.elsewhere().is_empty() && self.leftovers.is_empty() && self.is_idle()
+    }
+
+    /// Leaves the replica without its holders, and returns its stub. The stub lacks the done messages.
+    ///
+    /// # Panics
+    /// Panics if the replica holds a message.
+    pub fn take_stub(&mut self) -> ReplicaStub {
+        assert!(self.held.message_ids().is_empty(), "a stub has no messages");
+        let holders = std::mem::take(&mut self.holders).into();
+        let Self { last, placement, is_new_holder, defers_backlog, rounds, .. } = *self;
+        ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past: None }
+    }
+
+    /// Like [`take_stub`](Self::take_stub), but the stub keeps the done messages. Returns `None`, and changes nothing,
+    /// if the replica has messages or work.
+    pub fn hibernate(&mut self) -> Option<ReplicaStub> {
+        let has_work = !self.is_idle() || self.lost.is_some() || !self.leftovers.is_empty() || !self.owed.is_empty();
+        if has_work || !self.held.message_ids().is_empty() || self.seen != self.done {
+            return None;
+        }
+        let past = Past {
+            cursor: self.order.cursor_if_empty()?,
+            done: self.done.runs().collect(),
+            arrived: std::mem::take(&mut self.arrived).into(),
+            gaps: (self.gaps != Gaps::default()).then(|| Box::new(std::mem::take(&mut self.gaps))),
+            offer_pause_ms: self.offer_pause_ms,
+        };
+        let past = (past != Past::default()).then(|| Box::new(past));
+        Some(ReplicaStub { past, ..self.take_stub() })
+    }
+}
+
+/// The replica goes on with the same writer, because only the numbers of one writer keep the order of a publisher.
+impl From<ReplicaStub> for Replica {
+    fn from(
+        ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past }: ReplicaStub,
+    ) -> Self {
+        let past = past.map_or_else(Past::default, |past| *past);
+        let mut done = MessageIdSet::default();
+        for (first, last) in past.done {
+            done.insert_run(first, last);
+        }
+        Self {
+            last,
+            holders: holders.into(),
+            placement,
+            is_new_holder,
+            defers_backlog,
+            rounds,
+            arrived: past.arrived.into(),
+            gaps: past.gaps.map(|gaps| *gaps).unwrap_or_default(),
+            order: SendOrder::at(past.cursor),
+            offer_pause_ms: past.offer_pause_ms,
+            ..Self::new(last.writer, done)
+        }
+    }
+}
+
+/// Knowledge that is left of the messages that are done.
+#[derive(Debug, PartialEq)]
+struct Past {
+    /// Runs of the done messages. A [`MessageIdSet`] takes 280 bytes even for one run.
+    done: Box<[(MessageId, u64)]>,
+    arrived: Box<[MessageId]>,
+    gaps: Option<Box<Gaps>>,
+    cursor: u64,
+    offer_pause_ms: u64,
+}
+
+impl Default for Past {
+    fn default() -> Self {
+        Self {
+            done: Box::default(),
+            arrived: Box::default(),
+            gaps: None,
+            cursor: 0,
+            offer_pause_ms: OFFER_PAUSE_MS.first,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

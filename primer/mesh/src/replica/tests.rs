@@ -7,6 +7,7 @@ use super::{
 use crate::limits::{ASK_PATIENCE_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_PATIENCE_MS, PARKING_DISTANCE};
 
 const OTHER: NodeId = NodeId(2);
+const MESSAGE_ID: MessageId = MessageId { writer: 3, number: 9 };
 const PUBLISHED: Supply = Supply::Published { is_merging: false };
 
 /// Returns the leader of a session with this many messages, at the positions from 0.
@@ -186,7 +187,7 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
     assert!(replica.poll(0, &view).contains(&(OTHER, fetch)));
 
     for message_id in at_holder {
-        let arrival = intake::Arrival { message_id, supply: Supply::Repaired, is_first: false };
+        let arrival = Arrival { message_id, supply: Supply::Repaired, is_first: false };
         assert_eq!(replica.replace_spare(arrival, true), (message_id == spare).then_some(0));
         hold(&mut replica, 0, message_id, Supply::Repaired);
     }
@@ -269,8 +270,8 @@ fn a_message_does_not_wait_for_done_ones_that_the_replica_has_forgotten() {
 fn a_full_queue_ends_the_wait_of_its_client() {
     let (mut replica, _) = behind_a_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
-    let arrival = intake::Arrival { message_id: of_other(7), supply: PUBLISHED, is_first: true };
-    replica.take_in(0, arrival, Err(primer_core::commit::Refused::QueueFull), PARKING_DISTANCE + 1);
+    let arrival = Arrival { message_id: of_other(7), supply: PUBLISHED, is_first: true };
+    replica.take_in(0, arrival, Err(Refused::QueueFull), PARKING_DISTANCE + 1);
     assert_eq!(deliver(&mut replica, 0), [6]);
 }
 
@@ -358,4 +359,22 @@ proptest! {
             prop_assert!(replica.messages().all(|(_, message_id)| !replica.is_done(message_id)));
         }
     }
+}
+
+#[test]
+fn a_replica_whose_messages_are_done_wakes_up_as_it_was() {
+    let mut replica = Replica::new(7, MESSAGE_ID.into());
+    replica.holders = vec![NodeId(1), NodeId(2)];
+    replica.order = SendOrder::at(5);
+    replica.note_arrival(MESSAGE_ID);
+    replica.gaps.give_up(MESSAGE_ID.with(1), 8);
+    let before = format!("{replica:?}");
+    assert_eq!(format!("{:?}", Replica::from(replica.hibernate().unwrap())), before);
+}
+
+#[test]
+fn a_replica_with_work_stays_awake() {
+    let mut replica = Replica::new(7, MessageIdSet::default());
+    replica.offer(0);
+    assert!(replica.hibernate().is_none());
 }

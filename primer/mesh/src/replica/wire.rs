@@ -2,7 +2,6 @@
 //! which frames and rows.
 
 use primer_core::row::Reader;
-pub use prost::Message;
 use prost::{
     DecodeError,
     bytes::{Buf, BufMut},
@@ -13,6 +12,7 @@ use super::{
     message_ids::{MessageId, MessageIdSet},
     report::{Purpose, Report},
 };
+pub use prost::Message;
 
 /// Row about a persistent session, or about the will of another session.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -106,6 +106,12 @@ impl Addressee {
     #[must_use]
     pub const fn needs_copy(&self) -> bool {
         self.number > 0
+    }
+
+    /// Returns the addressee of the message that comes `count` messages later.
+    #[must_use]
+    pub fn later(&self, count: usize) -> Self {
+        Self { number: self.number + count as u64, ..self.clone() }
     }
 }
 

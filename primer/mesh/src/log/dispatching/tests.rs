@@ -1,7 +1,10 @@
 //! One consumer of a group at the head, and at a replica that is cut off.
 
 use super::*;
-use crate::{log::wire::Mark, queue::wire::VerdictKind};
+use crate::{
+    log::{query::fault, wire::Mark},
+    queue::wire::VerdictKind,
+};
 
 const CONSUMER: u64 = 7;
 

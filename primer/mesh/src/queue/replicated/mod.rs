@@ -7,7 +7,7 @@
 //!    [`role`](ReplicatedQueue::role).
 //! 2. After it has dispatched: [`handle_events`](ReplicatedQueue::handle_events) and
 //!    [`take_entry`](ReplicatedQueue::take_entry).
-//! 3. For a part of another node: the `handle_*` methods in `copies.rs`, and then those in `consumers.rs`.
+//! 3. For a part of another node: the `handle_*` methods for copies, and then those for consumers.
 //! 4. From time to time: [`elect`](ReplicatedQueue::elect) and [`next_settled`](ReplicatedQueue::next_settled), and for
 //!    each other node [`send_copies`](ReplicatedQueue::send_copies) and
 //!    [`send_dispatches`](ReplicatedQueue::send_dispatches).
@@ -16,34 +16,36 @@ mod consumers;
 mod copies;
 pub mod events;
 pub mod figures;
-mod roles;
-#[cfg(test)]
-mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
     sync::Arc,
 };
 
 use primer_core::{
     commit::Refused,
-    queue::{Content, Queue},
+    queue::{
+        ConsumerId, Content, Credit, Event, Fate, GroupFigures, GroupId, GroupOptions, LeaseId, Left, Mode, Occupancy,
+        Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
+    },
 };
 
-use self::{consumers::RemoteConsumers, copies::CopyStream};
+use self::events::GroupChange;
 pub use self::{
     consumers::{Answer, Dispatcher, Inbox, Inboxes, Parcel},
     copies::{Admission, Arrival, Loaded, Received, Unsent},
-    roles::{Election, Route},
 };
 use super::{
-    Leadership, QueueReplica, Summary,
-    wire::{FinishedId, Message as _},
+    Changes, Leadership, Lookup, QueueReplica, Summary,
+    wire::{self, Figures, FinishedId, Message as _, Part, QueueMessage, VerdictKind},
 };
 use crate::{
     id::NodeId,
-    limits::{SLOW_MS, SUMMARY_BYTES_MAX, SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS},
+    limits::{
+        LOST_MS, PAGE_BYTES_MAX, PAGE_MESSAGES_MAX, QUIET_MS, REFUSAL_MS, SLOW_MS, SUMMARY_BYTES_MAX,
+        SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS,
+    },
     membership::Membership,
     placement::View,
     redundancy::{Redundancy, UnderReplicated},
@@ -100,6 +102,35 @@ pub enum Copied {
     Refused,
 }
 
+/// Result of an election.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Election {
+    /// True if the local node has taken the queue over from another leader.
+    pub is_adopted: bool,
+    /// True if the token of the at-most-once groups has moved. No part may leave before the summary is durable.
+    pub has_token_moved: bool,
+    /// True while at-most-once groups wait for the token.
+    pub awaits_token: bool,
+    /// Silent node with the token, each time that the operator should be told about it.
+    pub silent_token_holder: Option<NodeId>,
+}
+
+/// Node that carries out a browse, a purge or a move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// The local node.
+    Here,
+    /// The leader.
+    Leader {
+        /// The leader.
+        node: NodeId,
+        /// True if the local node has all messages, and can step in if the leader is silent.
+        has_all: bool,
+    },
+    /// None: all holders are silent.
+    OutOfReach,
+}
+
 /// State of a queue with messages `C` in its cluster. `W` stands for somebody who waits for other nodes.
 #[derive(Debug)]
 pub struct ReplicatedQueue<C, W> {
@@ -132,21 +163,6 @@ pub struct ReplicatedQueue<C, W> {
     stored_header: Vec<u8>,
     /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
     has_lost: bool,
-}
-
-/// Replica at another node.
-#[derive(Debug)]
-struct Peer<C> {
-    consumers: RemoteConsumers<C>,
-    copies: CopyStream<C>,
-    /// Identifiers of acknowledged messages, for the next update.
-    finished_ids: Vec<FinishedId>,
-}
-
-impl<C> Default for Peer<C> {
-    fn default() -> Self {
-        Self { consumers: RemoteConsumers::default(), copies: CopyStream::default(), finished_ids: Vec::new() }
-    }
 }
 
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
@@ -324,3 +340,873 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 }
+
+/// Roles of the local node for a queue: whether it dispatches, whom it asks, and whether it may stop.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Moves leader and token. `is_removed` returns true for a node that has gone for good.
+    pub fn elect(&mut self, now_ms: u64, queue: &Queue<C>, is_removed: impl Fn(NodeId) -> bool) -> Election {
+        self.replica.elect(now_ms, &self.view, &self.name, self.has_leases(queue));
+        let last_leader = std::mem::replace(&mut self.last_leader, self.replica.summary().leader.holder());
+        let is_adopted = self.is_leader() && last_leader.is_some_and(|last| last != self.view.own);
+        let has_token_moved = self.replica.pass_token(now_ms, &self.view, is_removed);
+        let awaits_token = self.role(now_ms) == Role::Successor && has_at_most_once_group(queue);
+        let token_holder =
+            self.replica.summary().token_holder.holder().filter(|_| awaits_token && now_ms >= self.warn_at_ms);
+        let silent_token_holder = token_holder.filter(|node| self.view.get(*node).is_none());
+        if silent_token_holder.is_some() {
+            self.warn_at_ms = now_ms + TOKEN_HOLDER_WARNING_MS;
+        }
+        Election { is_adopted, has_token_moved, awaits_token, silent_token_holder }
+    }
+
+    /// Returns true if a node that stays has the messages up to a position.
+    ///
+    /// A draining node also waits for the holder that replaces it, or the queue would be left with one copy less.
+    pub fn check_copies(&self, position: u64) -> bool {
+        let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
+        let is_draining = self.view.get(self.view.own).is_some_and(|own| own.is_draining);
+        let awaits_successor = is_draining && self.replica.is_filling_chosen(&self.view, position);
+        is_safe && !awaits_successor
+    }
+
+    /// Returns the role in which the queue dispatches, if the view can be trusted.
+    #[must_use]
+    pub fn role(&self, now_ms: u64) -> Role {
+        self.replica.role(now_ms, self.view.own)
+    }
+
+    /// Returns true if the local node is the leader.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.replica.summary().leader.holder() == Some(self.view.own)
+    }
+
+    /// Returns true if the local node is the leader or has the token, and so has to hand the queue over before it
+    /// stops.
+    #[must_use]
+    pub fn has_role(&self) -> bool {
+        self.is_leader() || self.is_token_holder()
+    }
+
+    /// Returns the node that carries out an operation on all messages.
+    #[must_use]
+    pub fn route(&self, membership: &Membership) -> Route {
+        // Other nodes may have taken the places of the holders, one after the other.
+        if !self.reaches_holder(membership) && !self.replica.has_backlog_within_reach() {
+            return Route::OutOfReach;
+        }
+        let has_all = self.is_holder() && self.replica.outline().is_none() && !self.replica.is_behind();
+        let leader = self.replica.summary().leader.holder().filter(|leader| *leader != self.view.own);
+        leader.map_or(Route::Here, |node| Route::Leader { node, has_all })
+    }
+
+    fn reaches_leader(&self) -> bool {
+        self.replica.summary().leader.holder().is_some_and(|leader| self.view.get(leader).is_some())
+    }
+
+    /// Returns false while all nodes are silent that should hold the queue. They may have messages that nobody here
+    /// knows of.
+    fn reaches_holder(&self, membership: &Membership) -> bool {
+        membership.reaches_holder(&self.name, self.holders)
+    }
+
+    /// Returns true while consumers hold messages that the local node has dispatched, or messages move to another
+    /// queue.
+    fn has_leases(&self, queue: &Queue<C>) -> bool {
+        !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_figures(group).leased > 0)
+    }
+
+    fn is_token_holder(&self) -> bool {
+        self.replica.summary().token_holder.holder() == Some(self.view.own)
+    }
+}
+
+/// Events of the queue go to the replica, and the merges of the replica go to the queue.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Passes the ends of messages to the replica. `awaits_store` is true if publishers learn of a failed commit.
+    pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[Event<C>], awaits_store: bool) {
+        for event in events {
+            match event {
+                Event::Deliver { .. }
+                | Event::Done { fate: Fate::Removed, .. }
+                | Event::AllDone { fate: Fate::Removed, .. } => {}
+                Event::AllDone { group, positions, .. } => {
+                    let Some(name) = queue.name_of(*group) else { continue };
+                    self.replica.finish_all(&self.replica.message_ids_at(positions), Some(name));
+                }
+                Event::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
+                Event::Done { group, position, fate, .. } => {
+                    let Some((message_id, name)) = self.replica.message_id_at(position.0).zip(queue.name_of(*group))
+                    else {
+                        continue;
+                    };
+                    match fate {
+                        Fate::Dead(_) => drop(self.moving.insert((position.0, Some(name.to_owned())), message_id)),
+                        _ => self.replica.finish(message_id, Some(name)),
+                    }
+                }
+                Event::Gone { position, fate: Fate::Dead(_), .. } => self.begin_move(position.0),
+                Event::Gone { position, fate, left, .. } => {
+                    let id = if let Left::Item(item) = left { item.unique_id() } else { None };
+                    self.on_gone(now_ms, queue, *position, *fate, id.as_deref(), awaits_store);
+                }
+            }
+        }
+    }
+
+    /// Applies the result of a merge to the queue. `read_options` decodes what [`add_group`](Self::add_group) got.
+    pub fn apply(
+        &mut self,
+        queue: &mut Queue<C>,
+        changes: &Changes,
+        read_options: fn(&[u8]) -> GroupOptions,
+    ) -> Vec<GroupChange> {
+        let mut made = Vec::new();
+        for positions in &changes.gone {
+            queue.settle(None, positions.clone());
+        }
+        self.add_missing_groups(queue, read_options, &mut made);
+        for name in &changes.removed {
+            let Some(group) = queue.group_named(name) else { continue };
+            queue.abandon_group(group);
+            queue.remove_group(group);
+            made.push(GroupChange::Removed { group, is_deleted: changes.is_deleted });
+            // A later group may have the same name.
+            self.add_missing_groups(queue, read_options, &mut made);
+        }
+        if !made.is_empty() {
+            queue.drop_finished();
+            self.change_consumers();
+        }
+        for (name, finished) in &changes.finished {
+            let Some(group) = queue.group_named(name) else { continue };
+            for positions in finished {
+                queue.settle(Some(group), positions.clone());
+            }
+        }
+        let is_paused = self.replica.summary().is_paused();
+        if is_paused != queue.is_paused() {
+            if is_paused {
+                queue.pause();
+            } else {
+                queue.resume();
+            }
+            made.push(GroupChange::Pause);
+        }
+        made
+    }
+
+    /// Creates a group of the queue at all nodes, without the messages that the group does not get here.
+    pub fn add_group(
+        &mut self,
+        cluster_ms: u64,
+        queue: &Queue<C>,
+        group: GroupId,
+        encode_options: fn(GroupOptions) -> Vec<u8>,
+    ) {
+        let Some((_, name, options)) = queue.groups().find(|(one, ..)| *one == group) else { return };
+        self.replica.add_group(cluster_ms, name, encode_options(options));
+        for positions in queue.finished_by(group) {
+            self.replica.finish_all(&self.replica.message_ids_at(&positions), Some(name));
+        }
+    }
+
+    /// Records that a message has left for another queue. Other nodes keep the message until the move is safe.
+    pub fn begin_move(&mut self, position: u64) {
+        self.moving.extend(self.replica.remove(position).map(|message_id| ((position, None), message_id)));
+    }
+
+    /// Ends a message at all nodes, because the wait for the copies in its new queue is over. The end is hidden if the
+    /// node `is_under_replicated`.
+    pub fn end_move(&mut self, position: u64, is_under_replicated: bool) {
+        let moved: Vec<_> = self.moving.extract_if((position, None)..(position + 1, None), |_, _| true).collect();
+        for ((_, group), message_id) in moved {
+            self.replica.finish(message_id, group.as_deref());
+            if is_under_replicated {
+                self.hide_end_of(position, message_id);
+            }
+        }
+        if self.replica.message_id_at(position).is_none() {
+            self.end_duplicates(position);
+        }
+    }
+
+    /// Lets other nodes keep a message that is about to be acknowledged, until its results have their copies.
+    pub fn hide_end(&mut self, position: u64) {
+        if let Some(message_id) = self.replica.message_id_at(position) {
+            self.hide_end_of(position, message_id);
+        }
+    }
+
+    /// Reveals the hidden ends when their time is over. The host calls this before it sends updates.
+    /// `is_under_replicated` is true while the node is short of copies for any message.
+    pub fn review_hidden_ends(&mut self, now_ms: u64, queue: &Queue<C>, is_under_replicated: bool) {
+        // The next leader has to know all that an at-most-once group has had.
+        let are_needed = is_under_replicated && !has_at_most_once_group(queue);
+        // Other nodes count these messages against the watermark, and would refuse their publishers.
+        let terms = queue.terms();
+        let messages_max = if terms.overflow == Overflow::Reject { terms.messages_max / 4 } else { usize::MAX };
+        self.replica.review_hidden_ends(now_ms, are_needed, messages_max);
+    }
+
+    /// Hides the end of a message and of its duplicates, which other nodes may hold in its place.
+    fn hide_end_of(&mut self, position: u64, message_id: MessageId) {
+        self.replica.hide_end(message_id);
+        for duplicate in self.duplicates.get(&position).into_iter().flatten() {
+            self.replica.hide_end(*duplicate);
+        }
+    }
+
+    /// Decides whether a message that has left the queue ends at all nodes, or only here.
+    fn on_gone(
+        &mut self,
+        now_ms: u64,
+        queue: &Queue<C>,
+        position: Position,
+        fate: Fate,
+        id: Option<&[u8]>,
+        awaits_store: bool,
+    ) {
+        let is_own =
+            self.replica.message_id_at(position.0).is_some_and(|message_id| message_id.writer == self.writer());
+        // Other nodes remember an identifier, and would take the publisher's next attempt for a duplicate.
+        let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
+        match self.extent_of(queue, fate) {
+            Extent::Lost => self.lose(now_ms, position.0),
+            Extent::Everywhere if fate == Fate::Void && !is_refused => self.lose(now_ms, position.0),
+            Extent::Here => {
+                self.duplicates.remove(&position.0);
+                if let Some(message_id) = self.replica.remove(position.0) {
+                    self.replica.unsee(message_id);
+                }
+            }
+            Extent::Everywhere => {
+                let window_ms = queue.window_left_ms(now_ms, id, position);
+                self.finish(position.0, id.filter(|_| fate == Fate::Acked), window_ms);
+            }
+        }
+    }
+
+    /// Like [`on_gone`](Self::on_gone), for stored messages.
+    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Range<u64>, fate: Fate) {
+        self.withheld.retain(|position| !positions.contains(position));
+        let duplicates: Vec<_> = self.duplicates.extract_if(positions.clone(), |_, _| true).collect();
+        let mut message_ids = self.replica.remove_all(positions);
+        match self.extent_of(queue, fate) {
+            Extent::Everywhere => {
+                duplicates.into_iter().flat_map(|(_, all)| all).for_each(|duplicate| message_ids.insert(duplicate));
+                self.replica.finish_all(&message_ids, None);
+            }
+            Extent::Here => self.replica.unsee_all(&message_ids),
+            Extent::Lost => {
+                self.has_lost = true;
+                self.replica.unsee_all(&message_ids);
+                self.replica.refuse(now_ms);
+            }
+        }
+    }
+
+    fn extent_of(&self, queue: &Queue<C>, fate: Fate) -> Extent {
+        match fate {
+            Fate::Lost => Extent::Lost,
+            Fate::Evicted if !self.is_leader() => Extent::Lost,
+            // The local clock may have jumped while the node was off.
+            Fate::Expired if queue.role() == Role::Follower => Extent::Here,
+            _ => Extent::Everywhere,
+        }
+    }
+
+    fn finish(&mut self, position: u64, id: Option<&[u8]>, window_ms: u64) {
+        self.end_duplicates(position);
+        let Some(message_id) = self.replica.remove(position) else { return };
+        self.replica.finish(message_id, None);
+        for node in self.view.others().filter(|_| window_ms > 0) {
+            let peer = self.peers.entry(node).or_default();
+            peer.finished_ids.extend(id.map(|id| FinishedId { id: id.into(), window_ms }));
+        }
+    }
+
+    fn lose(&mut self, now_ms: u64, position: u64) {
+        self.has_lost = true;
+        self.duplicates.remove(&position);
+        if let Some(message_id) = self.replica.remove(position) {
+            self.replica.lose(now_ms, message_id);
+        }
+    }
+
+    fn end_duplicates(&mut self, position: u64) {
+        for message_id in self.duplicates.remove(&position).into_iter().flatten() {
+            self.replica.finish(message_id, None);
+        }
+    }
+
+    fn add_missing_groups(
+        &self,
+        queue: &mut Queue<C>,
+        read_options: fn(&[u8]) -> GroupOptions,
+        made: &mut Vec<GroupChange>,
+    ) {
+        for (name, known) in self.replica.summary().present() {
+            let options = read_options(&known.options);
+            let Some((group, is_new)) = queue.add_group(name, options, false) else { continue };
+            queue.set_mode(group, options.mode);
+            if is_new {
+                made.push(GroupChange::Added { group, name: name.to_owned(), options });
+            }
+        }
+    }
+}
+
+/// Copies of messages: which ones another node gets next, and which ones of another node the local queue takes.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Adds the next update for a node to `part`, with about `room` bytes of messages.
+    pub fn send_copies(
+        &mut self,
+        now_ms: u64,
+        queue: &Queue<C>,
+        to: NodeId,
+        mut room: usize,
+        part: &mut Part,
+        mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
+    ) -> Option<Unsent> {
+        let peer = self.peers.entry(to).or_default();
+        let stream = &mut peer.copies;
+        let mut waiting = None;
+        part.update = self.replica.poll(now_ms, to, |position, message_id| {
+            if self.withheld.contains(&position) {
+                return Lookup::Withheld;
+            }
+            let queued = queue.get(Position(position));
+            let message = match &queued {
+                Some(Left::Item(message)) => Some(message),
+                _ => stream.loaded(position),
+            };
+            let Some(message) = message.filter(|_| room > 0) else {
+                waiting = Some(position);
+                return Lookup::Later;
+            };
+            let window_ms = queue.window_left_ms(now_ms, message.unique_id().as_deref(), Position(position));
+            let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
+            let bytes = copy.note.len() + copy.content.len();
+            part.copies.push(copy);
+            room = room.saturating_sub(bytes);
+            Lookup::Sent(bytes)
+        });
+        // A node that knows the identifier of a finished message ends each copy that it gets.
+        if part.update.is_some() && !self.replica.hides_ends() {
+            part.finished_ids = std::mem::take(&mut peer.finished_ids);
+        }
+        if !stream.is_loading && waiting.and_then(|position| stream.loaded(position)).is_none() {
+            stream.page = None;
+        }
+        let may_load = room > 0 && !stream.is_loading && now_ms >= stream.load_at_ms;
+        waiting.map(|position| if may_load { Unsent::Stored(Position(position)) } else { Unsent::Waiting })
+    }
+
+    /// Returns the messages that the host has to read for a node, and then pass to [`end_load`](Self::end_load).
+    ///
+    /// # Panics
+    /// Panics if a read for that node is under way.
+    pub fn begin_load(&mut self, queue: &Queue<C>, to: NodeId, from: Position) -> Vec<Stub> {
+        let stream = &mut self.peers.entry(to).or_default().copies;
+        assert!(!stream.is_loading, "each node has one read at a time");
+        stream.is_loading = true;
+        stream.page.get_or_insert_default();
+        let mut stubs = Vec::new();
+        let mut bytes = 0;
+        for one in queue.peek(from, false, PAGE_MESSAGES_MAX) {
+            if let Left::Stub(stub) = one.left
+                && bytes < PAGE_BYTES_MAX
+            {
+                bytes += stub.cost as usize;
+                stubs.push(stub);
+            }
+        }
+        stubs
+    }
+
+    /// Takes the messages of a read.
+    pub fn end_load(
+        &mut self,
+        now_ms: u64,
+        queue: &mut Queue<C>,
+        to: NodeId,
+        loaded: impl Iterator<Item = (Position, Loaded<C>)>,
+    ) {
+        let Some(stream) = self.peers.get_mut(&to).map(|peer| &mut peer.copies) else { return };
+        stream.is_loading = false;
+        for (position, result) in loaded {
+            match result {
+                Loaded::Message(message) => drop(stream.page.get_or_insert_default().insert(position.0, message)),
+                Loaded::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
+                Loaded::Damaged => queue.lose(position),
+            }
+        }
+    }
+
+    /// Carries out the update of a part; `None` if the part has none.
+    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<Received> {
+        let update = part.update.as_ref()?;
+        let changes = self.replica.handle(now_ms, from, part.writer, update);
+        let summary = self.replica.summary();
+        let proves_existence = part.exists && update.summary.deleted_ms == summary.deleted_ms;
+        Some(Received { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
+    }
+
+    /// Lets the queue remember the identifiers of messages that it may never have had.
+    pub fn handle_finished_ids(now_ms: u64, queue: &mut Queue<C>, ids: &[FinishedId]) {
+        for FinishedId { id, window_ms } in ids {
+            if queue.known(now_ms, id).is_none() {
+                queue.restore_id(now_ms.saturating_add(*window_ms), id, Position(u64::MAX));
+            }
+        }
+    }
+
+    /// Decides about a message of another node. Returns `None` if the queue does not need it.
+    pub fn handle_copy(
+        &mut self,
+        now_ms: u64,
+        queue: &mut Queue<C>,
+        from: NodeId,
+        arrival: &Arrival<'_>,
+    ) -> Option<Admission> {
+        let message_id = arrival.message_id;
+        let is_known = self.replica.has_seen(message_id) || self.replica.position_of(message_id).is_some();
+        if is_known || self.absorb_duplicate(now_ms, queue, arrival) {
+            return None;
+        }
+        let delay_ms = self.peers.entry(from).or_default().copies.delay_ms(now_ms, arrival);
+        let finished = queue.groups().filter(|(_, name, _)| self.replica.is_done(message_id, Some(name)));
+        Some(Admission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
+    }
+
+    /// Drops the copies of other nodes' messages, once the local node is no holder and the holders have stored them.
+    /// Returns their number.
+    pub fn drop_surplus(&mut self, now_ms: u64, queue: &mut Queue<C>) -> usize {
+        let surplus = self.replica.take_surplus(now_ms, self.has_leases(queue));
+        if !surplus.is_empty() {
+            // The duplicates of these messages must not end with them.
+            self.duplicates.retain(|original, _| !is_among(&surplus, *original));
+            queue.give_away(&surplus);
+        }
+        surplus.into_iter().map(Iterator::count).sum()
+    }
+
+    /// Returns true while a page from the store takes memory for a node, or is about to.
+    #[must_use]
+    pub fn has_page(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.copies.page.is_some())
+    }
+
+    /// Returns true if a message has the identifier of another one, and needs no place in the queue.
+    ///
+    /// Two nodes can accept messages with one identifier, and each keeps the one that it got first. The duplicate ends
+    /// only with that original: if it ended at once, the nodes would end each other's message and lose both. An
+    /// original that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
+    fn absorb_duplicate(&mut self, now_ms: u64, queue: &mut Queue<C>, arrival: &Arrival<'_>) -> bool {
+        let Arrival { message_id, unique_id: Some(id), window_ms, .. } = *arrival else { return false };
+        // A known duplicate is sent again in each round, also after the window of its identifier.
+        if window_ms == 0 && self.duplicates.values().any(|duplicates| duplicates.contains(&message_id)) {
+            return true;
+        }
+        let Some(original) = queue.original(now_ms, id, window_ms, LOST_MS) else { return false };
+        match queue.get(original) {
+            Some(Left::Item(message)) if message.is_void() => false,
+            Some(_) => {
+                self.duplicates.entry(original.0).or_default().insert(message_id);
+                true
+            }
+            None if self.has_lost => false,
+            None => {
+                self.replica.finish(message_id, None);
+                true
+            }
+        }
+    }
+}
+
+/// Consumers at other nodes. Every replica has a proxy for each such consumer. The leader sends the deliveries of a
+/// proxy to the consumer's node, and gets the verdicts back.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Records that a local consumer has come, has gone, or has another credit.
+    pub fn change_consumers(&mut self) {
+        self.arranged = None;
+        for peer in self.peers.values_mut() {
+            peer.consumers.has_own_list = false;
+        }
+    }
+
+    /// Attaches and detaches proxies. Puts consumers on standby whose node is silent, or whose exclusive group is
+    /// served by another node: by the leader if possible, and otherwise by the lowest node.
+    ///
+    /// Every replica ranks the same consumers by the same rule, so nodes that hear each other choose one node without a
+    /// vote. A silent node keeps its rank until it is lost, so a short stall moves no work. Each side of a partition
+    /// then chooses its own node: exclusive work must tolerate running twice.
+    pub fn arrange<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+        let leader = self.replica.summary().leader;
+        if self.arranged.replace(leader) == Some(leader) {
+            return;
+        }
+        let mut nodes = BTreeMap::new();
+        for (node, peer) in &mut self.peers {
+            peer.consumers.attach_proxies(now_ms, queue, inboxes);
+            nodes.extend(peer.consumers.proxies.values().map(|proxy| (proxy.consumer, *node)));
+        }
+        let node_of = |consumer| nodes.get(consumer).copied().unwrap_or(self.view.own);
+        let rank = |consumer| (leader.holder() != Some(node_of(consumer)), node_of(consumer));
+        let mut best = BTreeMap::new();
+        for ((group, consumer), _) in inboxes.iter().filter(|(_, inbox)| inbox.is_exclusive()) {
+            best.entry(group).and_modify(|best| *best = rank(consumer).min(*best)).or_insert(rank(consumer));
+        }
+        for ((group, consumer), inbox) in inboxes.iter() {
+            let is_second = inbox.is_exclusive() && best.get(group) != Some(&rank(consumer));
+            queue.set_standby(*group, *consumer, is_second || self.view.get(node_of(consumer)).is_none());
+        }
+    }
+
+    /// Detaches all proxies, because the queue ceases to be replicated.
+    pub fn detach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+        for peer in self.peers.values_mut() {
+            peer.consumers.listed.clear();
+        }
+        self.arranged = None;
+        self.arrange(now_ms, queue, inboxes);
+    }
+
+    /// Returns true if the standby of local consumers can be trusted. `latest` is the view of the cluster.
+    pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<View>) -> bool {
+        // Only after a start: a later round must not interrupt the node that is at work.
+        self.is_informed = self.is_informed
+            || self.replica.is_agreed(now_ms)
+                && self.arranged == Some(self.replica.summary().leader)
+                && Arc::ptr_eq(latest, &self.view);
+        self.is_informed && self.reaches_leader()
+    }
+
+    /// Ends the consumers of lost nodes. Returns true if a silent node still has consumers.
+    pub fn end_lost_consumers(&mut self, now_ms: u64) -> bool {
+        let mut is_waiting = false;
+        self.peers.retain(|node, peer| {
+            let remote = &mut peer.consumers;
+            remote.absent_since_ms = self.view.get(*node).is_none().then(|| remote.absent_since_ms.unwrap_or(now_ms));
+            let Some(since_ms) = remote.absent_since_ms else { return true };
+            if now_ms >= since_ms + LOST_MS - QUIET_MS && !remote.listed.is_empty() {
+                remote.listed.clear();
+                self.arranged = None;
+            }
+            let has_consumers = !remote.listed.is_empty() || !remote.proxies.is_empty();
+            is_waiting |= has_consumers;
+            has_consumers || !remote.verdicts.is_empty()
+        });
+        is_waiting
+    }
+
+    /// Adds the verdicts for a node to `part`, and the local consumers if the node lacks their list.
+    pub fn send_consumers<I: Inbox<C>>(&mut self, queue: &Queue<C>, inboxes: &Inboxes<I>, to: NodeId, part: &mut Part) {
+        let remote = &mut self.peers.entry(to).or_default().consumers;
+        part.verdicts = std::mem::take(&mut remote.verdicts);
+        let begins_round = part.update.as_ref().is_some_and(|update| update.number == 1);
+        if std::mem::replace(&mut remote.has_own_list, true) && !begins_round {
+            return;
+        }
+        let all = inboxes.iter().filter(|(_, inbox)| !inbox.is_proxy()).filter_map(|((group, id), inbox)| {
+            let (Credit { messages, is_adaptive, lease_ms }, _) = queue.credit(*group, *id)?;
+            let group = queue.name_of(*group)?.to_owned();
+            let is_exclusive = inbox.is_exclusive();
+            Some(wire::Consumer { id: id.0, group, credit: messages, lease_ms, is_exclusive, is_adaptive })
+        });
+        part.consumers = Some(wire::Consumers { all: all.collect() });
+    }
+
+    /// Adds about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
+    pub fn send_dispatches<I: Inbox<C>>(
+        &mut self,
+        inboxes: &Inboxes<I>,
+        to: NodeId,
+        room: usize,
+        part: &mut Part,
+        mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
+    ) -> bool {
+        let remote = &mut self.peers.entry(to).or_default().consumers;
+        let mut bytes = 0;
+        for (id, proxy) in &mut remote.proxies {
+            if let Some(inbox) = inboxes.get(&(proxy.group, proxy.consumer)) {
+                proxy.unsent.append(&mut inbox.take());
+            }
+            while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX)) {
+                let message = encode(&parcel.item, self.replica.message_id_at(parcel.position.0));
+                bytes += message.content.len();
+                part.dispatches.push(wire::Dispatch {
+                    receiver: remote.writer,
+                    consumer: *id,
+                    lease: parcel.lease.map(|lease| lease.0),
+                    position: parcel.position.0,
+                    attempt: parcel.attempts.number(),
+                    message,
+                    unanswered: parcel.attempts.unanswered,
+                    is_doubtful: parcel.is_doubtful,
+                });
+            }
+        }
+        remote.proxies.values().any(|proxy| !proxy.unsent.is_empty())
+    }
+
+    /// Sends the answer of a local consumer to the node that has dispatched. An acknowledgement also holds if that node
+    /// dies.
+    pub fn send_answer(
+        &mut self,
+        queue: &mut Queue<C>,
+        group: GroupId,
+        consumer: ConsumerId,
+        dispatcher: &Dispatcher,
+        answer: Answer,
+        reason: Option<String>,
+    ) {
+        let (kind, time_ms) = match answer {
+            Answer::End(verdict) => VerdictKind::of(verdict),
+            Answer::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
+            Answer::Taken => (VerdictKind::Taken, None),
+        };
+        let Dispatcher { node, writer, lease, position, message_id } = *dispatcher;
+        let kind = kind.into();
+        let verdict = wire::Verdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
+        self.peers.entry(node).or_default().consumers.verdicts.push(verdict);
+        if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) = (answer, message_id, queue.name_of(group)) {
+            self.replica.finish(message_id, Some(name));
+            if let Some(here) = self.replica.position_of(message_id) {
+                queue.settle(Some(group), here..here + 1);
+            }
+        }
+    }
+
+    /// Notes the writer of a part. A new replica at that node uses the numbers of the old one's consumers again, so
+    /// their proxies end.
+    pub fn handle_writer<I: Inbox<C>>(
+        &mut self,
+        now_ms: u64,
+        queue: &mut Queue<C>,
+        inboxes: &mut Inboxes<I>,
+        from: NodeId,
+        writer: u64,
+    ) {
+        let peer = self.peers.entry(from).or_default();
+        if std::mem::replace(&mut peer.consumers.writer, writer) != writer {
+            peer.copies.last_delayed = None;
+            peer.consumers.listed.clear();
+            self.arranged = None;
+            self.arrange(now_ms, queue, inboxes);
+        }
+    }
+
+    /// Returns the local lease that a verdict of another node is about, and the answer; `None` if its proxy has ended.
+    #[must_use]
+    pub fn lease_of(&self, from: NodeId, verdict: &wire::Verdict) -> Option<(Receipt, Answer)> {
+        let peer = self.peers.get(&from).filter(|_| verdict.receiver == self.writer())?;
+        let Proxy { group, consumer, .. } = *peer.consumers.proxies.get(&verdict.consumer)?;
+        let receipt = Receipt { group, consumer, position: Position(verdict.position), lease: LeaseId(verdict.lease) };
+        let answer = match verdict.kind().verdict(verdict.time_ms) {
+            Some(verdict) => Answer::End(verdict),
+            None if verdict.kind() == VerdictKind::Extend => Answer::Extend(verdict.time_ms),
+            None => Answer::Taken,
+        };
+        Some((receipt, answer))
+    }
+
+    /// Takes over the list of a node's consumers. A consumer answers all messages that it has seen before it leaves the
+    /// list, so the rest of its messages were still on their way.
+    pub fn handle_consumers(&mut self, now_ms: u64, queue: &mut Queue<C>, from: NodeId, listed: Vec<wire::Consumer>) {
+        let remote = &mut self.peers.entry(from).or_default().consumers;
+        let staying: BTreeSet<u32> = listed.iter().map(|consumer| consumer.id).collect();
+        for (_, proxy) in remote.proxies.iter().filter(|(id, _)| !staying.contains(id)) {
+            queue.release_all(now_ms, proxy.group, proxy.consumer);
+        }
+        remote.listed = listed;
+        self.arranged = None;
+    }
+}
+
+/// Figures of the queue, from its leader to the nodes that do not hold all messages.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Gives the replica the figures for its next updates.
+    pub fn share_figures(&mut self, queue: &Queue<C>) {
+        self.replica.update_figures(|| figures_of(queue), is_nearly_full(queue));
+    }
+
+    /// Lets the messages of the leader count against the local watermarks.
+    pub fn adopt_occupancy(&self, queue: &mut Queue<C>) {
+        let occupancy = |one: &Figures| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
+        queue.set_occupancy_at_leader(self.figures_at_leader().map(occupancy));
+    }
+
+    /// Returns the figures of the leader; `None` if the local node has all messages.
+    #[must_use]
+    pub fn figures_at_leader(&self) -> Option<&Figures> {
+        Some(&self.replica.outline()?.figures)
+    }
+
+    /// Returns true if the number of messages rests on the word of a holder.
+    #[must_use]
+    pub fn knows_all_messages(&self, now_ms: u64, membership: &Membership) -> bool {
+        let is_in_step = self.replica.is_agreed(now_ms) && !self.replica.is_behind();
+        self.reaches_leader() && is_in_step && self.reaches_holder(membership)
+    }
+}
+
+/// Replica at another node.
+#[derive(Debug)]
+struct Peer<C> {
+    consumers: RemoteConsumers<C>,
+    copies: CopyStream<C>,
+    /// Identifiers of acknowledged messages, for the next update.
+    finished_ids: Vec<FinishedId>,
+}
+
+impl<C> Default for Peer<C> {
+    fn default() -> Self {
+        Self { consumers: RemoteConsumers::default(), copies: CopyStream::default(), finished_ids: Vec::new() }
+    }
+}
+
+/// Nodes at which a message ends that has left the local queue.
+#[derive(Debug, Clone, Copy)]
+enum Extent {
+    Everywhere,
+    /// Only at this node. The next round may bring the message again.
+    Here,
+    /// Only at this node, which asks for the message again after a pause.
+    Lost,
+}
+
+/// Copies between the local node and one other node.
+#[derive(Debug)]
+struct CopyStream<C> {
+    /// Messages read from the store for the peer, by position; `None` if no page is being read or sent.
+    page: Option<BTreeMap<u64, C>>,
+    is_loading: bool,
+    /// Earliest time of the next read.
+    load_at_ms: u64,
+    /// Last delayed message of the peer.
+    last_delayed: Option<Delayed>,
+}
+
+impl<C> Default for CopyStream<C> {
+    fn default() -> Self {
+        Self { page: None, is_loading: false, load_at_ms: 0, last_delayed: None }
+    }
+}
+
+impl<C> CopyStream<C> {
+    fn loaded(&self, position: u64) -> Option<&C> {
+        self.page.as_ref()?.get(&position)
+    }
+
+    /// Returns the delay of a message of the peer. Evens out the time on the way, so that messages with equal delays
+    /// stay in order. Never shortens a delay.
+    fn delay_ms(&mut self, now_ms: u64, arrival: &Arrival<'_>) -> u64 {
+        let Arrival { delay_ms, due_unix_ms, published_unix_ms, .. } = *arrival;
+        let Some(theirs) = due_unix_ms.filter(|_| delay_ms > 0) else { return delay_ms };
+        let offset_ms = i128::from(now_ms) + i128::from(delay_ms) - i128::from(theirs);
+        // An earlier slow message counts the less, the longer ago it was published.
+        let faded = |last: Delayed| last.offset_ms - i128::from(published_unix_ms.abs_diff(last.published_unix_ms) / 2);
+        let least_ms = self.last_delayed.map_or(offset_ms, faded);
+        let more_ms = u64::try_from(least_ms - offset_ms).unwrap_or(0).min(LOST_MS);
+        self.last_delayed = Some(Delayed { offset_ms: offset_ms + i128::from(more_ms), published_unix_ms });
+        delay_ms.saturating_add(more_ms)
+    }
+}
+
+/// Message of another node that had a delay.
+#[derive(Debug, Clone, Copy)]
+struct Delayed {
+    /// Local due time minus that at the peer.
+    offset_ms: i128,
+    published_unix_ms: u64,
+}
+
+/// Consumers at one other node, and the answers of local consumers to that node.
+#[derive(Debug)]
+struct RemoteConsumers<C> {
+    /// Writer of the replica there.
+    writer: u64,
+    listed: Vec<wire::Consumer>,
+    proxies: BTreeMap<u32, Proxy<C>>,
+    verdicts: Vec<wire::Verdict>,
+    /// True if the node has the present list of the local consumers.
+    has_own_list: bool,
+    absent_since_ms: Option<u64>,
+}
+
+impl<C> Default for RemoteConsumers<C> {
+    fn default() -> Self {
+        Self {
+            writer: 0,
+            listed: Vec::new(),
+            proxies: BTreeMap::new(),
+            verdicts: Vec::new(),
+            has_own_list: false,
+            absent_since_ms: None,
+        }
+    }
+}
+
+impl<C: Replicable> RemoteConsumers<C> {
+    /// Makes the proxies equal to the listed consumers.
+    fn attach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+        let mut old = std::mem::take(&mut self.proxies);
+        for one in &self.listed {
+            let Some(group) = queue.group_named(&one.group) else { continue };
+            let credit = Credit { messages: one.credit, is_adaptive: one.is_adaptive, lease_ms: one.lease_ms };
+            let known = old.remove(&one.id).filter(|proxy| inboxes.contains_key(&(proxy.group, proxy.consumer)));
+            let proxy = known.or_else(|| {
+                let consumer = queue.attach(group, credit)?;
+                inboxes.insert((group, consumer), Arc::new(I::for_proxy(one)));
+                Some(Proxy { group, consumer, unsent: VecDeque::new() })
+            });
+            let Some(proxy) = proxy else { continue };
+            queue.set_credit(group, proxy.consumer, credit);
+            self.proxies.insert(one.id, proxy);
+        }
+        for Proxy { group, consumer, .. } in old.into_values() {
+            queue.detach(now_ms, group, consumer);
+            inboxes.remove(&(group, consumer));
+        }
+    }
+}
+
+/// Stand-in for a consumer at another node.
+#[derive(Debug)]
+struct Proxy<C> {
+    group: GroupId,
+    consumer: ConsumerId,
+    unsent: VecDeque<Parcel<C>>,
+}
+
+fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
+    queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
+}
+
+fn figures_of<C: Replicable>(queue: &Queue<C>) -> Figures {
+    let groups = queue.groups().map(|(group, name, _)| {
+        let GroupFigures { pending, leased, waiting, .. } = queue.group_figures(group);
+        let figures = wire::GroupFigures { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
+        (name.to_owned(), figures)
+    });
+    let Occupancy { messages, bytes } = queue.occupancy();
+    Figures {
+        messages: messages.into(),
+        bytes: bytes.into(),
+        oldest_unix_ms: queue.first_item().map(C::published_unix_ms),
+        groups: groups.collect(),
+    }
+}
+
+/// Returns true if other nodes may soon have to refuse messages, so that old figures would not do.
+fn is_nearly_full<C: Content>(queue: &Queue<C>) -> bool {
+    let terms = queue.terms();
+    let is_near = |used: u64, watermark: u64| used >= watermark - watermark / 4;
+    terms.overflow == Overflow::Reject
+        && (is_near(queue.len() as u64, terms.messages_max as u64) || is_near(queue.bytes(), terms.bytes_max))
+}
+
+#[cfg(test)]
+mod tests;

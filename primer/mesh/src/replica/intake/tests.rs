@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     limits::PARKING_DISTANCE,
-    replica::{Candidate, MessageIdSet},
+    replica::{Candidate, MessageIdSet, Replica, View},
 };
 
 const OWN: NodeId = NodeId(1);

@@ -1,0 +1,1196 @@
+//! Replica of a queue at one node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+};
+
+use primer_core::queue::Role;
+
+use super::{
+    doubt::{Doubt, Situation},
+    placement::{Placement, Shedding, choose},
+    round::{Mark, Round, Unconfirmed},
+    summary::{GroupState, Leadership, Summary},
+    wire::{Figures, Outline, Update},
+};
+use crate::{
+    id::NodeId,
+    limits::{
+        ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
+        PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_PATIENCE_MS,
+    },
+    placement::{Candidate, View},
+    replica::{MessageId, MessageIdSet},
+    run_map::{Run, RunMap},
+};
+
+/// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// Positions of messages that have left the queue.
+    pub gone: Vec<Range<u64>>,
+    /// Removed groups. A new group may have the same name.
+    pub removed: Vec<String>,
+    /// True if the groups were removed by a deletion of the queue.
+    pub is_deleted: bool,
+    /// Positions of finished messages, by group.
+    pub finished: Vec<(String, Vec<Range<u64>>)>,
+    /// True if the host takes the messages of the update.
+    pub takes_copies: bool,
+}
+
+/// Answer of the host that is asked for a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// The message travels with the update, and has so many bytes.
+    Sent(usize),
+    /// The message has to be read first.
+    Later,
+    /// The message must not leave the node, until [`QueueReplica::rewind`].
+    Withheld,
+}
+
+/// Knowledge of one node about one queue. `W` stands for a waiting publisher.
+#[derive(Debug)]
+pub struct QueueReplica<W> {
+    /// Last message ID assigned by the replica.
+    last: MessageId,
+    summary: Summary,
+    message_ids: RunMap<u64, MessageId>,
+    positions: RunMap<MessageId, u64>,
+    /// Position after the last message.
+    end: u64,
+    /// Held and done messages, and messages about to be done.
+    seen: MessageIdSet,
+    placement: Placement,
+    /// See [`defer_backlogs`](Self::defer_backlogs).
+    message_bytes: Option<u64>,
+    /// Outline in the last update of a leader.
+    outline: Option<Outline>,
+    /// Messages that any outline has named, and that were neither held nor done here at the last one.
+    outlined: MessageIdSet,
+    /// Figures of the host's queue, for the outlines of the local node.
+    figures: Option<Figures>,
+    /// Rounds with the nodes of the view.
+    rounds: BTreeMap<NodeId, Round>,
+    /// Writer, round and number of each node's last update, if no message of the round is missing here.
+    unbroken: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// Length and end of the pause after the last refusal; `None` if messages have left or come since.
+    pub(super) refusal_ms: Option<(u64, u64)>,
+    /// Highest known round.
+    last_round: u64,
+    /// Leader outside of the view, with the beginning of the absence.
+    absent: Option<(Leadership, u64)>,
+    /// Time at which the local node has stopped dispatching, to hand the queue over.
+    resigned_ms: Option<u64>,
+    /// Node that has older messages that are missing here. A leader hands the queue over to that node, and any other
+    /// replica clears the field.
+    intact_node: Option<NodeId>,
+    doubt: Doubt,
+    hidden_ends: HiddenEnds,
+    last_wait: u64,
+    /// Last wait that has ended with too few copies.
+    last_under_replicated: Mark,
+    publishers: VecDeque<(Mark, W)>,
+    barriers: VecDeque<(Mark, W)>,
+    is_stored: bool,
+}
+
+impl<W> QueueReplica<W> {
+    /// Creates a replica without messages. The `writer` comes from [`new_writer`](crate::replica::new_writer), is not
+    /// 0, and is never used again.
+    #[must_use]
+    pub fn new(writer: u64) -> Self {
+        Self {
+            last: MessageId { writer, number: 0 },
+            summary: Summary::default(),
+            message_ids: RunMap::default(),
+            positions: RunMap::default(),
+            end: 0,
+            seen: MessageIdSet::default(),
+            placement: Placement::default(),
+            message_bytes: None,
+            outline: None,
+            outlined: MessageIdSet::default(),
+            figures: None,
+            rounds: BTreeMap::new(),
+            unbroken: BTreeMap::new(),
+            refusal_ms: None,
+            last_round: 0,
+            absent: None,
+            resigned_ms: None,
+            intact_node: None,
+            doubt: Doubt::default(),
+            hidden_ends: HiddenEnds::default(),
+            last_wait: 0,
+            last_under_replicated: Mark::default(),
+            publishers: VecDeque::new(),
+            barriers: VecDeque::new(),
+            is_stored: false,
+        }
+    }
+
+    /// Chooses `copies` holders for the queue `name`, and begins a new round with each node. The host calls the
+    /// function whenever the view or `copies` changes.
+    pub fn place(&mut self, now_ms: u64, view: &View, name: &str, copies: usize) {
+        self.update_own_place(view);
+        self.placement = self.placement.next(view, name, copies);
+        self.last_round = self.last_round.saturating_add(1);
+        self.refusal_ms = None;
+        let writer = |node| self.rounds.get(&node).map_or(0, |round| round.writer);
+        self.rounds = view.others().map(|node| (node, Round::begin(now_ms, self.last_round, writer(node)))).collect();
+    }
+
+    /// Records the number of nodes that may dispatch and are out of reach. The host calls the function before each
+    /// dispatch, and before it adds a message.
+    pub fn note_cut(&mut self, now_ms: u64, absent: usize) {
+        if absent > 0 || self.doubt.is_open() {
+            let is_in_step = self.is_agreed(now_ms) && !self.is_behind();
+            self.doubt.update(now_ms, Situation { absent, is_in_step, leader: self.summary.leader, end: self.end });
+        }
+    }
+
+    /// Returns true if another node may have delivered a message during a cut, or before its death.
+    #[must_use]
+    pub fn is_doubtful(&self, now_ms: u64, position: u64) -> bool {
+        self.doubt.covers(now_ms, position)
+    }
+
+    /// Returns the ID for the next message of a local publisher.
+    #[must_use]
+    pub const fn next_message_id(&self) -> MessageId {
+        MessageId { writer: self.last.writer, number: self.last.number + 1 }
+    }
+
+    /// Records a message at the end of the host's queue.
+    ///
+    /// # Panics
+    /// If the position is not higher than all earlier positions, or if the message is held.
+    pub fn insert(&mut self, position: u64, message_id: MessageId) {
+        self.insert_run(position, message_id, 1);
+        if message_id.writer != self.last.writer {
+            self.on_room(); // a refill that outruns the disk is refused now and then, and makes progress
+        }
+        self.placement.handle_insert(message_id);
+        if self.doubt.is_open() && self.outline.as_ref().is_some_and(|outline| outline.message_ids.contains(message_id))
+        {
+            self.doubt.handle_late_copy(self.end);
+        }
+    }
+
+    /// Records up to `len` messages with consecutive IDs that a start has found, as far as none was seen before.
+    /// Returns their number.
+    pub(crate) fn restore(&mut self, position: u64, first: MessageId, len: u64) -> u64 {
+        let len = self.seen.gap_len_from(first).min(len);
+        if len > 0 {
+            self.insert_run(position, first, len);
+        }
+        len
+    }
+
+    fn insert_run(&mut self, position: u64, first: MessageId, len: u64) {
+        assert!(position >= self.end, "positions ascend");
+        let last = MessageId { number: first.number + (len - 1), ..first };
+        self.positions.insert_run(first, position, len);
+        self.message_ids.insert_run(position, first, len);
+        self.seen.insert_run(first, last.number);
+        self.end = position + len;
+        if first == self.next_message_id() {
+            self.last = last;
+        }
+    }
+
+    /// Records that a message has left the host's queue. The host then calls [`finish`](Self::finish) or
+    /// [`lose`](Self::lose). Returns `None` for a message that a merge has removed.
+    pub fn remove(&mut self, position: u64) -> Option<MessageId> {
+        let message_id = self.message_ids.remove(position)?;
+        self.positions.remove(message_id);
+        self.on_room();
+        Some(message_id)
+    }
+
+    /// Like [`remove`](Self::remove), for many messages. Takes one step for each run of message IDs.
+    pub fn remove_all(&mut self, positions: &Range<u64>) -> MessageIdSet {
+        let mut removed = MessageIdSet::default();
+        for (position, run) in self.runs_at(positions).collect::<Vec<_>>() {
+            self.message_ids.remove_run(position, run.len);
+            self.positions.remove_run(run.first_value, run.len);
+            removed.insert_run(run.first_value, run.last_value().number);
+            self.on_room();
+        }
+        removed
+    }
+
+    /// Like [`finish`](Self::finish), for many messages.
+    pub fn finish_all(&mut self, message_ids: &MessageIdSet, group: Option<&str>) {
+        let new = message_ids.without(&self.summary.done);
+        if new.is_empty() {
+            return;
+        }
+        self.is_stored = false;
+        let Some(name) = group else {
+            self.summary.done.add(&new);
+            self.seen.add(&new);
+            self.summary.groups.values_mut().for_each(|group| group.done.subtract(&new));
+            return self.rounds.values_mut().for_each(|round| round.untold.done.add(&new));
+        };
+        let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
+        let new = new.without(&group.done);
+        group.done.add(&new);
+        for round in self.rounds.values_mut().filter(|_| !new.is_empty()) {
+            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.add(&new);
+        }
+    }
+
+    /// Like [`unsee`](Self::unsee), for many messages.
+    pub fn unsee_all(&mut self, message_ids: &MessageIdSet) {
+        self.seen.subtract(&message_ids.without(&self.summary.done));
+    }
+
+    /// Ends a message at all nodes: for one group, or for all groups.
+    pub fn finish(&mut self, message_id: MessageId, group: Option<&str>) {
+        if self.is_done(message_id, group) {
+            return;
+        }
+        self.is_stored = false;
+        let Some(name) = group else {
+            self.summary.done.insert(message_id);
+            self.seen.insert(message_id);
+            self.summary.groups.values_mut().for_each(|group| group.done.remove(message_id));
+            return self.rounds.values_mut().for_each(|round| round.untold.done.insert(message_id));
+        };
+        let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
+        group.done.insert(message_id);
+        for round in self.rounds.values_mut() {
+            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.insert(message_id);
+        }
+    }
+
+    /// Records that the local node alone has lost a message. Other nodes send the message again.
+    pub fn lose(&mut self, now_ms: u64, message_id: MessageId) {
+        self.unsee(message_id);
+        self.refuse(now_ms);
+    }
+
+    /// Lets other nodes send a removed message again, in the next round.
+    pub fn unsee(&mut self, message_id: MessageId) {
+        if !self.summary.done.contains(message_id) {
+            self.seen.remove(message_id);
+        }
+    }
+
+    /// Creates a group at all nodes, unless the group is present.
+    pub fn add_group(&mut self, unix_ms: u64, name: &str, options: Vec<u8>) {
+        let group = self.summary.groups.entry(name.to_owned()).or_default();
+        if !group.is_present() {
+            group.created_ms = unix_ms.max(group.removed_ms.saturating_add(1));
+            group.options = options;
+            self.tell_all();
+        }
+    }
+
+    /// Removes a group at all nodes. A later creation that the local node has not heard of stays.
+    pub fn remove_group(&mut self, name: &str) {
+        self.summary.groups.get_mut(name).into_iter().for_each(GroupState::remove);
+        self.tell_all();
+    }
+
+    /// Pauses or resumes the queue at all nodes. The last change counts.
+    pub fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
+        self.summary.set_paused(unix_ms, is_paused);
+        self.tell_all();
+    }
+
+    /// Returns a summary that removes all known messages and groups. Messages that are unknown here stay.
+    #[must_use]
+    pub fn tombstone(&self, unix_ms: u64) -> Summary {
+        let deleted_ms = unix_ms.max(self.summary.deleted_ms.saturating_add(1));
+        let mut summary = Summary { done: self.seen.clone(), deleted_ms, ..self.summary.clone() };
+        summary.done.add(&self.unseen());
+        summary.groups.values_mut().for_each(GroupState::remove);
+        summary.set_paused(unix_ms, false);
+        summary
+    }
+
+    /// Merges a summary of another replica, or of the store.
+    pub fn merge(&mut self, summary: &Summary) -> Changes {
+        let is_deleted = summary.deleted_ms > self.summary.deleted_ms;
+        let news = self.summary.merge(summary);
+        self.is_stored &= news.done.is_empty() && news.done_by.is_empty();
+        if news.has_header {
+            self.tell_all();
+        }
+        self.seen.add(&news.done);
+        let gone = self.find(&news.done);
+        for positions in &gone {
+            self.remove_all(positions);
+        }
+        let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
+        Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
+    }
+
+    /// Returns the summary for the host's store, if there are changes since the last call.
+    pub fn take_unstored(&mut self) -> Option<&Summary> {
+        if std::mem::replace(&mut self.is_stored, true) {
+            return None;
+        }
+        self.forget_former();
+        Some(&self.summary)
+    }
+
+    /// Returns the state without the messages.
+    #[must_use]
+    pub const fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// Returns the position and the ID of each held message, in order.
+    pub fn messages(&self) -> impl DoubleEndedIterator<Item = (u64, MessageId)> {
+        self.message_ids.iter_from(0)
+    }
+
+    /// Returns the ID of a held message.
+    #[must_use]
+    pub fn message_id_at(&self, position: u64) -> Option<MessageId> {
+        self.message_ids.get(position)
+    }
+
+    /// Returns the IDs of the held messages at some positions.
+    #[must_use]
+    pub fn message_ids_at(&self, positions: &Range<u64>) -> MessageIdSet {
+        let mut message_ids = MessageIdSet::default();
+        self.runs_at(positions).for_each(|(_, run)| message_ids.insert_run(run.first_value, run.last_value().number));
+        message_ids
+    }
+
+    /// Returns the number of runs among the held messages, with which the memory of the replica grows.
+    #[must_use]
+    pub fn run_count(&self) -> usize {
+        self.message_ids.run_count()
+    }
+
+    /// Returns the position of a held message.
+    #[must_use]
+    pub fn position_of(&self, message_id: MessageId) -> Option<u64> {
+        self.positions.get(message_id)
+    }
+
+    /// Returns true if the replica needs no copy of a message.
+    #[must_use]
+    pub fn has_seen(&self, message_id: MessageId) -> bool {
+        self.seen.contains(message_id)
+    }
+
+    /// Returns true if a message has left the queue for good, or is finished by the given group.
+    #[must_use]
+    pub fn is_done(&self, message_id: MessageId, group: Option<&str>) -> bool {
+        let group = group.and_then(|name| self.summary.groups.get(name));
+        self.summary.done.contains(message_id) || group.is_some_and(|group| group.done.contains(message_id))
+    }
+
+    /// Returns the other holders that have all older messages of the local node, and get new messages at once.
+    pub fn in_step(&self) -> impl Iterator<Item = NodeId> {
+        self.rounds.iter().filter(|(node, round)| self.is_holder(**node) && round.is_caught_up).map(|(node, _)| *node)
+    }
+
+    /// Returns true while older messages are missing, here or at a holder.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.rounds.iter().any(|(node, round)| self.is_holder(*node) && !round.is_caught_up || round.awaits_backlog)
+    }
+
+    /// Returns true if nothing is to do until the next input.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.rounds.values().all(Round::is_calm)
+            && !self.placement.is_shedding()
+            && self.is_stored
+            && self.absent.is_none()
+            && !self.is_resigning()
+            && !self.hides_ends()
+            && self.publishers.is_empty()
+            && self.barriers.is_empty()
+    }
+
+    /// Tells the store and all nodes the whole summary again.
+    pub fn tell_all(&mut self) {
+        self.is_stored = false;
+        self.rounds.values_mut().for_each(|round| round.tells_all = true);
+    }
+
+    /// Replaces the round with a node, if that node is in the view.
+    fn begin_round(&mut self, now_ms: u64, node: NodeId) {
+        if let Some(round) = self.rounds.get_mut(&node) {
+            self.last_round = self.last_round.saturating_add(1);
+            *round = Round::begin(now_ms, self.last_round, round.writer);
+        }
+    }
+
+    fn begin_all_rounds(&mut self, now_ms: u64) {
+        let nodes: Vec<NodeId> = self.rounds.keys().copied().collect();
+        nodes.into_iter().for_each(|node| self.begin_round(now_ms, node));
+    }
+
+    /// Shortens the pause after a refusal, because there is room again.
+    fn on_room(&mut self) {
+        if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
+            let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
+            ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
+        }
+    }
+
+    fn runs_at(&self, positions: &Range<u64>) -> impl Iterator<Item = (u64, Run<MessageId>)> {
+        let last = positions.clone().next_back();
+        let first = positions.start;
+        last.into_iter().flat_map(move |last| self.message_ids.runs(first..=last))
+    }
+
+    fn find(&self, message_ids: &MessageIdSet) -> Vec<Range<u64>> {
+        let held =
+            message_ids.runs().flat_map(|(first, number)| self.positions.runs(first..=MessageId { number, ..first }));
+        held.map(|(_, run)| run.first_value..run.first_value + run.len).collect()
+    }
+
+    /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.
+    fn forget_former(&mut self) {
+        let Summary { groups, done, .. } = &mut self.summary;
+        let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_ms).collect();
+        if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
+            groups.retain(|_, group| group.is_present() || group.removed_ms > newest);
+        }
+        let mut writers: BTreeSet<u64> = done.runs().map(|(first, _)| first.writer).collect();
+        writers
+            .retain(|writer| *writer != self.last.writer && self.rounds.values().all(|round| round.writer != *writer));
+        for writer in writers.into_iter().rev().skip(FORMER_MAX) {
+            let old = done.of_writer(writer, usize::MAX);
+            done.subtract(&old);
+            self.seen.subtract(&old);
+        }
+    }
+}
+
+/// Exchange of updates. Messages leave in the order of the queue, so that no message overtakes an older one.
+impl<W> QueueReplica<W> {
+    /// Handles an update of the replica `writer` at another node.
+    pub fn handle(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Changes {
+        // Messages of a former round still count. On a slow link, a large message can take longer than any round lasts.
+        let follows = self.unbroken.remove(&from) == Some((writer, update.round, update.number.wrapping_sub(1)));
+        let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.writer != writer);
+        let in_round = self.continue_round(now_ms, from, writer, update);
+        let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return Changes::default() };
+        if in_round.is_none() && is_sender_gone {
+            // The sender may have reached no other node with this, and the present rounds would not pass it on.
+            self.begin_all_rounds(now_ms);
+        }
+        if takes_copies {
+            self.unbroken.insert(from, (writer, update.round, update.number));
+        }
+        self.placement.set_stepped_back(from, !update.keeps_place);
+        self.release_former();
+        let changes = Changes { takes_copies, ..self.merge(&update.summary) };
+        let is_of_present_queue = update.summary.deleted_ms == self.summary.deleted_ms;
+        if self.summary.leader.holder() == Some(from) && is_of_present_queue {
+            self.take_outline(update.outline.as_ref());
+        }
+        if self.has_hole(&update.seen) {
+            self.intact_node = Some(from);
+        }
+        changes
+    }
+
+    /// Returns true if one of these messages is missing here, although a later message of its writer is held. A damaged
+    /// disk leaves such holes. The missing message then goes to the end of the queue, out of its order.
+    fn has_hole(&self, elsewhere: &MessageIdSet) -> bool {
+        let is_overtaken =
+            |first: MessageId| self.positions.runs(first..=MessageId { number: u64::MAX, ..first }).next().is_some();
+        elsewhere.without(&self.seen).runs().any(|(first, _)| is_overtaken(first))
+    }
+
+    /// Returns whether the round takes the messages of an update; `None` for an update outside of the round.
+    fn continue_round(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Option<bool> {
+        self.last_round = self.last_round.max(update.round);
+        let round = self.rounds.get_mut(&from)?;
+        let is_for_us = update.receiver == 0 || update.receiver == self.last.writer;
+        if update.round > round.id && update.number == 1 {
+            *round = Round::begin(now_ms, update.round, writer);
+        }
+        if update.round < round.id && writer == round.writer {
+            return None; // the first update of the present round has the same news
+        }
+        let is_next = (update.round, update.number) == (round.id, round.received + 1);
+        if !is_for_us || !is_next || round.writer != 0 && round.writer != writer {
+            self.last_round = self.last_round.saturating_add(1);
+            *round = Round::begin(now_ms, self.last_round, writer);
+            return None;
+        }
+        round.receive(now_ms, update);
+        if update.number == 1 {
+            round.writer = writer;
+            round.horizon = self.end;
+            round.lacking = self.seen.without(&self.summary.done).without(&round.has).len();
+            if round.lacking == 0 {
+                round.cursor.position = self.end;
+            }
+        }
+        Some(round.refuses_until_ms.is_none())
+    }
+
+    /// Records that the local node has no room. Other nodes stop sending, and try again after a pause.
+    /// The pause doubles until a message leaves the queue, a copy is taken, or the view changes.
+    pub fn refuse(&mut self, now_ms: u64) {
+        self.unbroken.clear();
+        let begin = |pause_ms| (pause_ms, now_ms + pause_ms);
+        let (_, end_ms) = *self.refusal_ms.insert(match self.refusal_ms {
+            Some(running @ (_, end_ms)) if now_ms < end_ms => running,
+            Some((pause_ms, _)) => begin(REFUSAL_PAUSE_MS.after(pause_ms)),
+            None => begin(REFUSAL_PAUSE_MS.first),
+        });
+        for round in self.rounds.values_mut().filter(|round| round.refuses_until_ms.is_none()) {
+            round.refuses_until_ms = Some(end_ms);
+            round.owes_answer = true;
+        }
+    }
+
+    /// Sends withheld messages after all, from a position on.
+    pub fn rewind(&mut self, position: u64) {
+        self.rounds.values_mut().for_each(|round| round.cursor.position = round.cursor.position.min(position));
+    }
+
+    /// Returns the next update for a node, if there is any. Calls `look` with each message that the node lacks.
+    pub fn poll(&mut self, now_ms: u64, to: NodeId, mut look: impl FnMut(u64, MessageId) -> Lookup) -> Option<Update> {
+        self.fit_round(now_ms, to);
+        let round = self.rounds.get_mut(&to)?;
+        if round.is_stalled(now_ms) && !round.owes_answer {
+            return None;
+        }
+        let before = round.cursor;
+        let mut bytes = 0;
+        let mut is_last = false;
+        if round.takes_messages() {
+            let mut from = before.position;
+            let stop = loop {
+                let Some((position, run)) = self.message_ids.runs(from..=u64::MAX).next() else { break None };
+                let message_id = run.first_value;
+                let is_wanted = position < round.horizon || message_id.writer == self.last.writer;
+                let skipped = if is_wanted { round.has.run_len_from(message_id).min(run.len) } else { run.len };
+                from = position + skipped.max(1);
+                if skipped > 0 {
+                    continue;
+                }
+                match if bytes < PAGE_BYTES_MAX { look(position, message_id) } else { Lookup::Later } {
+                    Lookup::Sent(more) => {
+                        bytes += more.max(1);
+                        round.has.insert(message_id);
+                    }
+                    Lookup::Later => break Some(position),
+                    Lookup::Withheld => {}
+                }
+            };
+            round.cursor.position = stop.unwrap_or(self.end);
+            is_last = stop.is_none();
+        }
+        round.cursor.wait = self.last_wait;
+        let is_awaited = if round.is_to_holder {
+            let has_progress = |mark: Mark| before.position < mark.position.min(round.cursor.position);
+            before.wait < self.last_wait || self.publishers.back().is_some_and(|(mark, _)| has_progress(*mark))
+        } else {
+            self.barriers.back().is_some_and(|(mark, _)| before.wait < mark.wait)
+        };
+        let catches_up = is_last && !round.is_caught_up && !round.unconfirmed.iter().any(|sent| sent.is_last);
+        let wants_answer = bytes > 0 || round.sent == 0 || is_awaited || catches_up;
+        if wants_answer {
+            if round.unconfirmed.is_empty() {
+                round.awaited_since_ms = now_ms;
+            }
+            round.unconfirmed.push_back(Unconfirmed { number: round.sent + 1, mark: round.cursor, bytes, is_last });
+        }
+        let is_backlog = before.position < round.horizon;
+        let is_due = wants_answer || round.owes_answer || round.tells_all || round.is_news_due(now_ms, to);
+        is_due.then(|| self.next_update(now_ms, to, wants_answer, is_backlog))?
+    }
+
+    /// Begins a new round after a pause for lack of room, and with a node that has become a holder.
+    fn fit_round(&mut self, now_ms: u64, to: NodeId) {
+        let is_to_holder = self.is_holder(to);
+        let Some(round) = self.rounds.get(&to) else { return };
+        let is_deferred = self.defers_backlog(to, round);
+        let has_become_holder = is_to_holder && !round.is_to_holder && round.sent > 0;
+        if has_become_holder || round.refuses_until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
+            self.begin_round(now_ms, to);
+        }
+        if let Some(round) = self.rounds.get_mut(&to) {
+            round.is_deferred = is_deferred;
+            round.owes_answer |= std::mem::replace(&mut round.is_to_holder, is_to_holder) != is_to_holder;
+        }
+    }
+
+    fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
+        let outline = self.outline_for(to);
+        let round = self.rounds.get_mut(&to)?;
+        let untold = std::mem::take(&mut round.untold);
+        let tells_all = std::mem::take(&mut round.tells_all);
+        round.owes_answer = false;
+        round.has_new_figures = false;
+        round.sent_ms = now_ms;
+        round.sent += 1;
+        round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
+        let Summary { leader, token_holder, deleted_ms, .. } = self.summary;
+        let summary =
+            if tells_all { self.summary.clone() } else { Summary { leader, token_holder, deleted_ms, ..untold } };
+        let summary = self.without_hidden_ends(summary);
+        let round = self.rounds.get(&to)?;
+        Some(Update {
+            receiver: round.writer,
+            round: round.id,
+            number: round.sent,
+            confirmed: round.received,
+            wants_answer,
+            is_backlog,
+            has_backlog: round.has_backlog(),
+            is_chosen: self.placement.is_chosen(self.placement.own),
+            keeps_place: !self.placement.has_stepped_back(self.placement.own),
+            is_to_holder: round.is_to_holder,
+            wants_stored: self.placement.asks_to_store(to) && !round.is_caught_up,
+            outline,
+            is_refusing: round.refuses_until_ms.is_some(),
+            summary,
+            seen: if round.sent == 1 { self.seen.clone() } else { MessageIdSet::default() },
+        })
+    }
+}
+
+/// Holders of the messages. `placement.rs` has the rules.
+impl<W> QueueReplica<W> {
+    /// Returns true if a node gets all messages of the queue.
+    #[must_use]
+    pub fn is_holder(&self, node: NodeId) -> bool {
+        self.placement.is_chosen(node)
+            || self.summary.leader.holder() == Some(node)
+            || self.placement.former.contains(&node)
+    }
+
+    /// Lets large backlogs wait for a holder that is briefly away. `message_bytes` is the mean size of a message.
+    ///
+    /// A node takes messages only in their order, so new ones lack a copy meanwhile. If publishers need all copies, the
+    /// host therefore passes `None`.
+    pub const fn defer_backlogs(&mut self, message_bytes: Option<u64>) {
+        self.message_bytes = message_bytes;
+    }
+
+    /// Returns true if a node gets no messages for now, because it lacks many and only stands in.
+    fn defers_backlog(&self, to: NodeId, round: &Round) -> bool {
+        let is_needed = self.placement.backlog_holders.contains(&to) || self.summary.leader.holder() == Some(to);
+        // Consumers may have worked the backlog off since the round began.
+        let lacking = round.lacking.min(self.message_ids.len() as u64);
+        let is_large = self.message_bytes.is_some_and(|bytes| lacking.saturating_mul(bytes) >= LARGE_BACKLOG_BYTES);
+        is_large && !is_needed && !round.is_caught_up
+    }
+
+    /// Lets the local node step back, until it has room again. Returns true if that has changed.
+    fn update_own_place(&mut self, view: &View) -> bool {
+        let is_full = view.get(view.own).is_some_and(|own| own.is_full);
+        let is_of_no_use = self.refusal_ms.is_some() || self.messages().next().is_none();
+        let steps_back = is_full && (is_of_no_use || self.placement.has_stepped_back(view.own));
+        self.placement.set_stepped_back(view.own, steps_back)
+    }
+
+    /// Chooses the holders anew if a node has stepped back.
+    fn follow_full_nodes(&mut self, now_ms: u64, view: &View, name: &str) {
+        if !view.nodes.iter().any(|one| one.is_full && !one.is_unwritable) {
+            return;
+        }
+        let copies = self.placement.copies;
+        let has_news = self.update_own_place(view);
+        if has_news || choose(&self.placement.view_for_queue(view), name, copies) != self.placement.chosen {
+            self.place(now_ms, view, name, copies);
+        }
+    }
+
+    /// Returns true if a chosen node takes messages, and has yet to confirm those up to a position.
+    pub(super) fn is_filling_chosen(&self, view: &View, position: u64) -> bool {
+        let chosen = view.staying().filter(|one| !one.is_unwritable && self.placement.is_chosen(one.node));
+        let mut rounds = chosen.filter_map(|one| self.rounds.get(&one.node));
+        rounds.any(|round| !round.is_refused && !round.is_deferred && round.confirmed.position <= position)
+    }
+
+    /// Lets the holders of an earlier choice go, once the chosen nodes have all older messages.
+    fn release_former(&mut self) {
+        let lags = |node: &NodeId| self.rounds.get(node).is_some_and(|round| !round.is_caught_up);
+        if !self.placement.former.is_empty() && !self.placement.chosen.iter().any(lags) {
+            self.placement.former.clear();
+        }
+    }
+
+    /// Returns the positions of the surplus, ascending, once the host may drop it. The messages are not done, and other
+    /// nodes can send them again. `has_leases` is true while consumers hold messages of this replica.
+    ///
+    /// Two nodes never drop a message on each other's word, whatever their views. A confirmation counts only from a
+    /// node that has chosen itself, in a round that began after the local node last did. The confirming node therefore
+    /// needs a later confirmation than its own before it can drop the message, and no such chain is a cycle.
+    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> Vec<Range<u64>> {
+        let is_needed = self.is_holder(self.placement.own)
+            || self.placement.keeps_surplus
+            || has_leases
+            // A node with another view would send the messages again.
+            || self.rounds.values().any(|round| round.regards_as_holder);
+        if is_needed || !self.has_surplus() {
+            self.placement.shedding = None;
+            return Vec::new();
+        }
+        match self.placement.shedding {
+            None => self.placement.shedding = Some(Shedding::WaitingUntil(now_ms + SURPLUS_PATIENCE_MS)),
+            Some(Shedding::WaitingUntil(at_ms)) if now_ms >= at_ms => {
+                self.placement.shedding = Some(Shedding::Asking);
+                self.placement.chosen.clone().into_iter().for_each(|node| self.begin_round(now_ms, node));
+            }
+            Some(Shedding::Asking) if self.is_stored_by_chosen() && self.is_agreed(now_ms) => {
+                return self.drop_surplus(now_ms);
+            }
+            Some(_) => {}
+        }
+        Vec::new()
+    }
+
+    /// Returns the node to which a leader that is not chosen hands the queue over.
+    ///
+    /// The next leader would deliver leased messages again, so a leader waits for a moment without leases. A node that
+    /// has become the leader while it was cut off does not wait, because it would fetch the whole backlog meanwhile.
+    fn chosen_leader<'v>(&self, view: &'v View, has_leases: bool) -> Option<&'v Candidate> {
+        let lacks_backlog = self.rounds.values().any(|round| round.awaits_backlog);
+        if self.placement.is_chosen(view.own) || has_leases && !lacks_backlog {
+            return None;
+        }
+        let is_ready = |node: &&NodeId| self.rounds.get(node).is_some_and(Round::is_held_there);
+        self.placement.chosen.iter().filter(is_ready).find_map(|node| view.get(*node))
+    }
+
+    fn is_stored_by_chosen(&self) -> bool {
+        self.placement.chosen.iter().all(|node| self.rounds.get(node).is_some_and(Round::is_held_there))
+    }
+
+    fn has_surplus(&self) -> bool {
+        let first_from =
+            |writer| self.positions.iter_from(MessageId { writer, number: 0 }).next().map(|(message_id, _)| message_id);
+        let first_after = |message_id: &MessageId| first_from(message_id.writer.checked_add(1)?);
+        let mut one_of_each_writer = std::iter::successors(first_from(0), first_after);
+        one_of_each_writer.any(|message_id| !message_id.is_of(self.placement.own))
+    }
+
+    fn drop_surplus(&mut self, now_ms: u64) -> Vec<Range<u64>> {
+        let own = self.placement.own;
+        let foreign = self.message_ids.runs(0..=u64::MAX).filter(|(_, run)| !run.first_value.is_of(own));
+        let surplus: Vec<Range<u64>> = foreign.map(|(position, run)| position..position + run.len).collect();
+        for positions in &surplus {
+            let removed = self.remove_all(positions);
+            self.unsee_all(&removed);
+        }
+        // The other nodes have to learn what is missing here, before they send any later message.
+        self.unbroken.clear();
+        self.begin_all_rounds(now_ms);
+        self.placement.shedding = None;
+        surplus
+    }
+}
+
+/// Knowledge of a node about the messages that it does not hold.
+///
+/// The leader adds an [`Outline`] to each update for a node that lacks messages. That node can then count them, keep
+/// the watermarks, and delete the queue, without asking.
+impl<W> QueueReplica<W> {
+    /// Returns the last outline of the leader; `None` if the local node has all messages.
+    #[must_use]
+    pub fn outline(&self) -> Option<&Outline> {
+        self.outline.as_ref().filter(|_| !self.is_leader())
+    }
+
+    /// Asks for the figures of the host's queue, if another node needs them. The host calls this before each series of
+    /// [polls](Self::poll). Other nodes get changes after a pause, or at once if `is_urgent`.
+    pub fn update_figures(&mut self, figures: impl FnOnce() -> Figures, is_urgent: bool) {
+        let lacking: Vec<NodeId> = self.rounds.keys().copied().filter(|node| self.needs_outline(*node)).collect();
+        let figures = (!lacking.is_empty()).then(figures);
+        if figures == self.figures {
+            return;
+        }
+        self.figures = figures;
+        for (_, round) in self.rounds.iter_mut().filter(|(node, _)| lacking.contains(node)) {
+            round.has_new_figures = true;
+            round.owes_answer |= is_urgent;
+        }
+    }
+
+    /// Lets a new group pass over the messages that only other nodes hold.
+    pub fn skip_unseen(&mut self, group: &str) {
+        let unseen = self.unseen();
+        if let Some(group) = self.summary.groups.get_mut(group).filter(|group| group.is_present()) {
+            group.done.add(&unseen);
+            self.tell_all();
+        }
+    }
+
+    fn take_outline(&mut self, outline: Option<&Outline>) {
+        if let Some(outline) = outline {
+            self.outlined.add(&outline.message_ids);
+            self.outlined = self.outlined.without(&self.seen);
+        }
+        self.outline = outline.cloned();
+    }
+
+    /// Returns true if the local node or the leader has messages, and among them all that a former leader has named.
+    pub(super) fn has_backlog_within_reach(&self) -> bool {
+        let at_leader = self.unseen();
+        let has_messages = self.messages().next().is_some() || !at_leader.is_empty();
+        has_messages && self.outlined.without(&self.seen).without(&at_leader).is_empty()
+    }
+
+    /// Returns the messages of the outline that are neither held nor done here.
+    fn unseen(&self) -> MessageIdSet {
+        self.outline().map(|outline| outline.message_ids.without(&self.seen)).unwrap_or_default()
+    }
+
+    /// Returns the outline for the next update to a node.
+    fn outline_for(&self, to: NodeId) -> Option<Outline> {
+        let figures = self.figures.as_ref().filter(|_| self.needs_outline(to))?.clone();
+        // Done messages fill the gaps between the held ones, which keeps the set small.
+        let is_in_use = |&(first, number): &(MessageId, u64)| {
+            self.positions.runs(first..=MessageId { number, ..first }).next().is_some()
+        };
+        let mut message_ids = MessageIdSet::default();
+        self.seen.runs().filter(is_in_use).for_each(|(first, last)| message_ids.insert_run(first, last));
+        Some(Outline { message_ids, figures })
+    }
+
+    fn needs_outline(&self, node: NodeId) -> bool {
+        let is_lagging = || self.rounds.get(&node).is_some_and(|round| round.has_backlog() || round.is_refused);
+        self.is_leader() && (!self.is_holder(node) || is_lagging() || self.hides_ends())
+    }
+
+    fn is_leader(&self) -> bool {
+        self.summary.leader.holder() == Some(self.placement.own)
+    }
+}
+
+/// Choice of the node that dispatches. A leader stays until it is lost, drains, runs out of room, finds its own
+/// messages out of order, or is not among the chosen holders.
+impl<W> QueueReplica<W> {
+    /// Takes the queue over or hands it over, as the view demands. `has_leases` is true while consumers hold messages.
+    ///
+    /// There is no quorum, so that each side of a partition gets a leader. Only the successor claims a vacant queue,
+    /// and only when its view agrees on the old leader and term. Nodes with different views can still both claim. The
+    /// higher `Leadership` wins when they meet, and `role` lets no node dispatch while a node in its view disagrees.
+    /// Leaders that do not hear each other can deliver a message twice. At-least-once groups allow that, and
+    /// at-most-once groups also need the token.
+    pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
+        self.follow_full_nodes(now_ms, view, name);
+        let view = &*self.placement.view_for_queue(view);
+        // A node whose replica does not answer counts as absent. As the leader or the successor it would block the
+        // queue.
+        let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
+        let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
+        let view =
+            if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
+        let leader = self.summary.leader;
+        // A program may end at any moment, so brokers come first, as among the holders.
+        let best = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
+        // A node that stands in would first have to fetch the backlog.
+        let mut with_backlog = self.placement.backlog_holders.iter().filter_map(|node| view.get(*node));
+        let successor = with_backlog.find(|one| !one.is_draining && !one.is_full && !one.is_program).or(best);
+        let present = leader.holder().and_then(|node| view.get(node));
+        let absent_ms = self.absent.filter(|(known, _)| *known == leader).map_or(now_ms, |(_, since_ms)| since_ms);
+        self.absent = present.is_none().then_some((leader, absent_ms));
+        let own = present.filter(|one| one.node == view.own);
+        // A resigning leader stops dispatching at once, and gives its consumers time to answer: the next leader would
+        // deliver their messages again. A full leader yields only to a node with room, or the queue would move back and
+        // forth.
+        let better = successor.filter(|next| own.is_some_and(|own| own.is_draining || own.is_full && !next.is_full));
+        // Only the present leader hands over for a hole, so two damaged replicas do not pass the queue back and forth.
+        let intact = self.intact_node.and_then(|node| view.get(node));
+        let intact = intact.filter(|next| own.is_some() && !next.is_draining && !next.is_full);
+        self.intact_node = intact.map(|next| next.node);
+        let better = better.or(intact).or_else(|| own.and(self.chosen_leader(view, has_leases)));
+        self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
+        // The leader has left the view after `QUIET_MS` of silence, so the queue is vacant after `LOST_MS` in all.
+        let is_vacant = leader.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
+        // A leader that is only short of room still works, and has no reason to cut the jobs of its consumers short.
+        let can_wait = own.is_some_and(|own| own.is_full && !own.is_unwritable && !own.is_draining);
+        let patience_ms = if can_wait { FULL_HAND_OVER_MS } else { HAND_OVER_MS };
+        let next = match self.resigned_ms {
+            Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
+            None if is_vacant && self.is_agreed(now_ms) => {
+                // Nodes can disagree about a grace period, and would then wait for each other.
+                let claimant = if now_ms < absent_ms + LOST_MS + HAND_OVER_MS { successor } else { best };
+                Some(view.own).filter(|own| claimant.is_none_or(|one| one.node == *own))
+            }
+            None => None,
+        };
+        if let Some(node) = next {
+            self.summary.leader = leader.next(node);
+            self.tell_all();
+        }
+    }
+
+    /// Brings the token of the at-most-once groups to the leader. `is_gone` returns true for a node that never returns.
+    /// Returns true if the token has moved: the summary must then be durable before the next update leaves.
+    ///
+    /// Silence never moves the token, because a silent token holder may still be dispatching. That node itself passes
+    /// the token on, in a summary that also has the finished messages. Were that summary not durable, the token holder
+    /// could restart with the token that it has given away. The leader takes the token only from a node that is gone,
+    /// and trusts that this node has dispatched nothing since it was last heard.
+    pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
+        let Some(leader) = self.summary.leader.holder().filter(|node| view.get(*node).is_some()) else { return false };
+        let token_holder = self.summary.token_holder;
+        let may_take = leader == view.own && self.is_agreed(now_ms);
+        self.summary.token_holder = match token_holder.holder() {
+            // A queue that begins on two sides of a partition gets two tokens, and both sides dispatch until they meet.
+            // The merge keeps the higher term. The IDs of writers rise with the wall clock, so the complement lets the
+            // token of the older replica win: a node that starts alone with an empty disk does not displace the token
+            // holder, unless its clock is far behind. The shift leaves room for later terms.
+            None if may_take => Leadership { term: !self.last.writer >> 1, node: leader.0 },
+            Some(node)
+                if node != leader && (node == view.own || may_take && view.get(node).is_none() && is_gone(node)) =>
+            {
+                token_holder.next(leader)
+            }
+            _ => return false,
+        };
+        self.tell_all();
+        token_holder.term > 0
+    }
+
+    /// Returns the groups to which the local node may dispatch now.
+    #[must_use]
+    pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
+        let is_leader = self.summary.leader.holder() == Some(own) && !self.is_resigning() && self.is_agreed(now_ms);
+        match (is_leader, self.summary.token_holder.holder() == Some(own)) {
+            (false, _) => Role::Follower,
+            (true, false) => Role::Successor,
+            (true, true) => Role::Leader,
+        }
+    }
+
+    const fn is_resigning(&self) -> bool {
+        self.resigned_ms.is_some() || self.intact_node.is_some()
+    }
+
+    /// Returns true if all nodes in the view name the same leader and token holder. None of them but the leader
+    /// dispatches then, and all have told their state.
+    ///
+    /// A stalled replica is left out, because it would block the queue. Like a node outside of the view, it may
+    /// disagree.
+    #[must_use]
+    pub fn is_agreed(&self, now_ms: u64) -> bool {
+        let own = Some((self.summary.leader, self.summary.token_holder));
+        self.rounds.values().all(|round| round.agreed == own || round.is_stalled(now_ms))
+    }
+}
+
+/// Publishers and commands that wait for other nodes.
+impl<W> QueueReplica<W> {
+    /// Waits until the messages so far are at the leader, and have their copies.
+    pub fn await_copies(&mut self, waiter: W) {
+        self.last_wait += 1;
+        self.publishers.push_back((Mark { wait: self.last_wait, position: self.end }, waiter));
+    }
+
+    /// Waits until all nodes of the view have the present summary, without its hidden ends.
+    pub fn await_summary(&mut self, waiter: W) {
+        self.last_wait += 1;
+        self.barriers.push_back((Mark { wait: self.last_wait, position: 0 }, waiter));
+    }
+
+    /// Returns the next waiter that may go on, with true if its message has fewer than `copies` copies. With
+    /// `is_patient`, such a waiter stays.
+    pub fn take_settled(&mut self, now_ms: u64, view: &View, copies: usize, is_patient: bool) -> Option<(W, bool)> {
+        let awaits = |one: &Candidate, mark| {
+            self.rounds.get(&one.node).is_some_and(|round| round.is_awaited(now_ms, mark, one.is_unsteady))
+        };
+        let is_known = |mark| !view.nodes.iter().any(|one| awaits(one, mark));
+        if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| is_known(*mark)) {
+            return Some((waiter, false));
+        }
+        let mark = self.publishers.front()?.0;
+        let has_it =
+            |node| node == view.own || self.rounds.get(&node).is_some_and(|round| round.confirmed.covers(mark));
+        let holders = view.nodes.iter().filter(|one| has_it(one.node));
+        let is_under_replicated = holders.clone().count() < copies;
+        let leader = self.summary.leader.holder().and_then(|node| view.get(node));
+        let is_enough = holders.filter(|one| !one.is_draining).count() >= copies
+            && leader.is_none_or(|leader| !awaits(leader, mark));
+        let is_awaited = view.nodes.iter().any(|one| self.is_holder(one.node) && awaits(one, mark));
+        let is_over = is_enough || !(is_awaited || is_under_replicated && is_patient);
+        let (_, waiter) = self.publishers.pop_front_if(|_| is_over)?;
+        if is_under_replicated {
+            self.last_under_replicated = mark;
+        }
+        Some((waiter, is_under_replicated))
+    }
+
+    /// Returns true while a holder in the view lacks messages whose publishers have stopped waiting for it. That node
+    /// need not be [behind](Self::is_behind): its link may have stuck after it had caught up.
+    #[must_use]
+    pub fn owes_copies(&self) -> bool {
+        self.rounds
+            .iter()
+            .any(|(node, round)| self.is_holder(*node) && !round.has_all_before(self.last_under_replicated))
+    }
+
+    /// Returns the oldest waiting publisher, and the nodes that it waits for.
+    pub fn oldest_wait(&self, now_ms: u64) -> Option<(&W, impl Iterator<Item = NodeId>)> {
+        let (mark, waiter) = self.publishers.front()?;
+        let holders = self.rounds.iter().filter(|(node, _)| self.is_holder(**node));
+        let awaited = holders.filter(move |(_, round)| round.is_awaited(now_ms, *mark, false));
+        Some((waiter, awaited.map(|(node, _)| *node)))
+    }
+
+    /// Now and then, removes the publishers for which `is_there` returns false. Patient waits can last for days.
+    pub fn prune_waiters(&mut self, is_there: impl Fn(&W) -> bool) {
+        if self.last_wait.is_multiple_of(PRUNE_INTERVAL) {
+            self.publishers.retain(|(_, waiter)| is_there(waiter));
+        }
+    }
+
+    /// Returns all waiters, because the replica ends.
+    pub fn take_waiters(&mut self) -> impl Iterator<Item = W> {
+        self.barriers.drain(..).chain(self.publishers.drain(..)).map(|(_, waiter)| waiter)
+    }
+
+    /// Returns true if a node has confirmed the messages up to a position.
+    #[must_use]
+    pub fn is_copied(&self, node: NodeId, position: u64) -> bool {
+        self.rounds.get(&node).is_some_and(|round| round.confirmed.position > position)
+    }
+}
+
+/// Done messages that the leader hides from other nodes, because their results lack copies.
+///
+/// A rule, a delay or a dead letter turns a message into a new one. After a cut, the end of the old message takes a
+/// few bytes, and the new one waits behind a backlog. Other nodes would delete the old message before they have the new
+/// one, and the loss of the leader's disk would then lose both (docs/decisions/0078).
+impl<W> QueueReplica<W> {
+    /// Hides the end of a message, and those of the earlier messages of its writer. That has no effect unless the local
+    /// node is the leader: any other node would make the leader dispatch the messages again.
+    pub(super) fn hide_end(&mut self, message_id: MessageId) {
+        let hidden = &mut self.hidden_ends;
+        if !hidden.is_exhausted {
+            hidden.message_ids.insert_run(MessageId { number: 1, ..message_id }, message_id.number);
+            hidden.messages += usize::from(!self.rounds.is_empty());
+        }
+    }
+
+    /// Reveals the hidden ends unless they are still needed, or if other nodes keep more than `messages_max` for them.
+    pub(super) fn review_hidden_ends(&mut self, now_ms: u64, are_needed: bool, messages_max: usize) {
+        if !are_needed || !self.is_leader() {
+            self.reveal_ends();
+            self.hidden_ends = HiddenEnds::default();
+            return;
+        }
+        let is_counting = self.hides_ends();
+        let hidden = &mut self.hidden_ends;
+        if let Some(since_ms) = hidden.counted_until_ms {
+            hidden.hidden_ms += now_ms.saturating_sub(since_ms);
+        }
+        hidden.counted_until_ms = is_counting.then_some(now_ms);
+        hidden.is_exhausted = hidden.hidden_ms >= ENDS_HIDDEN_MS_MAX || hidden.messages > messages_max;
+        if hidden.is_exhausted {
+            self.reveal_ends();
+        }
+    }
+
+    /// Tells other nodes all ends so far.
+    pub fn reveal_ends(&mut self) {
+        if !std::mem::take(&mut self.hidden_ends.message_ids).is_empty() {
+            self.tell_all();
+        }
+    }
+
+    /// Returns true if ends are hidden from a node in the view.
+    pub(super) fn hides_ends(&self) -> bool {
+        !self.hidden_ends.message_ids.is_empty() && !self.rounds.is_empty()
+    }
+
+    /// Returns the part of a summary that other nodes may learn.
+    fn without_hidden_ends(&self, mut summary: Summary) -> Summary {
+        if self.is_leader() {
+            summary.done.subtract(&self.hidden_ends.message_ids);
+            for group in summary.groups.values_mut() {
+                group.done.subtract(&self.hidden_ends.message_ids);
+            }
+        }
+        summary
+    }
+}
+
+/// State during one shortage of copies.
+#[derive(Debug, Default)]
+struct HiddenEnds {
+    /// One run for each writer, from its first message on, so that an outage of weeks takes no more memory.
+    message_ids: MessageIdSet,
+    /// Number of the ends that were hidden while other nodes answered. These nodes have the messages.
+    messages: usize,
+    /// Time for which ends were hidden while other nodes answered.
+    hidden_ms: u64,
+    /// Time up to which `hidden_ms` has counted; `None` while it does not count.
+    counted_until_ms: Option<u64>,
+    /// True once a limit is reached. Nothing is hidden for the rest of the shortage.
+    is_exhausted: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::{Candidate, View};
+
+    type Replica = QueueReplica<()>;
+
+    /// Shows these nodes to the replica of the node `own`, whose writer is the same number.
+    fn look(replica: &mut Replica, own: u64, nodes: &[u64]) {
+        let nodes = nodes.iter().map(|node| Candidate { node: NodeId(*node), ..Candidate::default() }).collect();
+        replica.place(0, &View { own: NodeId(own), nodes, ..View::default() }, "jobs", 3);
+    }
+
+    /// Lets two replicas talk until they are silent. Returns the messages that the first one has sent.
+    fn talk(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<MessageId> {
+        let mut sent = Vec::new();
+        for [from, to] in [[first, second], [second, first]].repeat(5) {
+            let update = replicas[from].poll(0, NodeId(to as u64), |_, message_id| {
+                sent.push(message_id);
+                Lookup::Sent(1)
+            });
+            let writer = replicas[from].next_message_id().writer;
+            update.iter().for_each(|update| drop(replicas[to].handle(0, NodeId(from as u64), writer, update)));
+        }
+        sent
+    }
+
+    /// Regression: a program took queues, only to hand them on to a broker, which repeated jobs.
+    #[test]
+    fn a_program_leaves_a_vacant_queue_to_a_broker() {
+        let candidate = |node| Candidate { node: NodeId(node), is_program: node == 0, ..Candidate::default() };
+        let view = View { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..View::default() };
+        for name in (0..20).map(|number| format!("queue-{number}")) {
+            let mut replicas = [1, 2, 3].map(Replica::new);
+            (0..2).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1]));
+            talk(&mut replicas, [0, 1]);
+            replicas[0].elect(0, &view, &name, false);
+            assert_eq!(replicas[0].summary().leader.holder(), None);
+        }
+    }
+
+    /// Regression: the last message of a dead node had waited on its way, and came after the survivors had compared
+    /// their queues. It never reached the leader (seeds 217311 and 222169 of the simulator of brokers).
+    #[test]
+    fn a_late_message_of_a_dead_node_is_passed_on() {
+        let mut replicas = [1, 2, 3].map(Replica::new);
+        (0..).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1, 2]));
+        talk(&mut replicas, [0, 1]);
+        let message_id = replicas[0].next_message_id();
+        replicas[0].insert(0, message_id);
+        let late = replicas[0].poll(0, NodeId(1), |_, _| Lookup::Sent(1)).unwrap();
+
+        (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| look(replica, own, &[1, 2]));
+        assert_eq!(talk(&mut replicas, [1, 2]), []);
+        assert!(replicas[1].handle(0, NodeId(0), message_id.writer, &late).takes_copies);
+        replicas[1].insert(0, message_id);
+        assert_eq!(talk(&mut replicas, [1, 2]), [message_id]);
+    }
+}
