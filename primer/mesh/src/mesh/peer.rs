@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::probes::Probes;
+use super::heartbeats::Probes;
 use crate::{
     feed::Known,
     forwards::{Incoming, Outgoing},
@@ -11,7 +11,7 @@ use crate::{
         CONGESTED_SILENT_MS, DIAL_FACTOR, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SLOW_MS,
         SWITCHES_KEPT_MAX,
     },
-    wall_clock::WallClock,
+    wall_clock::{Skew, WallClock},
 };
 
 /// Identifier of a connection, chosen by the driver.
@@ -41,6 +41,39 @@ pub enum Presence {
     Quiet,
     /// The node has been silent for [`LOST_MS`].
     Lost,
+}
+
+/// Another node, as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerInfo {
+    /// The node.
+    pub node: NodeId,
+    /// Length of the node's silence.
+    pub presence: Presence,
+    /// See [`Mesh::unsteady`](super::Mesh::unsteady).
+    pub is_unsteady: bool,
+    /// True if the node answers heartbeats, while messages to or from it wait for seconds.
+    pub is_slow: bool,
+    /// True if the node answers, and its subscriptions and other rows have not all arrived yet.
+    pub is_syncing: bool,
+    /// Node between the two if they do not reach each other directly.
+    pub through: Option<NodeId>,
+    /// Nodes that the node knows and does not reach directly.
+    pub misses: Vec<NodeId>,
+    /// Time for which the node has been steady, in milliseconds; 0 if it is not.
+    pub steady_ms: u64,
+    /// Time at which the node has become steady; 0 if it is not.
+    pub steady_since_ms: u64,
+    /// Term of the node.
+    pub term: u64,
+    /// Time since the last frame from the node, in milliseconds.
+    pub heard_ms_ago: u64,
+    /// Time since the node has last heard this one, in milliseconds.
+    pub answered_ms_ago: u64,
+    /// Bytes of the messages that the node has not answered.
+    pub waiting_bytes: usize,
+    /// Side on which the wall clock of the node is far from the local one; `None` also for a lost node.
+    pub skew: Option<Skew>,
 }
 
 /// State of another node.
@@ -238,6 +271,34 @@ impl<C: Clone> Peer<C> {
         incarnation.is_slow = are_answers_late || now_ms < incarnation.long_wait_until_ms;
         if !is_awaited {
             incarnation.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
+        }
+    }
+
+    /// Returns the state for the host. `own_clock` is the local wall clock.
+    pub(super) fn info(&self, now_ms: u64, node: NodeId, own_clock: WallClock) -> PeerInfo {
+        PeerInfo {
+            node,
+            presence: self.presence,
+            is_unsteady: self.incarnation.is_unsteady,
+            is_slow: self.incarnation.is_slow || self.incarnation.is_slow_there && self.presence == Presence::Steady,
+            is_syncing: self.presence == Presence::Steady
+                && (!self.incarnation.has_told || self.incarnation.is_resuming),
+            through: match self.sending {
+                Some(Path::Relay(through)) => Some(through),
+                _ => None,
+            },
+            misses: self.incarnation.misses.iter().copied().collect(),
+            steady_ms: self.steady_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+            steady_since_ms: self.steady_since_ms.unwrap_or(0),
+            term: self.incarnation.term,
+            heard_ms_ago: now_ms.saturating_sub(self.heard_ms),
+            answered_ms_ago: now_ms.saturating_sub(self.answered_ms),
+            waiting_bytes: self.outgoing.bytes(),
+            skew: self
+                .incarnation
+                .wall_clock
+                .filter(|_| self.presence != Presence::Lost)
+                .and_then(|clock| clock.skew(own_clock)),
         }
     }
 
