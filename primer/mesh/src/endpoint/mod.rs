@@ -11,10 +11,10 @@
 
 mod connections;
 pub mod content;
-mod outflow;
+mod log_lines;
 mod peer;
-mod remarks;
 mod saved_row;
+mod send_buffers;
 mod waits;
 
 use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
@@ -23,15 +23,15 @@ use primer_core::{commit::Refused, shares::PartyId};
 
 pub use self::{
     connections::{BadFrames, LinkState, Target},
+    log_lines::{Remark, Severity},
     peer::{Peer, blocked_pairs},
-    remarks::{Remark, Severity},
     saved_row::{SavedRow, read_writer, writer_entry},
     waits::Signal,
 };
 use self::{
     content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key, retained_key},
-    outflow::Outflow,
-    remarks::Remarks,
+    log_lines::Remarks,
+    send_buffers::Outflow,
     waits::Waits,
 };
 pub use crate::redundancy::{CopySync, Redundancy};
@@ -548,7 +548,7 @@ impl<W: Clone> Endpoint<W> {
     /// Returns the name of a node for people.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
-        remarks::name_of(&self.mesh, node)
+        log_lines::name_of(&self.mesh, node)
     }
 
     fn member(&self, node: NodeId) -> Option<&Member> {

@@ -8,7 +8,7 @@
 //! Deleted keys stay as rows without a value, so that a node with an older value learns of the deletion. They are
 //! forgotten after [`DELETIONS_KEPT_MS`], or earlier if they take [too much room](Feed::limit_deletions). A feed that
 //! has not seen a forgotten deletion receives the marks of all rows. Rows that the sender has seen and does not list
-//! were deleted. A node that has restarted has new marks, so the stamps decide there (`history.rs`).
+//! were deleted. A node that has restarted has new marks, so the stamps decide there (`writer_history.rs`).
 //!
 //! The host keeps rows over a restart by following [`Feed::take_unsaved`], and gives them back by [`Feed::restore`].
 //!
@@ -21,9 +21,9 @@
 
 pub mod claim;
 mod deletions;
-mod history;
 mod index;
 mod row;
+mod writer_history;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,10 +31,10 @@ use std::{
     sync::Arc,
 };
 
-use self::{deletions::Deletions, history::History, index::RowIndex};
+use self::{deletions::Deletions, index::RowIndex, writer_history::History};
 pub use self::{
-    history::{SavedWriter, Writer, WriterTimes},
     row::{Row, RowValue},
+    writer_history::{SavedWriter, Writer, WriterTimes},
 };
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},

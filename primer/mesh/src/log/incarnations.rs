@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     limits::KNOWN_INCARNATIONS_MAX,
-    view::{LogPeer, LogView},
+    placement::{LogPeer, LogView},
     wire::{Identity, Incarnation, KnownIncarnation},
 };
 use crate::{

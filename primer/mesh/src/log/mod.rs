@@ -4,40 +4,46 @@
 //! are not committed yet. [`LogNode`] combines both for one node. The committed records are in a
 //! [`LocalLog`], or in the files of the host. Reading, dispatching and retention work on those.
 
-pub mod aging;
 pub mod appending;
-pub mod arrivals;
+pub mod arrival_times;
+pub mod consumer_group;
 mod directory;
 pub mod dispatcher;
-pub mod dispatching;
 pub mod encoded;
 mod entries;
 pub mod fork;
 mod generations;
 mod incarnations;
-pub mod last;
+pub mod last_index;
 pub mod limits;
-mod local;
+mod local_log;
 mod node;
-pub mod pace;
+mod paxos;
+mod placement;
 pub mod provisional;
 pub mod query;
-mod register;
 mod replica;
 pub mod retention;
+pub mod retention_clock;
 pub mod search;
-mod view;
 pub mod wire;
+pub mod write_schedule;
 
 pub use self::{
     directory::Amendment,
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
     incarnations::{Incarnations, Reach, Surroundings},
-    local::{Divergence, LocalLog, Past},
+    local_log::{Divergence, LocalLog, Past},
     node::{LogNode, Writes},
-    register::Register,
+    paxos::Register,
+    placement::{LogPeer, LogView},
     replica::{Admitted, Rejection, Replica, ReplicaWrite, StoredReplica},
-    view::{LogPeer, LogView},
 };
 pub use crate::membership::LogMember;
+
+// Former names, which other crates still use.
+pub use self::{
+    arrival_times as arrivals, consumer_group as dispatching, last_index as last, retention_clock as aging,
+    write_schedule as pace,
+};

@@ -11,9 +11,9 @@ use std::{
 use super::{
     directory::Amendment,
     limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, PROPOSAL_PAUSE_MS, RESEND_MS},
-    register::Register,
+    paxos::Register,
+    placement::{LogPeer, LogView},
     replica::{Replica, ReplicaWrite, StoredReplica},
-    view::{LogPeer, LogView},
     wire::{Batch, Directory, Incarnation, Layout, LogId, Packet, Rank, Standing, Vote, Voter},
 };
 

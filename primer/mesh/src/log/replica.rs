@@ -16,7 +16,7 @@ use super::{
         APPENDER_KEPT_MS, APPENDERS_MAX, APPENDERS_MIN, FORCED_OFFSET_STEP, GROUPS_MAX, PRODUCER_KEPT_MS,
         PRODUCERS_MAX, RESEND_MS, ROLL_PAUSE_MS, SHUN_MS, STALL_MS, SWEEP_MS, TAIL_BATCHES_MAX,
     },
-    view::LogView,
+    placement::LogView,
     wire::{
         Append, Batch, Bytes, Checkpoint, ClosedRange, Duplicate, Entry, Incarnation, Layout, LogId, Mark, Message,
         Part, Put, Receipt,

@@ -5,14 +5,14 @@
 //! dispatches, and decides when a publisher gets its answer. `placement` chooses the nodes that hold all messages.
 //! [`replicated`] joins a replica to the queue of its node.
 
-mod doubt;
+mod maybe_delivered;
 mod placement;
 pub mod query;
 mod replica;
 pub mod replicated;
-mod round;
 pub mod schedule;
 mod summary;
+mod sync_round;
 pub mod wire;
 
 pub use self::{

@@ -8,10 +8,10 @@ use std::{
 use primer_core::queue::Role;
 
 use super::{
-    doubt::{Doubt, Situation},
+    maybe_delivered::{Doubt, Situation},
     placement::{Placement, Shedding, choose},
-    round::{Mark, Round, Unconfirmed},
     summary::{GroupState, Leadership, Summary},
+    sync_round::{Mark, Round, Unconfirmed},
     wire::{Figures, Outline, Update},
 };
 use crate::{

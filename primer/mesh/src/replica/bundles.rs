@@ -7,7 +7,7 @@ use std::{
     ops::Range,
 };
 
-use super::{MessageId, intake::Addressed, wire::Addressee};
+use super::{MessageId, admission::Addressed, wire::Addressee};
 use crate::id::NodeId;
 
 /// Consecutive publications of a burst that one session gets at one holder.

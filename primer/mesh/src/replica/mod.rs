@@ -10,20 +10,20 @@
 //! and which one the client gets next (docs/decisions/0065).
 
 pub mod absences;
-pub mod agenda;
+pub mod admission;
 pub mod bundles;
 mod catch_up;
 pub mod claim;
-pub mod exchanges;
 mod gaps;
-mod held;
-pub mod intake;
+mod held_messages;
+pub mod in_flight;
 mod message_ids;
 pub mod ownership;
 pub mod packet_ids;
+pub mod pending_work;
 mod report;
 mod send_order;
-pub mod stopping;
+pub mod stop_checks;
 pub mod take_over;
 pub mod wills;
 pub mod wire;
@@ -33,10 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_core::commit::Refused;
 
 use self::{
+    admission::{Addressed, Arrival, Dropped, Intake},
     catch_up::{CatchUp, Step},
     gaps::Gaps,
-    held::HeldMessages,
-    intake::{Addressed, Arrival, Dropped, Intake},
+    held_messages::HeldMessages,
     send_order::SendOrder,
 };
 pub use self::{
@@ -50,6 +50,9 @@ use crate::{
     limits::{DONE_RUNS_MAX, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
     redundancy::UnderReplicated,
 };
+
+// Former names, which other crates still use.
+pub use self::{admission as intake, in_flight as exchanges, pending_work as agenda, stop_checks as stopping};
 
 /// Way on which a message reaches a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -610,7 +613,7 @@ impl Replica {
     }
 }
 
-/// Intake of one message, in the steps that [`intake`] lists.
+/// Intake of one message, in the steps that [`admission`] lists.
 impl Replica {
     /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a
     /// full disk does not. Returns true if the message now lacks a copy.

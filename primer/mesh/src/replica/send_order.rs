@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use super::{
-    held::HeldMessages,
+    held_messages::HeldMessages,
     message_ids::{MessageId, MessageIdSet},
 };
 use crate::limits::PARKING_DISTANCE;

@@ -8,14 +8,14 @@
 //! of the nodes with members, and names the group in the message ([`Audience`]).
 
 mod covering;
-mod own;
+mod own_routes;
 mod table;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use primer_core::{address::SHARE, scope::Scope};
 
-pub use self::{own::OwnRoutes, table::RoutingTable};
+pub use self::{own_routes::OwnRoutes, table::RoutingTable};
 
 /// Messages that a node wants for a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

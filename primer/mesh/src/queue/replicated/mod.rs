@@ -14,8 +14,8 @@
 
 mod consumers;
 mod copies;
-pub mod events;
-pub mod figures;
+pub mod group_change;
+pub mod stats;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,7 +31,7 @@ use primer_core::{
     },
 };
 
-use self::events::GroupChange;
+use self::group_change::GroupChange;
 pub use self::{
     consumers::{Answer, Dispatcher, Inbox, Inboxes, Parcel},
     copies::{Admission, Arrival, Loaded, Received, Unsent},
@@ -52,6 +52,9 @@ use crate::{
     replica::MessageId,
     run_map::RunMap,
 };
+
+// Former names, which other crates still use.
+pub use self::{group_change as events, stats as figures};
 
 /// Message of a replicated queue.
 pub trait Replicable: Content {
