@@ -1,7 +1,7 @@
 //! The format does not change unnoticed: a recorded store still opens, with all of its content, and goes on.
 //!
-//! `golden/vN` contains the files of a store of the present format, each as its length and its pages that are not zero.
-//! A new format replaces the folder. This test writes the new one if `PRIMER_WRITE_GOLDEN=1` is set.
+//! `golden/vN` contains the files of a store of the format N, each as its length and its pages that are not zero. This
+//! test writes the folder of a new format if `PRIMER_WRITE_GOLDEN=1` is set.
 
 use std::{fs, path::PathBuf};
 

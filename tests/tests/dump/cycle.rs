@@ -12,7 +12,7 @@ const RETAIN_AS_PUBLISHED: u8 = 0x08;
 const NO_RETAINED: u8 = 0x20;
 
 /// Values of the dumped broker that differ between runs.
-struct Left {
+pub(super) struct Left {
     /// Packet identifiers of the messages in flight: QoS 1, QoS 2, QoS 2 after its PUBREC.
     in_flight: [u16; 3],
     delayed_since: Instant,
@@ -23,7 +23,7 @@ fn large() -> Vec<u8> {
 }
 
 /// Fills the broker with every kind of data that a store can hold.
-fn fill(broker: &Broker) -> Left {
+pub(super) fn fill(broker: &Broker) -> Left {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut offline = durable(broker, "offline");
     offline.subscribe_with(&[("t/#", 2)], &[prop::subscription_identifier(7)]);
@@ -204,14 +204,19 @@ fn what_comes_after_a_restore_is_kept_beside_it() {
     reader.expect_no_publish_before_ping();
 }
 
-/// The example in the guide is a valid dump.
-#[test]
-fn the_example_of_the_guide_is_restored() {
-    let place = ScratchDir::new("dump");
+/// Returns the dump that the guide shows.
+pub(super) fn example_of_the_guide() -> String {
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/backup.md"));
     let guide = guide.expect("the guide");
     let (_, example) = guide.split_once("```json\n").expect("the example");
     let (example, _) = example.split_once("```").expect("its end");
+    example.to_owned()
+}
+
+#[test]
+fn the_example_of_the_guide_is_restored() {
+    let place = ScratchDir::new("dump");
+    let example = example_of_the_guide();
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], example.as_bytes()).good();
     assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(example.as_bytes()));

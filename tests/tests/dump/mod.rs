@@ -4,6 +4,7 @@ mod backup;
 mod cycle;
 mod faults;
 mod fixture;
+mod golden;
 mod large;
 mod merge;
 mod queue_lines;

@@ -1,7 +1,7 @@
-use std::sync::Arc;
+use std::{collections::HashSet, fs, mem::discriminant, sync::Arc};
 
 use primer_core::scope::{Scope, ScopeRule};
-use proptest::prelude::*;
+use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
 use super::{frames::Order, *};
 use crate::{
@@ -299,4 +299,33 @@ fn unknown_frames_are_skipped() {
     let mut arrived: Vec<Wire> = Vec::new();
     Decoder::default().read(0, &bytes, &mut arrived).unwrap();
     assert_eq!(arrived, [Wire::Knows(5)]);
+}
+
+/// Returns a frame of each kind.
+fn one_of_each_kind() -> Vec<Wire> {
+    let mut runner = TestRunner::deterministic();
+    let mut kinds = HashSet::new();
+    let samples = (0..1_000).map(|_| frames().new_tree(&mut runner).unwrap().current());
+    samples.filter(|frame| kinds.insert(discriminant(frame))).collect()
+}
+
+/// The recorded bytes of a connection keep their meaning (docs/reference/stability.md). `PRIMER_WRITE_GOLDEN=1` records
+/// a new version. If a field gets another name, only the text is edited.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the recording is a file")]
+fn the_recorded_frames_are_read() {
+    let [bytes_file, text_file] =
+        ["bin", "txt"].map(|ending| format!("{}/tests/golden/v{VERSION}.{ending}", env!("CARGO_MANIFEST_DIR")));
+    let is_recording = std::env::var_os("PRIMER_WRITE_GOLDEN").is_some();
+    if is_recording {
+        fs::write(&bytes_file, bytes_of(&one_of_each_kind(), CHUNK_BYTES_MAX)).unwrap();
+    }
+    let mut arrived: Vec<Wire> = Vec::new();
+    Decoder::default().read(NOW_MS, &fs::read(bytes_file).unwrap(), &mut arrived).unwrap();
+    let text: String = arrived.iter().map(|frame| format!("{frame:?}\n")).collect();
+    if is_recording {
+        fs::write(&text_file, &text).unwrap();
+    }
+    assert_eq!(text, fs::read_to_string(text_file).unwrap());
+    assert_eq!(arrived.len(), one_of_each_kind().len());
 }

@@ -1,0 +1,61 @@
+//! The data directory and the backup of each release stay readable (docs/reference/stability.md).
+//!
+//! Each archive in `golden` has a folder `data` and its backup, `backup.jsonl`. `PRIMER_WRITE_GOLDEN=1` writes the
+//! archive of the present version. The archive of a version that was released never changes.
+
+use std::{fs, path::Path, process::Command};
+
+use primer_harness::{Client, ScratchDir};
+
+use crate::dump::{
+    cycle::{example_of_the_guide, fill},
+    fixture::{content, lines, primer, primer_with, serve, stop},
+};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dump/golden");
+
+/// Types of the lines that a golden backup must have, so that it holds every kind of record.
+const KINDS: [&str; 7] = ["session", "queue", "table", "message", "row", "log", "record"];
+
+fn tar(mode: &str, archive: &Path, folder: &ScratchDir, members: &[&str]) {
+    let status = Command::new("tar").arg(mode).arg(archive).args(members).current_dir(folder.path()).status();
+    assert!(status.expect("tar starts").success());
+}
+
+fn write_archive() {
+    let place = ScratchDir::new("golden");
+    let data = place.arg("data");
+    primer_with(&["restore", "--data", &data, "-"], example_of_the_guide().as_bytes()).good();
+    let broker = serve(&data);
+    primer(&["log", "create", "history", "--port", &broker.addr().port().to_string()]).good();
+    assert_eq!(Client::v5(broker.addr(), "historian").publish("$log/history", "first record", 1), 0);
+    fill(&broker);
+    stop(broker);
+    fs::write(place.join("backup.jsonl"), primer(&["backup", "--data", &data]).good().stdout).expect("the backup");
+    let archive = Path::new(GOLDEN).join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
+    tar("-czf", &archive, &place, &["data", "backup.jsonl"]);
+}
+
+#[test]
+fn the_data_and_the_backup_of_each_release_are_read() {
+    if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
+        write_archive();
+    }
+    let archives: Vec<_> = fs::read_dir(GOLDEN).expect("the folder").map(|one| one.expect("a file").path()).collect();
+    assert!(!archives.is_empty());
+    for archive in archives {
+        let place = ScratchDir::new("golden");
+        tar("-xzf", &archive, &place, &[]);
+        let recorded = fs::read(place.join("backup.jsonl")).expect("the backup");
+        for kind in KINDS {
+            assert!(lines(&recorded).iter().any(|line| line.get(kind).is_some()), "{archive:?} has no {kind}");
+        }
+        let restored = place.arg("restored");
+        primer_with(&["restore", "--data", &restored, "-"], &recorded).good();
+        for data in [place.arg("data"), restored] {
+            let backup = primer(&["backup", "--data", &data]).good().stdout;
+            assert_eq!(content(&backup), content(&recorded), "{data} of {archive:?}");
+            stop(serve(&data));
+        }
+    }
+}
