@@ -15,21 +15,23 @@
 //! The state machine belongs to a single node and assigns its own positions. Copies of a message on other nodes
 //! are in other queues. There is no clock. The queue reports everything that its owner has to carry out as
 //! [`Event`]s, in order.
+//!
+//! [`Queue`] applies the policies. Its `tracker` adds and ends messages, and owns the `messages` and the `groups`. A
+//! `dispatcher` borrows the tracker to deliver to one group.
 
 mod dedupe;
-mod dispatch;
-mod end_lease;
-mod fold;
+mod dispatcher;
+mod event;
 mod group;
+mod groups;
+mod keys;
 mod line;
-mod lookup;
+mod messages;
 pub mod name;
 mod occupancy;
+mod options;
 mod peek;
-mod replicated;
-mod sticky;
-mod stored;
-mod trim;
+mod tracker;
 mod verdict;
 mod waits;
 mod window;
@@ -37,27 +39,25 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, ops::Range};
+use std::ops::Range;
 
 pub use self::{
     dedupe::{Dedupe, id_of_user},
-    end_lease::{Receipt, Stale},
+    event::{Counts, Death, Event, Fate},
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     occupancy::{Occupancy, Usage},
+    options::{Overflow, Role, Terms},
     peek::{Peeked, Standing},
-    replicated::is_among,
     verdict::{Attempts, Verdict},
     window::{Credit, LeaseId, Loan, Others, Window},
 };
-use self::{
-    group::ConsumerGroup,
-    line::{Entry, Line, Slot},
-};
+use self::{dispatcher::Dispatcher, group::ConsumerGroup, line::Slot, tracker::Tracker, waits::Waiting};
 pub use crate::backlog::{Left, Position, Stub};
 use crate::{
+    backlog::Span,
     commit::{Accepted, Refused},
-    limits::{COMPACT_MEMORY_PART, COMPACT_MESSAGES_MIN, DELAY_BYTES, GROUPS_MAX, PRIORITY_MAX},
-    shares::{PartyId, Shares},
+    limits::PEEK_MAX,
+    shares::PartyId,
 };
 
 /// Message that a queue can hold. Each delivery clones the message.
@@ -76,46 +76,6 @@ pub trait Content: Clone {
     fn stub(&self) -> Option<(u64, u32)>;
 }
 
-/// Policy for new messages when a queue is at its high watermark.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overflow {
-    /// Refuses the new message. What one user has above four fifths of the queue does not count against the others.
-    Reject,
-    /// Drops unleased messages, lowest priority and oldest first, down to the low watermark. A user with more than
-    /// four fifths of the queue loses before the others.
-    DropOldest,
-    /// Moves the same messages to the dead letters.
-    DeadLetter,
-}
-
-/// Role of a queue among its replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// Dispatches to all groups. The role of a queue without replicas.
-    Leader,
-    /// Dispatches to at-least-once groups only, because the former leader may still be dispatching.
-    Successor,
-    /// Neither dispatches nor trims.
-    Follower,
-}
-
-/// Bounds and policies of a queue. [`Queue::set_terms`] changes them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
-    /// High watermark in messages.
-    pub messages_max: usize,
-    /// High watermark in bytes.
-    pub bytes_max: u64,
-    /// Policy above either watermark.
-    pub overflow: Overflow,
-    /// Number of failed deliveries to one group after which a message moves to the dead letters; 0 for no limit.
-    pub deliveries_max: u32,
-    /// Delay before a failed message is delivered again; `None` for [`Attempts::backoff_ms`].
-    pub retry_delay_ms: Option<u64>,
-    /// Time for which a message identifier is remembered; 0 turns deduplication off.
-    pub dedupe_window_ms: u64,
-}
-
 /// Identifier of a group in its queue. Identifiers of removed groups are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u8);
@@ -123,129 +83,6 @@ pub struct GroupId(u8);
 /// Identifier of a consumer in its group; never reused in a queue's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u32);
-
-/// Reason why a message ended. The names are those of the counters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// A consumer acknowledged the message, or an at-most-once group received it.
-    Acked,
-    /// The message's time to live passed.
-    Expired,
-    /// The message was trimmed at the high watermark.
-    Trimmed,
-    /// The message was dropped to make room on the disk.
-    Evicted,
-    /// The message was removed by hand or with its group.
-    Removed,
-    /// The store refused the message.
-    Void,
-    /// The message's record was damaged.
-    Lost,
-    /// The message moves to the dead letters.
-    Dead(Death),
-}
-
-/// Reason why a message moves to the dead letters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Death {
-    /// A consumer rejected the message.
-    Rejected,
-    /// The message reached the maximum number of deliveries.
-    Deliveries,
-    /// The message was trimmed at the high watermark.
-    Overflow,
-}
-
-/// Event that the queue's owner has to carry out. Events are carried out in order.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Event<T> {
-    /// A message is delivered to a consumer.
-    Deliver {
-        /// Group of the consumer.
-        group: GroupId,
-        /// Consumer that receives the message.
-        consumer: ConsumerId,
-        /// Lease of the message; `None` in an at-most-once group.
-        lease: Option<LeaseId>,
-        /// Position of the message.
-        position: Position,
-        /// Earlier deliveries to the group.
-        attempts: Attempts,
-        /// The message.
-        item: T,
-    },
-    /// A group has finished a message that other groups still need.
-    Done {
-        /// Group that has finished the message.
-        group: GroupId,
-        /// Position of the message.
-        position: Position,
-        /// Reason.
-        fate: Fate,
-        /// Number of deliveries to the group; 0 if unknown.
-        attempts: u32,
-        /// The message, if it moves to the dead letters.
-        left: Option<Left<T>>,
-    },
-    /// A message has left the queue.
-    Gone {
-        /// Last group that needed the message; `None` if the message ended for all groups at once.
-        group: Option<GroupId>,
-        /// Former position of the message.
-        position: Position,
-        /// Reason.
-        fate: Fate,
-        /// Number of deliveries to the group; 0 if unknown.
-        attempts: u32,
-        /// The message.
-        left: Left<T>,
-    },
-    /// Like [`Done`](Self::Done), for several stored messages. These never move to the dead letters.
-    AllDone {
-        /// Group that has finished the messages.
-        group: GroupId,
-        /// Positions of the messages.
-        positions: Range<u64>,
-        /// Reason.
-        fate: Fate,
-    },
-    /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
-    AllGone {
-        /// Former positions of the messages.
-        positions: Range<u64>,
-        /// Reason.
-        fate: Fate,
-    },
-}
-
-/// Number of messages by outcome, since the queue was created.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Accepted by a push.
-    pub pushed: u64,
-    /// Recognised by their identifier and not accepted again.
-    pub duplicates: u64,
-    /// Refused at the high watermark.
-    pub refused: u64,
-    /// Delivered to a consumer, counted at each delivery.
-    pub delivered: u64,
-    /// Delivered again to a consumer of the same group.
-    pub redelivered: u64,
-    /// Acknowledged by the last group in need of the message.
-    pub acked: u64,
-    /// Expired.
-    pub expired: u64,
-    /// Trimmed at the high watermark.
-    pub trimmed: u64,
-    /// Dropped to make room on the disk.
-    pub evicted: u64,
-    /// Moved to the dead letters: counted once per group, or once in all if trimmed.
-    pub dead: u64,
-    /// Removed by hand or with their group.
-    pub removed: u64,
-    /// Damaged on the disk.
-    pub lost: u64,
-}
 
 /// Result of a push.
 #[derive(Debug)]
@@ -256,37 +93,30 @@ pub enum Pushed {
     Duplicate(Position, Accepted),
 }
 
+/// Delivery that a consumer answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Receipt {
+    /// Group of the consumer.
+    pub group: GroupId,
+    /// Consumer that has received the message.
+    pub consumer: ConsumerId,
+    /// Position of the message.
+    pub position: Position,
+    /// Lease of the message.
+    pub lease: LeaseId,
+}
+
+/// The lease is over, because its time was up or the message is gone. The message has not changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the lease of this message is over")]
+pub struct Stale;
+
 /// Queue with consumer groups.
-///
-/// Invariants: positions ascend within a line; `len` and `bytes` cover the present entries; each present entry is
-/// needed by a group, unless there is no group; a message that a group needs is leased, returned, waiting or set aside
-/// if its position is before the group's cursor, and has not been dispatched otherwise.
 #[derive(Debug)]
 pub struct Queue<T> {
     terms: Terms,
-    /// Lines by priority, highest first.
-    lines: Vec<Line<T>>,
-    groups: Vec<Option<Box<ConsumerGroup>>>,
-    next: u64,
-    next_consumer: u32,
+    tracker: Tracker<T>,
     next_lease: u64,
-    len: usize,
-    /// Includes messages on the disk, so it can exceed the address space.
-    bytes: u64,
-    /// Parts of `len` and `bytes` that the users hold.
-    len_shares: Shares,
-    byte_shares: Shares,
-    /// Bytes of the messages in memory. `hot` is the number of these messages.
-    hot_bytes: usize,
-    hot: usize,
-    /// Lowest value of `hot_bytes` since [`Queue::chill_above`] has last released memory.
-    chilled_bytes: usize,
-    /// No unleased message expires before this time.
-    soonest_expiry_ms: u64,
-    /// Earliest time of the next scan for expired messages.
-    expiry_rest_ms: u64,
-    /// Times before which scheduled messages are not delivered, by position.
-    due: BTreeMap<u64, u64>,
     dedupe: Option<Box<Dedupe>>,
     is_paused: bool,
     role: Role,
@@ -294,11 +124,6 @@ pub struct Queue<T> {
     occupancy_at_leader: Option<Box<Occupancy>>,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
-    /// True if the removal of a message has freed a key of a group since the last pass of [`Queue::dispatch`].
-    has_freed: bool,
-    counts: Counts,
-    events: Vec<Event<T>>,
-    to_load: Vec<Stub>,
 }
 
 impl<T: Content> Queue<T> {
@@ -307,48 +132,18 @@ impl<T: Content> Queue<T> {
     pub const fn new(terms: Terms) -> Self {
         Self {
             terms,
-            lines: Vec::new(),
-            groups: Vec::new(),
-            next: 0,
-            next_consumer: 0,
+            tracker: Tracker::new(),
             next_lease: 0,
-            len: 0,
-            bytes: 0,
-            len_shares: Shares::new(),
-            byte_shares: Shares::new(),
-            hot_bytes: 0,
-            hot: 0,
-            chilled_bytes: 0,
-            soonest_expiry_ms: u64::MAX,
-            expiry_rest_ms: 0,
-            due: BTreeMap::new(),
             dedupe: None,
             is_paused: false,
             role: Role::Leader,
             occupancy_at_leader: None,
             holds: 0,
-            has_freed: false,
-            counts: Counts {
-                pushed: 0,
-                duplicates: 0,
-                refused: 0,
-                delivered: 0,
-                redelivered: 0,
-                acked: 0,
-                expired: 0,
-                trimmed: 0,
-                evicted: 0,
-                dead: 0,
-                removed: 0,
-                lost: 0,
-            },
-            events: Vec::new(),
-            to_load: Vec::new(),
         }
     }
 
     /// Appends a message. A message with a `due_ms` is not delivered before that time. `id` identifies a message that
-    /// is pushed again. A priority above [`PRIORITY_MAX`] is lowered to it.
+    /// is pushed again. A priority above [`PRIORITY_MAX`](crate::limits::PRIORITY_MAX) is lowered to it.
     ///
     /// Only [`dispatch`](Self::dispatch) delivers messages.
     ///
@@ -381,10 +176,10 @@ impl<T: Content> Queue<T> {
     ) -> Result<Pushed, Refused> {
         if let Some((known, _)) = id.and_then(|id| self.known(now_ms, id)) {
             if !self.is_void(known) {
-                self.counts.duplicates += 1;
+                self.tracker.counts.duplicates += 1;
                 return Ok(Pushed::Duplicate(known, Accepted::new()));
             }
-            self.end(known.0, Fate::Void);
+            self.tracker.end(known.0, Fate::Void);
         }
         let cost = item.cost();
         let fits = match overflow {
@@ -394,7 +189,7 @@ impl<T: Content> Queue<T> {
             _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
         };
         if !fits {
-            self.counts.refused += 1;
+            self.tracker.counts.refused += 1;
             return Err(Refused::QueueFull);
         }
         self.occupancy_at_leader.iter_mut().for_each(|at_leader| at_leader.add(cost));
@@ -415,17 +210,11 @@ impl<T: Content> Queue<T> {
         id: Option<(&[u8], u64)>,
         item: T,
     ) -> Position {
-        let position = self.next;
-        self.next += 1;
-        self.soonest_expiry_ms = self.soonest_expiry_ms.min(item.expires_at_ms());
-        if let Some(due_ms) = due_ms.filter(|due_ms| *due_ms > now_ms) {
-            self.due.insert(position, due_ms);
-        }
+        let position = self.tracker.messages.next;
         if let Some((id, window_ms)) = id {
             self.remember(now_ms, id, window_ms, position);
         }
-        self.insert(priority, Entry::hot(position, item));
-        self.counts.pushed += 1;
+        self.tracker.push(priority, due_ms.filter(|due_ms| *due_ms > now_ms), item);
         Position(position)
     }
 
@@ -441,12 +230,23 @@ impl<T: Content> Queue<T> {
 
     /// Counts a message that was refused without a push.
     pub const fn count_refusal(&mut self) {
-        self.counts.refused += 1;
+        self.tracker.counts.refused += 1;
+    }
+
+    /// Ends the leases and delays that are due at `now_ms`, and removes expired messages. Call
+    /// [`dispatch`](Self::dispatch) afterwards.
+    pub fn on_time(&mut self, now_ms: u64) {
+        for slot in self.tracker.groups.slots() {
+            self.end_leases(slot, now_ms);
+            self.end_delays(slot, now_ms);
+        }
+        self.expire(now_ms);
+        self.forget_ids(now_ms);
     }
 
     /// Returns the events since the last call.
     pub fn take_events(&mut self) -> Vec<Event<T>> {
-        std::mem::take(&mut self.events)
+        std::mem::take(&mut self.tracker.events)
     }
 
     /// Swaps the events since the last call with an empty vector, whose memory is reused.
@@ -455,7 +255,14 @@ impl<T: Content> Queue<T> {
     /// If `events` is not empty.
     pub fn swap_events(&mut self, events: &mut Vec<Event<T>>) {
         assert!(events.is_empty(), "all earlier events have been carried out");
-        std::mem::swap(&mut self.events, events);
+        std::mem::swap(&mut self.tracker.events, events);
+    }
+
+    /// Removes the events of acknowledgements, which are of no use to the owner of a queue in memory.
+    pub fn drop_acked_events(&mut self) {
+        self.tracker.events.retain(|event| {
+            !matches!(event, Event::Gone { fate: Fate::Acked, .. } | Event::Done { fate: Fate::Acked, .. })
+        });
     }
 
     /// Changes the bounds and policies. Messages above the new bounds stay until the next push.
@@ -508,128 +315,818 @@ impl<T: Content> Queue<T> {
     /// Returns the number of messages, leased ones included.
     #[must_use]
     pub const fn len(&self) -> usize {
-        self.len
+        self.tracker.messages.len
     }
 
     /// Returns true if the queue can be deleted without a loss: no message, group, identifier, pause or hold.
     #[must_use]
     pub fn is_unused(&self) -> bool {
-        self.len == 0 && self.all_groups() == 0 && self.dedupe.is_none() && !self.is_paused && self.holds == 0
+        self.tracker.messages.len == 0
+            && self.tracker.groups.mask() == 0
+            && self.dedupe.is_none()
+            && !self.is_paused
+            && self.holds == 0
     }
 
     /// Returns true if the queue has no messages.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.len == 0
+        self.tracker.messages.len == 0
     }
 
     /// Returns the bytes of all messages, in memory or not.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the bytes of memory that the messages take.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.bytes);
-        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>() + self.due.len() * DELAY_BYTES + of_ids
-    }
-
-    /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
-    #[must_use]
-    pub fn index_memory(&self) -> usize {
-        self.stored_entries() * size_of::<Entry<T>>() + self.due.len() * DELAY_BYTES
-    }
-
-    /// Returns true if the messages on the disk take very little of a `memory_limit` for their number.
-    #[must_use]
-    pub fn is_compact(&self, memory_limit: usize) -> bool {
-        let is_folded = self.len - self.hot > (self.stored_entries() + self.due.len()) * COMPACT_MESSAGES_MIN;
-        is_folded && self.index_memory() <= memory_limit / COMPACT_MEMORY_PART
-    }
-
-    /// Returns the number of entries that folding has left. Newer ones are still to be folded.
-    fn stored_entries(&self) -> usize {
-        self.lines.iter().map(|line| line.folded).sum()
+        self.tracker.messages.bytes
     }
 
     /// Returns the counters.
     #[must_use]
     pub const fn counts(&self) -> &Counts {
-        &self.counts
+        &self.tracker.counts
     }
 
     /// Returns a position below which the queue has no message, now or later.
     #[must_use]
     pub fn floor(&self) -> Position {
-        Position(self.lines.iter().filter_map(Line::first).min().unwrap_or(self.next))
+        self.tracker.messages.floor()
     }
 
     /// Returns the position of the next push.
     #[must_use]
     pub const fn next_position(&self) -> Position {
-        Position(self.next)
+        Position(self.tracker.messages.next)
     }
 
     /// Returns the time of the next deadline of a lease, a delay or a message. Until then, [`on_time`](Self::on_time)
     /// is not needed unless another call changes the queue.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        let groups = self.groups.iter().flatten().filter_map(|group| group.next_deadline_ms());
-        groups.chain(self.next_expiry_ms()).min()
+        let groups = self.tracker.groups.iter().filter_map(|group| group.next_deadline_ms());
+        groups.chain(self.tracker.messages.next_expiry_ms()).min()
     }
+}
 
-    /// Ends the leases and delays that are due at `now_ms`, and removes expired messages. Call
-    /// [`dispatch`](Self::dispatch) afterwards.
-    pub fn on_time(&mut self, now_ms: u64) {
-        for slot in 0..self.groups.len() {
-            self.end_leases(slot, now_ms);
-            self.end_delays(slot, now_ms);
+/// Groups and their consumers.
+impl<T: Content> Queue<T> {
+    /// Adds a group, or returns the existing group with this name, whose options stay the same. A new group starts with
+    /// the messages in the queue, or with the next push if `from_now` is true. The returned flag is true for a new
+    /// group. Returns `None` if there are [`GROUPS_MAX`](crate::limits::GROUPS_MAX) groups; one place is reserved for
+    /// [`DEFAULT_GROUP`](name::DEFAULT_GROUP).
+    pub fn add_group(&mut self, name: &str, options: GroupOptions, from_now: bool) -> Option<(GroupId, bool)> {
+        if let Some(known) = self.group_named(name) {
+            return Some((known, false));
         }
-        self.expire(now_ms);
-        self.forget_ids(now_ms);
-    }
-
-    /// Appends an entry to its line, needed by every existing group.
-    fn insert(&mut self, priority: u8, mut entry: Entry<T>) {
-        entry.wanted = self.all_groups();
-        for group in self.groups.iter_mut().flatten() {
-            group.pending += 1;
+        let is_first = self.tracker.groups.mask() == 0;
+        let slot = self.tracker.groups.free_slot(name)?;
+        let mut group = ConsumerGroup::new(name, options, self.tracker.messages.lines.len(), LeaseId(self.next_lease));
+        if from_now {
+            group.cursors.fill(self.tracker.messages.next);
+        } else {
+            group.pending = self.tracker.messages.want_all(slot);
         }
-        self.add(priority, entry);
-    }
-
-    /// Adds the entry of a single message to its line.
-    fn add(&mut self, priority: u8, entry: Entry<T>) {
-        self.len += usize::from(entry.count);
-        self.bytes += u64::from(entry.cost);
-        self.len_shares.add(entry.party, entry.count.into());
-        self.byte_shares.add(entry.party, entry.cost as usize);
-        if let Slot::Hot(_) = entry.place {
-            self.hot += 1;
-            self.hot_bytes += entry.cost as usize;
+        self.tracker.groups.insert(slot, group);
+        if is_first && from_now {
+            self.tracker.drop_unwanted();
         }
-        let line = self.line_of(priority.min(PRIORITY_MAX));
-        self.lines[line].insert(entry);
+        Some((GroupId(slot as u8), true))
     }
 
-    /// Returns the index of the line of a priority. Creates the line if necessary.
-    fn line_of(&mut self, priority: u8) -> usize {
-        match self.lines.binary_search_by(|line| priority.cmp(&line.priority)) {
-            Ok(at) => at,
-            Err(at) => {
-                self.lines.insert(at, Line::new(priority));
-                self.groups.iter_mut().flatten().for_each(|group| group.cursors.insert(at, 0));
-                at
+    /// Removes a group and ends the leases of its consumers. Also removes the messages that no other group needs,
+    /// unless the group is the last one.
+    pub fn remove_group(&mut self, group: GroupId) {
+        let slot = usize::from(group.0);
+        if self.tracker.groups.get(slot).is_none() {
+            return;
+        }
+        let is_last = self.tracker.groups.mask() == 1 << slot;
+        if is_last {
+            // Without a group, messages wait for the next one.
+            self.tracker.groups.remove(slot);
+            self.tracker.messages.want_none();
+            return;
+        }
+        for positions in self.tracker.messages.positions(|entry| entry.wanted & (1 << slot) != 0) {
+            self.tracker.finish_all(slot, positions, Fate::Removed);
+        }
+        self.tracker.groups.remove(slot);
+    }
+
+    /// Adds a consumer to a group. Returns `None` if the group does not exist.
+    pub fn attach(&mut self, group: GroupId, credit: Credit) -> Option<ConsumerId> {
+        self.tracker.groups.attach(usize::from(group.0), credit)
+    }
+
+    /// Changes the credit of a consumer.
+    pub fn set_credit(&mut self, group: GroupId, consumer: ConsumerId, credit: Credit) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.with_window(consumer, |window| window.set_credit(credit));
+        }
+    }
+
+    /// Stops or resumes the deliveries to a consumer. The consumer keeps its credit and its leases.
+    pub fn set_standby(&mut self, group: GroupId, consumer: ConsumerId, is_standby: bool) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.with_consumer(consumer, |known| known.is_standby = is_standby);
+        }
+    }
+
+    /// Lets a consumer hold several messages of one key, or ends that. The order then holds only if the consumer is
+    /// the only one of its group, handles its messages in sequence, and returns none for a retry.
+    pub fn set_pipelined(&mut self, group: GroupId, consumer: ConsumerId, is_pipelined: bool) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.with_consumer(consumer, |known| known.is_pipelined = is_pipelined);
+        }
+    }
+
+    /// Returns the groups without a consumer. [`Idle::since_ms`] is the time of the first call that found
+    /// the group idle.
+    pub fn idle_groups(&mut self, now_ms: u64) -> impl Iterator<Item = Idle> {
+        self.tracker.groups.idle(now_ms)
+    }
+
+    /// Returns the group with this name.
+    #[must_use]
+    pub fn group_named(&self, name: &str) -> Option<GroupId> {
+        let (slot, _) = self.tracker.groups.by_slot().find(|(_, group)| &*group.name == name)?;
+        Some(GroupId(slot as u8))
+    }
+
+    /// Returns the name of a group.
+    #[must_use]
+    pub fn name_of(&self, group: GroupId) -> Option<&str> {
+        Some(&self.tracker.groups.get(usize::from(group.0))?.name)
+    }
+
+    /// Returns the groups with their names and options.
+    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &str, GroupOptions)> {
+        self.tracker.groups.by_slot().map(|(slot, group)| (GroupId(slot as u8), &*group.name, group.options))
+    }
+
+    /// Returns the figures of a group.
+    #[must_use]
+    pub fn group_figures(&self, group: GroupId) -> GroupFigures {
+        let Some(group) = self.tracker.groups.get(usize::from(group.0)) else { return GroupFigures::default() };
+        GroupFigures {
+            pending: group.pending,
+            leased: group.leases.len(),
+            waiting: group.waits.len(),
+            consumers: group.consumers.len(),
+        }
+    }
+
+    /// Returns the credit of a consumer, with true while the consumer is on standby.
+    #[must_use]
+    pub fn credit(&self, group: GroupId, consumer: ConsumerId) -> Option<(Credit, bool)> {
+        let known = self.tracker.groups.get(usize::from(group.0))?.consumer(consumer)?;
+        Some((known.window.credit(), known.is_standby))
+    }
+
+    /// Returns the number of messages that a consumer has.
+    #[must_use]
+    pub fn has(&self, group: GroupId, consumer: ConsumerId) -> u32 {
+        let group = self.tracker.groups.get(usize::from(group.0));
+        group.and_then(|group| group.consumer(consumer)).map_or(0, |consumer| consumer.window.len())
+    }
+}
+
+/// Deliveries, and the end of leases: by a verdict, by expiry, or because the consumer leaves.
+impl<T: Content> Queue<T> {
+    /// Leases messages to consumers, as long as there are messages and credit. The consumers of a group take turns. Of
+    /// the next two consumers, the one that holds fewer messages gets the message.
+    pub fn dispatch(&mut self, now_ms: u64) {
+        if self.is_paused || self.holds > 0 || self.tracker.messages.len == 0 {
+            return;
+        }
+        loop {
+            self.tracker.groups.has_freed = false;
+            for slot in self.tracker.groups.slots() {
+                if self.tracker.groups.get(slot).is_some_and(|group| self.role.dispatches(group.options.mode)) {
+                    let deliveries_max = self.terms.deliveries_max;
+                    Dispatcher {
+                        tracker: &mut self.tracker,
+                        next_lease: &mut self.next_lease,
+                        slot,
+                        now_ms,
+                        deliveries_max,
+                    }
+                    .run();
+                }
+            }
+            if !self.tracker.groups.has_freed {
+                return; // otherwise, a removed message has freed a key of an earlier group
             }
         }
     }
 
-    fn all_groups(&self) -> u64 {
-        let bits = self.groups.iter().enumerate().filter(|(_, group)| group.is_some());
-        bits.map(|(slot, _)| 1_u64 << slot).sum()
+    /// Leases up to `messages_max` messages to one consumer, for consumers that request messages and have no credit
+    /// otherwise. The consumer's credit is ignored and stays the same. Messages that have to be read from the store are
+    /// not included: if [`take_to_load`](Self::take_to_load) returns any, load them and pull again.
+    pub fn pull(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId, messages_max: u32) {
+        let Some(known) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
+        known.with_window(consumer, |window| window.hear(now_ms, |_| true));
+        let Some(window) = known.consumer(consumer).map(|known| &known.window) else { return };
+        let credit = window.credit();
+        let messages = window.len().saturating_add(messages_max);
+        self.set_credit(group, consumer, Credit { messages, is_adaptive: false, ..credit });
+        self.dispatch(now_ms);
+        self.set_credit(group, consumer, credit);
     }
 
-    const _GROUPS_FIT: () = assert!(GROUPS_MAX <= u64::BITS as usize);
+    /// Frees the credit for one message that a consumer of an at-most-once group has taken.
+    pub fn taken(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
+        let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
+        let mut loans = group.consumer(consumer).into_iter().flat_map(|known| known.window.loans());
+        // A group that has changed its mode can have messages of both kinds.
+        let unleased = loans.find(|loan| !group.leases.contains_key(&loan.position));
+        drop(loans);
+        if let Some(loan) = unleased {
+            group.with_window(consumer, |window| window.answer(now_ms, loan.lease, Verdict::Ack));
+        }
+    }
+
+    /// Ends a lease with the consumer's verdict. An acknowledgement after the end of the lease still counts, unless
+    /// another consumer has the message.
+    ///
+    /// # Errors
+    /// [`Stale`] if the lease is over.
+    pub fn end_lease(&mut self, now_ms: u64, receipt: Receipt, verdict: Verdict) -> Result<(), Stale> {
+        let Receipt { group, consumer, position: Position(position), lease } = receipt;
+        let slot = usize::from(group.0);
+        let Some(known) = self.tracker.groups.get_mut(slot) else { return Err(Stale) };
+        let answered = known.with_window(consumer, |window| window.answer(now_ms, lease, verdict));
+        if let Some(loan) = answered.flatten() {
+            self.end_loan(slot, now_ms, loan, verdict);
+            return Ok(());
+        }
+        let is_elsewhere = known.leases.get(&position).is_some_and(|other| other.consumer != consumer);
+        let is_of_group = lease >= known.first_lease;
+        if verdict != Verdict::Ack || is_elsewhere || !is_of_group || !self.tracker.messages.wants(slot, position) {
+            return Err(Stale);
+        }
+        self.tracker.finish(slot, position, Fate::Acked, 0);
+        Ok(())
+    }
+
+    /// Extends a lease: it ends `lease_ms` from now, or after the consumer's usual time.
+    ///
+    /// # Errors
+    /// [`Stale`] if the lease is over.
+    pub fn extend(&mut self, now_ms: u64, receipt: Receipt, lease_ms: Option<u64>) -> Result<(), Stale> {
+        let Some(group) = self.tracker.groups.get_mut(usize::from(receipt.group.0)) else { return Err(Stale) };
+        let extended = group.with_window(receipt.consumer, |window| window.extend(now_ms, receipt.lease, lease_ms));
+        if extended == Some(true) { Ok(()) } else { Err(Stale) }
+    }
+
+    /// Takes back all messages of a consumer that has not seen them, and gives the consumer no more.
+    pub fn release_all(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
+        let Some(known) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
+        let emptied = known.with_window(consumer, |window| std::mem::replace(window, Window::new(Credit::default())));
+        for loan in emptied.iter().flat_map(Window::loans) {
+            self.end_loan(usize::from(group.0), now_ms, loan, Verdict::Release);
+        }
+    }
+
+    /// Removes a consumer from its group. Its messages are delivered again, as [`Window::close`] decides.
+    pub fn detach(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
+        let slot = usize::from(group.0);
+        let Some(known) = self.tracker.groups.get_mut(slot) else { return };
+        let Some(window) = known.drop_consumer(consumer) else { return };
+        known.orphan(consumer);
+        for (loan, verdict) in window.close() {
+            self.end_loan(slot, now_ms, loan, verdict);
+        }
+    }
+
+    /// Ends the leases that have expired.
+    fn end_leases(&mut self, slot: usize, now_ms: u64) {
+        let Some(group) = self.tracker.groups.get_mut(slot) else { return };
+        let others = Others {
+            has_consumers: group.consumers.len() > 1,
+            has_messages: group.pending > group.leases.len() + group.waits.len(),
+        };
+        for (loan, verdict) in group.expire(now_ms, others) {
+            let verdict = match verdict {
+                Verdict::Nack { delay_ms } => Verdict::Nack { delay_ms: delay_ms.max(self.terms.retry_delay_ms) },
+                other => other,
+            };
+            self.end_loan(slot, now_ms, loan, verdict);
+        }
+    }
+
+    /// Ends the delays that have passed.
+    fn end_delays(&mut self, slot: usize, now_ms: u64) {
+        loop {
+            let Some(group) = self.tracker.groups.get_mut(slot) else { return };
+            let Some((position, Waiting { attempts, key })) = group.waits.pop_due(now_ms) else { return };
+            self.tracker.messages.unschedule(position);
+            match key {
+                // The message has not been delivered yet, so its key was free during the delay.
+                Some(key) if !attempts.is_redelivery() => group.arrive(key, position),
+                key => self.tracker.give_back(slot, position, attempts, key),
+            }
+        }
+    }
+
+    /// Finishes a message that has left a consumer's window, gives it up, or schedules its next delivery.
+    fn end_loan(&mut self, slot: usize, now_ms: u64, loan: Loan, verdict: Verdict) {
+        let Loan { position, attempts, .. } = loan;
+        let Some(group) = self.tracker.groups.get_mut(slot) else { return };
+        let Some(lease) = group.leases.remove(&position) else { return }; // an at-most-once message has no lease
+        let attempts = attempts.after(verdict);
+        let fate = match verdict {
+            Verdict::Ack => Some(Fate::Acked),
+            Verdict::Reject => Some(Fate::Dead(Death::Rejected)),
+            _ => attempts.is_used_up(self.terms.deliveries_max).then_some(Fate::Dead(Death::Deliveries)),
+        };
+        if let Some(fate) = fate {
+            self.tracker.finish(slot, position, fate, attempts.failed);
+            if let Some(key) = lease.key
+                && let Some(group) = self.tracker.groups.get_mut(slot)
+            {
+                group.free_key(key);
+            }
+            return;
+        }
+        self.tracker.messages.note_expiry(position);
+        let delay_ms = match verdict {
+            Verdict::Nack { delay_ms: Some(delay_ms) } => delay_ms,
+            Verdict::Nack { delay_ms: None } => self.terms.retry_delay_ms.unwrap_or_else(|| attempts.backoff_ms()),
+            // Waiting does not help a message that crashes its consumer.
+            Verdict::Crash => self.terms.retry_delay_ms.unwrap_or(0),
+            _ => 0,
+        };
+        if delay_ms == 0 || !self.tracker.messages.wants(slot, position) {
+            self.tracker.give_back(slot, position, attempts, lease.key);
+        } else if let Some(group) = self.tracker.groups.get_mut(slot) {
+            group.waits.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key: lease.key });
+        }
+    }
+}
+
+/// Removal of expired, trimmed, evicted and purged messages. Leased messages stay.
+impl<T: Content> Queue<T> {
+    /// Drops expired unleased messages. Scans the queue only if a message may have expired, and scans a long queue so
+    /// rarely that the scans take a small part of the time. Messages that expire between two scans are not delivered.
+    pub fn expire(&mut self, now_ms: u64) {
+        if self.tracker.messages.next_expiry_ms().is_some_and(|at_ms| now_ms >= at_ms) {
+            self.tracker.expire_all(now_ms);
+        }
+    }
+
+    /// Trims a tenth of the messages as at the high watermark, because the node is short of memory or disk.
+    pub fn thin_out(&mut self) {
+        let greedy = self.tracker.messages.largest_party();
+        let len_wanted = self.tracker.messages.len - self.tracker.messages.len.div_ceil(10);
+        self.tracker.trim(Fate::Trimmed, greedy, |messages, _| messages.len.saturating_sub(len_wanted) as u64);
+    }
+
+    /// Drops the messages that may be stored before `reference`, and are not leased.
+    pub fn evict_below(&mut self, reference: u64) {
+        if !self.may_evict() {
+            return;
+        }
+        let spans = self.tracker.messages.spans();
+        let old = spans.map(|span| span.stored_before(reference)).filter(|positions| !positions.is_empty());
+        self.tracker.end_unleased(old.collect(), Fate::Evicted);
+    }
+
+    /// Removes all unleased messages. Returns the number of removed messages.
+    pub fn purge(&mut self) -> usize {
+        let before = self.tracker.messages.len;
+        self.tracker.end_unleased(self.tracker.messages.positions(|_| true), Fate::Removed);
+        before - self.tracker.messages.len
+    }
+
+    /// Removes and returns a message, unless it is leased.
+    pub fn remove_one(&mut self, position: Position) -> Option<Left<T>> {
+        if self.tracker.is_leased(position.0) {
+            return None;
+        }
+        let (_, entry) = self.tracker.messages.find(position.0)?;
+        let left = entry.left(position.0);
+        self.tracker.end(position.0, Fate::Removed);
+        left
+    }
+
+    /// Returns what counts against the watermarks.
+    #[must_use]
+    pub fn occupancy(&self) -> Occupancy {
+        self.tracker.messages.occupancy(&self.terms)
+    }
+
+    /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.
+    #[must_use]
+    pub fn is_filled_by_another(&self, party: PartyId) -> bool {
+        self.tracker.messages.is_filled_by_another(party)
+    }
+
+    /// Returns true if messages can be dropped to make room on the disk. A queue that rejects new messages keeps
+    /// the accepted ones.
+    #[must_use]
+    pub fn may_evict(&self) -> bool {
+        self.terms.overflow != Overflow::Reject
+    }
+
+    fn has_room(&self, cost: usize) -> bool {
+        self.tracker.messages.has_room(&self.terms, cost)
+    }
+
+    /// Trims expired messages first, then, if the policy allows, the oldest ones of the lowest priority, down to the
+    /// low watermark, which is nine tenths of the high one. A user with more than four fifths of the messages or bytes
+    /// loses before all others. Returns true if a message of `cost` bytes may be added.
+    ///
+    /// Leased messages cannot be trimmed, and do not keep the new one out: a consumer that hangs would stop the
+    /// publishers. The credit of the consumers bounds the excess.
+    fn make_room(&mut self, overflow: Overflow, now_ms: u64, cost: usize) -> bool {
+        let Some(fate) = overflow.fate() else {
+            self.expire(now_ms);
+            return self.has_room(cost);
+        };
+        if now_ms > self.tracker.messages.soonest_expiry_ms {
+            self.tracker.expire_all(now_ms);
+        }
+        let never_fits = self.terms.messages_max == 0 || cost as u64 > self.terms.bytes_max;
+        if self.has_room(cost) || never_fits {
+            return self.has_room(cost);
+        }
+        let terms = &self.terms;
+        if let Some(greedy) = self.tracker.messages.greedy_party(terms, cost) {
+            self.tracker.trim(fate, Some(greedy), |messages, each| {
+                // In small steps, because the party may lose its lead before the queue reaches the low watermark.
+                let step = if messages.greedy_party(terms, cost) == Some(greedy) {
+                    1 + messages.len as u64 / 1_024
+                } else {
+                    0
+                };
+                messages.above_low_watermark(terms, cost, each).min(step)
+            });
+        }
+        self.tracker.trim(fate, None, |messages, each| messages.above_low_watermark(terms, cost, each));
+        true
+    }
+}
+
+/// Deduplication by message identifier.
+impl<T: Content> Queue<T> {
+    /// Remembers an identifier until `until_ms`, for example one of a previous run. Identifiers that are restored out
+    /// of order are removed late, but are not recognised any longer than the others.
+    pub fn restore_id(&mut self, until_ms: u64, id: &[u8], position: Position) {
+        self.dedupe.get_or_insert_default().insert(until_ms, id, position);
+    }
+
+    /// Forgets identifiers before their time, until they take no more than `bytes_max` of memory.
+    pub fn limit_ids(&mut self, bytes_max: usize) {
+        if let Some(dedupe) = &mut self.dedupe {
+            dedupe.limit(bytes_max);
+        }
+    }
+
+    /// Forgets the identifier of a message that was not accepted after all. Returns true if the identifier was that
+    /// of the message.
+    pub fn unremember(&mut self, id: &[u8], position: Position) -> bool {
+        self.dedupe.as_mut().is_some_and(|dedupe| dedupe.remove(id, position))
+    }
+
+    /// Returns the identifiers that have been forgotten since the last call. Owners without a store have to call this
+    /// function as well, to release the memory.
+    pub fn take_forgotten_ids(&mut self) -> Vec<Box<[u8]>> {
+        self.dedupe.as_mut().map(|dedupe| dedupe.take_forgotten()).unwrap_or_default()
+    }
+
+    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
+    #[must_use]
+    pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
+        let dedupe = self.dedupe.as_ref().filter(|_| self.terms.dedupe_window_ms > 0)?;
+        dedupe.get(now_ms, id)
+    }
+
+    fn remember(&mut self, now_ms: u64, id: &[u8], window_ms: u64, position: u64) {
+        if window_ms == 0 {
+            return;
+        }
+        self.forget_ids(now_ms);
+        self.restore_id(now_ms.saturating_add(window_ms), id, Position(position));
+    }
+
+    fn forget_ids(&mut self, now_ms: u64) {
+        let Some(dedupe) = &mut self.dedupe else { return };
+        dedupe.expire(now_ms);
+        if dedupe.is_empty() {
+            self.dedupe = None;
+        }
+    }
+
+    /// Returns true if the store has refused the message at a position.
+    fn is_void(&self, position: Position) -> bool {
+        let found = self.tracker.messages.find(position.0);
+        found.is_some_and(|(_, entry)| matches!(&entry.place, Slot::Hot(item) if item.is_void()))
+    }
+}
+
+/// Messages in a store: releasing their memory, loading them again, and restoring them after a restart.
+impl<T: Content> Queue<T> {
+    /// Returns the messages that have to be loaded before they can be dispatched, since the last call. The owner calls
+    /// [`fill`](Self::fill) or [`lose`](Self::lose) for each of them, and then [`dispatch`](Self::dispatch).
+    pub fn take_to_load(&mut self) -> Vec<Stub> {
+        self.tracker.messages.take_to_load()
+    }
+
+    /// Adds the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
+    /// [`chill`](Self::chill), which can release the content again.
+    pub fn fill(&mut self, position: Position, item: T) {
+        self.tracker.messages.fill(position, item);
+    }
+
+    /// Removes a stored message that could not be read.
+    pub fn lose(&mut self, position: Position) {
+        self.lose_all(position.0..position.0 + 1);
+    }
+
+    /// Removes the messages `within` a range that are only in the store, because the store has lost them.
+    pub fn lose_all(&mut self, mut within: Range<u64>) {
+        while let Some((positions, entry)) = self.tracker.messages.first_within(&within) {
+            within.start = positions.end;
+            if entry.cold_span().is_some() {
+                self.tracker.end_all(positions, Fate::Lost);
+            }
+        }
+    }
+
+    /// Counts messages that a start has not found.
+    pub const fn count_lost(&mut self, messages: u64) {
+        self.tracker.counts.lost += messages;
+    }
+
+    /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and releases the memory of the stored messages behind them.
+    /// Leased messages are released as well, and loaded again if they are returned. Of large messages, about
+    /// [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) stay.
+    pub fn chill(&mut self) {
+        self.tracker.messages.chill(&self.tracker.groups);
+    }
+
+    /// Like [`chill`](Self::chill), once the messages in memory take more than `bytes_max`. At most half of that stays.
+    /// Cheap enough for each turn.
+    pub fn chill_above(&mut self, bytes_max: usize) {
+        self.tracker.messages.chill_above(bytes_max, &self.tracker.groups);
+    }
+
+    /// Releases memory that an idle queue does not need.
+    pub fn give_back_memory(&mut self) {
+        self.tracker.messages.shrink();
+        self.tracker.groups.iter_mut().for_each(ConsumerGroup::shrink);
+    }
+
+    /// Removes the messages that the store has refused. Returns true if there were any.
+    pub fn end_void(&mut self) -> bool {
+        let void = self.tracker.messages.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
+        for positions in &void {
+            self.tracker.end(positions.start, Fate::Void);
+        }
+        !void.is_empty()
+    }
+
+    /// Restores messages of a previous run, in any order. Returns false if one of their positions is taken. The
+    /// groups for which `wants` returns true need the messages. If there are no groups, the messages wait for the first
+    /// one. If there are groups and none needs the messages, they were finished before and are removed. `due_ms` is the
+    /// same as in [`push`](Self::push). Groups have to be restored first. A message that is due later, or whose
+    /// attempts were restored, has to come alone.
+    pub fn restore(
+        &mut self,
+        priority: u8,
+        due_ms: Option<u64>,
+        span: Span,
+        party: PartyId,
+        wants: impl Fn(GroupId) -> bool,
+    ) -> bool {
+        self.tracker.restore(priority, due_ms, span, party, wants)
+    }
+
+    /// Restores the state of an idle group after a restart.
+    pub fn restore_idle(&mut self, idle: Idle) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(idle.group.0)) {
+            group.restore_idle(idle);
+        }
+    }
+
+    /// Restores the number of failed deliveries of a message to a group after a restart. The message is a suspect.
+    pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.attempts_before.insert(position.0, attempts);
+            self.tracker.messages.find_mut(position.0); // the message needs an entry of its own
+        }
+    }
+
+    /// Brings the expiry of the messages below a position nearer.
+    pub fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
+        self.tracker.messages.hasten_expiry(by_ms, below);
+    }
+
+    /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.
+    pub fn skip_to(&mut self, position: Position) {
+        self.tracker.messages.skip_to(position);
+    }
+
+    /// Empties a queue that is being deleted. Returns the messages that were in memory.
+    pub fn drain(&mut self) -> Vec<T> {
+        self.tracker.groups.clear();
+        self.tracker.messages.drain()
+    }
+
+    /// Calls `show` with the probable reference and the length of each stored message. `show` returns false if it
+    /// needs no higher reference.
+    pub fn each_stored(&self, mut show: impl FnMut(u64, u32) -> bool) {
+        self.tracker.messages.spans().for_each(|span| span.show_each(&mut show));
+    }
+
+    /// Returns the bytes of memory that the messages take.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.memory());
+        self.tracker.messages.memory() + of_ids
+    }
+
+    /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
+    #[must_use]
+    pub fn index_memory(&self) -> usize {
+        self.tracker.messages.index_memory()
+    }
+
+    /// Returns true if the messages on the disk take very little of a `memory_limit` for their number.
+    #[must_use]
+    pub fn is_compact(&self, memory_limit: usize) -> bool {
+        self.tracker.messages.is_compact(memory_limit)
+    }
+}
+
+/// One of several replicas: another node may dispatch, and may end messages.
+impl<T: Content> Queue<T> {
+    /// Sets the role. Unless the queue is a follower, applies the overflow policy to messages above the watermarks.
+    pub fn set_role(&mut self, now_ms: u64, role: Role) {
+        self.role = role;
+        if role == Role::Follower {
+            return;
+        }
+        self.occupancy_at_leader = None;
+        self.trim_excess(self.terms.overflow, now_ms);
+    }
+
+    /// Applies an overflow policy to the copies that have taken the queue above a watermark, unless it is a follower.
+    pub fn trim_excess(&mut self, overflow: Overflow, now_ms: u64) {
+        let is_above = self.tracker.messages.len > self.terms.messages_max || self.bytes() > self.terms.bytes_max;
+        if is_above && self.role != Role::Follower {
+            self.make_room(overflow, now_ms, 0);
+        }
+    }
+
+    /// Sets the occupancy of the replica that dispatches; `None` if this replica has all messages. A queue that rejects
+    /// new messages at its high watermark then counts those of the other replica.
+    pub fn set_occupancy_at_leader(&mut self, occupancy: Option<Occupancy>) {
+        self.occupancy_at_leader = occupancy.map(Box::new);
+    }
+
+    /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers
+    /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
+    pub fn give_away(&mut self, positions: &[Range<u64>]) {
+        let counts = self.tracker.counts;
+        positions.iter().for_each(|positions| self.tracker.end_all(positions.clone(), Fate::Removed));
+        self.tracker.counts = counts;
+        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| is_among(positions, position)));
+    }
+
+    /// Ends messages that were handled at another node: for one group, or for all groups. Leases stay until their end.
+    pub fn settle(&mut self, group: Option<GroupId>, positions: Range<u64>) {
+        match group {
+            Some(group) => {
+                if let Some(keys) = self.tracker.groups.keys_mut(usize::from(group.0)) {
+                    keys.note_ended();
+                }
+                self.tracker.finish_all(usize::from(group.0), positions, Fate::Acked);
+            }
+            None => self.tracker.end_all(positions, Fate::Acked),
+        }
+    }
+
+    /// Removes a group without ending a message. Call [`drop_finished`](Self::drop_finished) after the last change of
+    /// groups, so that the result does not depend on the order of the changes.
+    pub fn abandon_group(&mut self, group: GroupId) {
+        let slot = usize::from(group.0);
+        if self.tracker.groups.remove(slot) {
+            self.tracker.messages.unwant_all(slot);
+        }
+    }
+
+    /// Removes the messages that no group needs, unless there is no group.
+    pub fn drop_finished(&mut self) {
+        if self.tracker.groups.mask() != 0 {
+            self.tracker.drop_unwanted();
+        }
+    }
+
+    /// Changes the delivery guarantee of a group, after two nodes have created the group at once.
+    pub fn set_mode(&mut self, group: GroupId, mode: Mode) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.options.mode = mode;
+        }
+    }
+
+    /// Returns the role.
+    #[must_use]
+    pub const fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Returns the positions of all messages, ascending.
+    #[must_use]
+    pub fn all_positions(&self) -> Vec<Range<u64>> {
+        let mut all = self.tracker.messages.positions(|_| true);
+        all.sort_unstable_by_key(|positions| positions.start);
+        all
+    }
+
+    /// Returns the positions of the messages that a group has finished, or never needed.
+    #[must_use]
+    pub fn finished_by(&self, group: GroupId) -> Vec<Range<u64>> {
+        self.tracker.messages.positions(|entry| entry.wanted & (1 << group.0) == 0)
+    }
+
+    /// Returns true if a group has not finished a message.
+    #[must_use]
+    pub fn is_pending(&self, group: GroupId, position: Position) -> bool {
+        self.tracker.messages.wants(usize::from(group.0), position.0)
+    }
+
+    /// Returns the time for which the identifier of a message stays known, in milliseconds.
+    #[must_use]
+    pub fn window_left_ms(&self, now_ms: u64, id: Option<&[u8]>, position: Position) -> u64 {
+        id.and_then(|id| self.known(now_ms, id))
+            .filter(|(known, _)| *known == position)
+            .map_or(0, |(_, left_ms)| left_ms)
+    }
+
+    /// Returns the position of a message with the same identifier as a copy, if both were clearly published within one
+    /// window. `left_ms` is the rest of the copy's window; `doubt_ms` is the longest time on the way.
+    #[must_use]
+    pub fn original(&self, now_ms: u64, id: &[u8], left_ms: u64, doubt_ms: u64) -> Option<Position> {
+        let (position, own_ms) = self.known(now_ms, id)?;
+        let window_ms = self.terms.dedupe_window_ms;
+        (left_ms > 0 && own_ms.abs_diff(left_ms) < window_ms - doubt_ms.min(window_ms / 2)).then_some(position)
+    }
+
+    fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
+        self.role == Role::Follower && cost as u64 <= self.terms.bytes_max
+    }
+
+    fn is_full_at_leader(&self, party: PartyId, messages: usize, cost: usize) -> bool {
+        self.occupancy_at_leader.as_ref().is_some_and(|there| !there.admits(&self.terms, party, messages, cost))
+    }
+}
+
+/// Read-only view of the messages.
+impl<T: Content> Queue<T> {
+    /// Returns a message, or its reference in the store.
+    #[must_use]
+    pub fn get(&self, position: Position) -> Option<Left<T>> {
+        self.tracker.messages.find(position.0)?.1.left(position.0)
+    }
+
+    /// Returns the messages at or after `from`, oldest first, or those at or before `from`, newest first. Returns at
+    /// most `messages_max` messages, and at most [`PEEK_MAX`].
+    #[must_use]
+    pub fn peek(&self, from: Position, is_backward: bool, messages_max: usize) -> Vec<Peeked<T>> {
+        let mut seen = Vec::new();
+        let mut next = Some(from.0);
+        while let Some(from) = next.filter(|_| seen.len() < messages_max.min(PEEK_MAX)) {
+            let nearest = self.tracker.messages.lines.iter().filter_map(|line| {
+                let (position, entry) = if is_backward { line.last_up_to(from)? } else { line.first_from(from)? };
+                Some((position, line.priority, entry))
+            });
+            let nearest = nearest.min_by_key(|(position, ..)| position.abs_diff(from));
+            let Some((position, priority, entry)) = nearest else { break };
+            let standing = self.standing(position);
+            let left = entry.left(position);
+            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, standing }));
+            next = if is_backward { position.checked_sub(1) } else { Some(position + 1) };
+        }
+        seen
+    }
+
+    /// Returns the oldest message, if it is in memory.
+    #[must_use]
+    pub fn first_item(&self) -> Option<&T> {
+        self.tracker.messages.first_item()
+    }
+
+    fn standing(&self, position: u64) -> Standing {
+        if self.tracker.is_leased(position) {
+            return Standing::Leased;
+        }
+        self.tracker.messages.due.get(&position).map_or(Standing::Ready, |due_ms| Standing::Waiting(*due_ms))
+    }
+}
+
+/// Returns true if one of the ascending ranges has a position.
+#[must_use]
+pub fn is_among(ranges: &[Range<u64>], position: u64) -> bool {
+    ranges.get(ranges.partition_point(|range| range.end <= position)).is_some_and(|range| range.start <= position)
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use super::{Content, Position, Queue, line::Slot};
+use super::Position;
 use crate::limits::{DEDUPE_ID_BYTES_MAX, DEDUPE_IDS_MAX};
 
 /// Bytes that a remembered identifier takes beside its two copies.
@@ -40,7 +40,7 @@ pub struct Dedupe {
     /// Identifiers by time. If an identifier was forgotten and came again, its earlier entry has no effect.
     order: VecDeque<(u64, Box<[u8]>)>,
     /// Memory of the identifiers in `order`, in bytes.
-    pub(super) bytes: usize,
+    bytes: usize,
     /// Forgotten identifiers, to be removed from the owner's store.
     forgotten: Vec<Box<[u8]>>,
 }
@@ -51,82 +51,64 @@ struct Known {
     until_ms: u64,
 }
 
-impl<T: Content> Queue<T> {
-    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
-    #[must_use]
-    pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
-        let dedupe = self.dedupe.as_ref().filter(|_| self.terms.dedupe_window_ms > 0)?;
-        // An expired identifier may still be in the map until the next cleanup.
-        let known = dedupe.known.get(id).filter(|known| known.until_ms > now_ms)?;
-        Some((Position(known.position), known.until_ms - now_ms))
-    }
-
-    pub(super) fn remember(&mut self, now_ms: u64, id: &[u8], window_ms: u64, position: u64) {
-        if window_ms == 0 {
-            return;
-        }
-        self.forget_ids(now_ms);
-        self.restore_id(now_ms.saturating_add(window_ms), id, Position(position));
-    }
-
-    /// Remembers an identifier until `until_ms`, for example one of a previous run. Identifiers that are restored out
-    /// of order are removed late, but are not recognised any longer than the others.
-    pub fn restore_id(&mut self, until_ms: u64, id: &[u8], position: Position) {
-        let dedupe = self.dedupe.get_or_insert_default();
-        dedupe.known.insert(id.into(), Known { position: position.0, until_ms });
-        dedupe.order.push_back((until_ms, id.into()));
-        dedupe.bytes += bytes_of(id);
-        while dedupe.order.len() > DEDUPE_IDS_MAX {
-            dedupe.make_room();
+impl Dedupe {
+    /// Remembers an identifier until `until_ms`.
+    pub(super) fn insert(&mut self, until_ms: u64, id: &[u8], position: Position) {
+        self.known.insert(id.into(), Known { position: position.0, until_ms });
+        self.order.push_back((until_ms, id.into()));
+        self.bytes += bytes_of(id);
+        while self.order.len() > DEDUPE_IDS_MAX {
+            self.make_room();
         }
     }
 
-    /// Forgets identifiers before their time, until they take no more than `bytes_max` of memory.
-    pub fn limit_ids(&mut self, bytes_max: usize) {
-        while let Some(dedupe) = self.dedupe.as_mut().filter(|dedupe| dedupe.bytes > bytes_max) {
-            dedupe.make_room();
-        }
-    }
-
-    /// Forgets the identifier of a message that was not accepted after all. Returns true if the identifier was that
-    /// of the message.
-    pub fn unremember(&mut self, id: &[u8], position: Position) -> bool {
-        let Some(dedupe) = &mut self.dedupe else { return false };
-        let is_its = dedupe.known.get(id).is_some_and(|known| known.position == position.0);
+    /// Removes an identifier if it is that of the message at a position. Returns true in that case.
+    pub(super) fn remove(&mut self, id: &[u8], position: Position) -> bool {
+        let is_its = self.known.get(id).is_some_and(|known| known.position == position.0);
         if is_its {
-            dedupe.known.remove(id);
+            self.known.remove(id);
         }
         is_its
     }
 
-    /// Returns true if the store has refused the message at a position.
-    pub(super) fn is_void(&self, position: Position) -> bool {
-        let found = self.find(position.0);
-        found.is_some_and(|(_, entry)| matches!(&entry.place, Slot::Hot(item) if item.is_void()))
+    /// Forgets the identifiers whose window has passed.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        while self.order.front().is_some_and(|(until_ms, _)| *until_ms <= now_ms) {
+            self.forget_first();
+        }
     }
 
-    /// Returns the identifiers that have been forgotten since the last call. Owners without a store have to call this
-    /// function as well, to release the memory.
-    pub fn take_forgotten_ids(&mut self) -> Vec<Box<[u8]>> {
-        let Some(dedupe) = &mut self.dedupe else { return Vec::new() };
-        let mut forgotten = std::mem::take(&mut dedupe.forgotten);
+    /// Forgets identifiers until they take no more than `bytes_max` of memory.
+    pub(super) fn limit(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max {
+            self.make_room();
+        }
+    }
+
+    /// Returns the identifiers that have been forgotten since the last call.
+    pub(super) fn take_forgotten(&mut self) -> Vec<Box<[u8]>> {
+        let mut forgotten = std::mem::take(&mut self.forgotten);
         // The store must keep an identifier that has come again in the meantime.
-        forgotten.retain(|id| !dedupe.known.contains_key(id));
+        forgotten.retain(|id| !self.known.contains_key(id));
         forgotten
     }
 
-    pub(super) fn forget_ids(&mut self, now_ms: u64) {
-        let Some(dedupe) = &mut self.dedupe else { return };
-        while dedupe.order.front().is_some_and(|(until_ms, _)| *until_ms <= now_ms) {
-            dedupe.forget_first();
-        }
-        if dedupe.order.is_empty() && dedupe.forgotten.is_empty() {
-            self.dedupe = None;
-        }
+    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
+    pub(super) fn get(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
+        // An expired identifier may still be in the map until the next cleanup.
+        let known = self.known.get(id).filter(|known| known.until_ms > now_ms)?;
+        Some((Position(known.position), known.until_ms - now_ms))
     }
-}
 
-impl Dedupe {
+    /// Returns true if there is no identifier, and none to remove from the owner's store.
+    pub(super) fn is_empty(&self) -> bool {
+        self.order.is_empty() && self.forgotten.is_empty()
+    }
+
+    pub(super) const fn memory(&self) -> usize {
+        self.bytes
+    }
+
     /// Forgets a part of the identifiers, and at least one: those that have the most newer ones of the same user, and
     /// of equal ones the oldest.
     fn make_room(&mut self) {

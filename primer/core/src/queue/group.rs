@@ -5,11 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::{
-    Attempts, ConsumerId, Content, Credit, Fate, GroupId, LeaseId, Loan, Others, Position, Queue, Verdict, Window,
-    name::DEFAULT_GROUP, sticky::Keys, waits::Waits,
-};
-use crate::limits::GROUPS_MAX;
+use super::{Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, keys::Keys, waits::Waits};
 
 /// Delivery guarantee of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -143,7 +139,7 @@ pub(super) struct ConsumerGroup {
 }
 
 impl ConsumerGroup {
-    fn new(name: &str, options: GroupOptions, lines: usize, first_lease: LeaseId) -> Self {
+    pub(super) fn new(name: &str, options: GroupOptions, lines: usize, first_lease: LeaseId) -> Self {
         Self {
             name: name.into(),
             options,
@@ -256,6 +252,20 @@ impl ConsumerGroup {
         lost
     }
 
+    /// Adds a consumer, whose identifier is higher than all others.
+    pub(super) fn attach(&mut self, id: ConsumerId, credit: Credit) {
+        self.idle_since_ms = None;
+        assert!(self.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
+        self.consumers.push(Consumer {
+            id,
+            window: Window::new(Credit::default()),
+            is_free: false,
+            is_standby: false,
+            is_pipelined: false,
+        });
+        self.with_window(id, |window| window.set_credit(credit));
+    }
+
     /// Removes a consumer, and returns its window.
     pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> Option<Window> {
         let gone = self.consumers.remove(self.index_of(id)?);
@@ -281,7 +291,7 @@ impl ConsumerGroup {
     }
 
     /// Releases memory that an idle group does not need.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn shrink(&mut self) {
         if self.leases.is_empty() {
             self.leases = HashMap::default();
         }
@@ -293,9 +303,103 @@ impl ConsumerGroup {
         }
     }
 
+    /// Records that the group has acknowledged a message.
+    pub(super) fn note_work(&mut self) {
+        self.has_worked = true;
+    }
+
+    /// Returns the state of a group without a consumer. The first such call sets [`Idle::since_ms`].
+    pub(super) fn idle(&mut self, group: GroupId, now_ms: u64) -> Option<Idle> {
+        if !self.consumers.is_empty() {
+            return None;
+        }
+        let since_ms = *self.idle_since_ms.get_or_insert(now_ms);
+        Some(Idle { group, since_ms, has_worked: self.has_worked })
+    }
+
+    pub(super) fn restore_idle(&mut self, idle: Idle) {
+        self.idle_since_ms = Some(idle.since_ms);
+        self.has_worked = idle.has_worked;
+    }
+
+    /// Returns true if the group knows a message by its position.
+    pub(super) fn refers_to(&self, priority: u8, position: u64) -> bool {
+        self.leases.contains_key(&position)
+            || self.returned.contains_key(&rank(priority, position))
+            || self.waits.contains(position)
+            || self.attempts_before.contains_key(&position)
+    }
+
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let of_windows = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
         of_windows.into_iter().chain(self.waits.next_deadline_ms()).min()
+    }
+}
+
+/// Owners of keys, in a group that keeps keys in order.
+impl ConsumerGroup {
+    /// Returns the consumer that owns a key, by rendezvous hashing.
+    pub(super) fn owner(&self, key: u64) -> Option<ConsumerId> {
+        let able = self.consumers.iter().filter(|consumer| consumer.can_own());
+        able.map(|consumer| consumer.id).max_by_key(|id| mix(key ^ mix(u64::from(id.0))))
+    }
+
+    /// Adds a scheduled message whose time has come, behind the other messages of its key.
+    pub(super) fn arrive(&mut self, key: u64, position: u64) {
+        let Some(keys) = &mut self.keys else { return };
+        let was_free = keys.push_back(key, position);
+        if was_free {
+            self.park(key);
+        }
+    }
+
+    /// Puts a message back in front of the other messages of its key, to be delivered next.
+    pub(super) fn return_to_key(&mut self, key: u64, position: u64, attempts: Attempts) {
+        let Some(keys) = &mut self.keys else { return };
+        keys.push_front(key, position, attempts);
+        self.park(key);
+    }
+
+    /// Frees a key whose message in flight is finished. The next message of the key can be delivered.
+    pub(super) fn free_key(&mut self, key: u64) {
+        let Some(keys) = &mut self.keys else { return };
+        let has_more = keys.release(key);
+        if has_more {
+            self.park(key);
+        }
+    }
+
+    fn park(&mut self, key: u64) {
+        let owner = self.owner(key);
+        if let Some(keys) = &mut self.keys {
+            keys.park(key, owner);
+        }
+    }
+
+    /// Reassigns keys after a change to a consumer's credit, or the beginning or end of its rest.
+    fn review_keys(&mut self, id: ConsumerId) {
+        if self.keys.is_none() {
+            return;
+        }
+        if self.consumer(id).is_some_and(|consumer| consumer.can_own()) {
+            self.adopt_orphans();
+        } else {
+            self.orphan(id);
+        }
+    }
+
+    /// Moves the parked keys of a consumer that is gone or stuck to other consumers.
+    pub(super) fn orphan(&mut self, consumer: ConsumerId) {
+        let Some(keys) = &mut self.keys else { return };
+        let its = keys.parked.remove(&consumer).unwrap_or_default();
+        its.into_iter().for_each(|key| self.park(key));
+    }
+
+    /// Assigns the keys without a consumer, because a consumer has become available.
+    fn adopt_orphans(&mut self) {
+        let Some(keys) = self.keys.as_mut().filter(|keys| !keys.orphans.is_empty()) else { return };
+        let orphans = std::mem::take(&mut keys.orphans);
+        orphans.into_iter().for_each(|key| self.park(key));
     }
 }
 
@@ -305,145 +409,10 @@ fn leave_ring(ring: &mut VecDeque<ConsumerId>, id: ConsumerId) {
     }
 }
 
-impl<T: Content> Queue<T> {
-    /// Adds a group, or returns the existing group with this name, whose options stay the same. A new group starts with
-    /// the messages in the queue, or with the next push if `from_now` is true. The returned flag is true for a new
-    /// group. Returns `None` if there are [`GROUPS_MAX`] groups; one place is reserved for [`DEFAULT_GROUP`].
-    pub fn add_group(&mut self, name: &str, options: GroupOptions, from_now: bool) -> Option<(GroupId, bool)> {
-        if let Some(known) = self.group_named(name) {
-            return Some((known, false));
-        }
-        let is_first = self.all_groups() == 0;
-        let slot = self.groups.iter().position(Option::is_none).unwrap_or(self.groups.len());
-        // The last place is reserved for consumers that name no group. Other groups cannot take this place.
-        let others = self.groups.iter().flatten().filter(|group| *group.name != *DEFAULT_GROUP).count();
-        if slot >= GROUPS_MAX || (name != DEFAULT_GROUP && others >= GROUPS_MAX - 1) {
-            return None;
-        }
-        let mut group = Box::new(ConsumerGroup::new(name, options, self.lines.len(), LeaseId(self.next_lease)));
-        if from_now {
-            group.cursors.fill(self.next);
-        } else {
-            group.pending = self.want_all(slot);
-        }
-        if slot == self.groups.len() {
-            self.groups.push(None);
-        }
-        self.groups[slot] = Some(group);
-        if is_first && from_now {
-            self.drop_unwanted();
-        }
-        Some((GroupId(slot as u8), true))
-    }
-
-    /// Removes a group and ends the leases of its consumers. Also removes the messages that no other group needs,
-    /// unless the group is the last one.
-    pub fn remove_group(&mut self, group: GroupId) {
-        let slot = usize::from(group.0);
-        if self.groups.get(slot).is_none_or(Option::is_none) {
-            return;
-        }
-        let is_last = self.all_groups() == 1 << slot;
-        if is_last {
-            // Without a group, messages wait for the next one.
-            self.groups[slot] = None;
-            let mut soonest_ms = u64::MAX;
-            self.each_entry(|entry| {
-                entry.wanted = 0;
-                soonest_ms = soonest_ms.min(entry.expires_at_ms);
-            });
-            self.soonest_expiry_ms = soonest_ms; // leased messages can expire now
-            return;
-        }
-        for positions in self.positions(|entry| entry.wanted & (1 << slot) != 0) {
-            self.finish_all(slot, positions, Fate::Removed);
-        }
-        self.groups[slot] = None;
-    }
-
-    /// Returns the group with this name.
-    #[must_use]
-    pub fn group_named(&self, name: &str) -> Option<GroupId> {
-        let slot = self.groups.iter().position(|group| group.as_ref().is_some_and(|group| &*group.name == name))?;
-        Some(GroupId(slot as u8))
-    }
-
-    /// Returns the groups with their names and options.
-    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &str, GroupOptions)> {
-        let groups = self.groups.iter().enumerate();
-        groups.filter_map(|(slot, group)| {
-            let group = group.as_ref()?;
-            Some((GroupId(slot as u8), &*group.name, group.options))
-        })
-    }
-
-    /// Returns the figures of a group.
-    #[must_use]
-    pub fn group_figures(&self, group: GroupId) -> GroupFigures {
-        let Some(Some(group)) = self.groups.get(usize::from(group.0)) else { return GroupFigures::default() };
-        GroupFigures {
-            pending: group.pending,
-            leased: group.leases.len(),
-            waiting: group.waits.len(),
-            consumers: group.consumers.len(),
-        }
-    }
-
-    /// Adds a consumer to a group. Returns `None` if the group does not exist.
-    pub fn attach(&mut self, group: GroupId, credit: Credit) -> Option<ConsumerId> {
-        let id = ConsumerId(self.next_consumer);
-        let group = self.groups.get_mut(usize::from(group.0))?.as_mut()?;
-        self.next_consumer = self.next_consumer.checked_add(1)?;
-        group.idle_since_ms = None;
-        assert!(group.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
-        group.consumers.push(Consumer {
-            id,
-            window: Window::new(Credit::default()),
-            is_free: false,
-            is_standby: false,
-            is_pipelined: false,
-        });
-        group.with_window(id, |window| window.set_credit(credit));
-        Some(id)
-    }
-
-    /// Changes the credit of a consumer.
-    pub fn set_credit(&mut self, group: GroupId, consumer: ConsumerId, credit: Credit) {
-        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
-            group.with_window(consumer, |window| window.set_credit(credit));
-        }
-    }
-
-    pub(super) fn note_work(&mut self, slot: usize) {
-        if let Some(Some(group)) = self.groups.get_mut(slot) {
-            group.has_worked = true;
-        }
-    }
-
-    /// Returns the groups without a consumer. [`Idle::since_ms`] is the time of the first call that found
-    /// the group idle.
-    pub fn idle_groups(&mut self, now_ms: u64) -> impl Iterator<Item = Idle> {
-        let groups = self.groups.iter_mut().enumerate();
-        groups.filter_map(move |(slot, group)| {
-            let group = group.as_mut().filter(|group| group.consumers.is_empty())?;
-            let since_ms = *group.idle_since_ms.get_or_insert(now_ms);
-            Some(Idle { group: GroupId(slot as u8), since_ms, has_worked: group.has_worked })
-        })
-    }
-
-    /// Restores the state of an idle group after a restart.
-    pub fn restore_idle(&mut self, idle: Idle) {
-        if let Some(Some(group)) = self.groups.get_mut(usize::from(idle.group.0)) {
-            group.idle_since_ms = Some(idle.since_ms);
-            group.has_worked = idle.has_worked;
-        }
-    }
-
-    /// Restores the number of failed deliveries of a message to a group after a restart. The message is a suspect.
-    pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
-        if let Some(Some(group)) = self.groups.get_mut(usize::from(group.0)) {
-            group.attempts_before.insert(position.0, attempts);
-            self.find_mut(position.0); // the message needs an entry of its own
-        }
-    }
+/// Spreads a number over all bits (the finaliser of splitmix64).
+const fn mix(mut x: u64) -> u64 {
+    x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
 }

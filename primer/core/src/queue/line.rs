@@ -208,7 +208,7 @@ impl<T> Line<T> {
     }
 
     /// Releases memory that an idle queue does not need.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn shrink(&mut self) {
         if self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
         }

@@ -1,7 +1,6 @@
-//! Read-only view of a queue, one page at a time.
+//! Messages in the read-only view of a queue.
 
-use super::{Content, Left, Position, Queue, line::Slot};
-use crate::limits::PEEK_MAX;
+use super::{Left, Position};
 
 /// Delivery state of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +25,7 @@ impl Standing {
     }
 }
 
-/// A message in a page of [`Queue::peek`].
+/// A message in a page of [`Queue::peek`](super::Queue::peek).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Peeked<T> {
     /// Position of the message.
@@ -37,44 +36,4 @@ pub struct Peeked<T> {
     pub left: Left<T>,
     /// Delivery state of the message.
     pub standing: Standing,
-}
-
-impl<T: Content> Queue<T> {
-    /// Returns the messages at or after `from`, oldest first, or those at or before `from`, newest first. Returns at
-    /// most `messages_max` messages, and at most [`PEEK_MAX`].
-    #[must_use]
-    pub fn peek(&self, from: Position, is_backward: bool, messages_max: usize) -> Vec<Peeked<T>> {
-        let mut seen = Vec::new();
-        let mut next = Some(from.0);
-        while let Some(from) = next.filter(|_| seen.len() < messages_max.min(PEEK_MAX)) {
-            let nearest = self.lines.iter().filter_map(|line| {
-                let (position, entry) = if is_backward { line.last_up_to(from)? } else { line.first_from(from)? };
-                Some((position, line.priority, entry))
-            });
-            let nearest = nearest.min_by_key(|(position, ..)| position.abs_diff(from));
-            let Some((position, priority, entry)) = nearest else { break };
-            let standing = self.standing(position);
-            let left = entry.left(position);
-            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, standing }));
-            next = if is_backward { position.checked_sub(1) } else { Some(position + 1) };
-        }
-        seen
-    }
-
-    /// Returns the oldest message, if it is in memory.
-    #[must_use]
-    pub fn first_item(&self) -> Option<&T> {
-        let firsts = self.lines.iter().filter_map(|line| line.at(0));
-        match &firsts.min_by_key(|entry| entry.position)?.place {
-            Slot::Hot(item) => Some(item),
-            _ => None,
-        }
-    }
-
-    fn standing(&self, position: u64) -> Standing {
-        if self.is_leased(position) {
-            return Standing::Leased;
-        }
-        self.due.get(&position).map_or(Standing::Ready, |due_ms| Standing::Waiting(*due_ms))
-    }
 }

@@ -117,6 +117,6 @@ fn one_that_pulls_owes_no_more_than_its_last_pull() {
         check(&queue);
         assert_eq!(given(queue.take_events()).len(), 4);
     }
-    let group = queue.groups[0].as_ref().unwrap();
+    let group = queue.tracker.groups.get(0).unwrap();
     assert_eq!(group.consumers[0].window.len(), 4);
 }

@@ -50,7 +50,7 @@ fn work_off(
             one.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
         queue.chill_above(1 << 20);
-        entries_max = entries_max.max(queue.lines[0].entries.len());
+        entries_max = entries_max.max(queue.tracker.messages.lines[0].entries.len());
     }
     (ids, entries_max)
 }
@@ -88,7 +88,7 @@ fn a_purge_takes_a_step_for_each_span_and_leaves_leased_messages() {
     let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
     queue.attach(group, credit(3)).unwrap();
     queue.dispatch(0);
-    queue.chill_to(0);
+    queue.tracker.messages.chill_to(0, &queue.tracker.groups);
     assert_eq!(queue.purge(), BACKLOG as usize - 3);
     assert!(queue.take_events().len() < 200);
     check(&queue);
@@ -117,7 +117,7 @@ fn no_message_of_a_span_is_delivered_after_its_own_deadline_or_dropped_before_it
 fn the_messages_of_many_users_fold_and_a_flood_stays_in_the_share_of_its_user() {
     let of_many = |id| Letter { party: PartyId::named(id % 9), ..reading(id) };
     let mut queue = backlog(TERMS, of_many);
-    assert!(queue.lines[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
+    assert!(queue.tracker.messages.lines[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
     for id in BACKLOG..6 * BACKLOG {
         push(&mut queue, Letter { party: PartyId::named("flood"), ..reading(id) });
         queue.chill_above(1 << 20);

@@ -8,7 +8,7 @@ use crate::queue::group::ConsumerGroup;
 /// Panics if the queue violates an invariant.
 pub(super) fn check(queue: &Queue<Letter>) {
     check_sums(queue);
-    for line in &queue.lines {
+    for line in &queue.tracker.messages.lines {
         assert!(line.entries.iter().is_sorted_by_key(|entry| entry.position), "positions do not ascend");
         let gaps = line.entries.iter().filter(|entry| entry.is_gone()).count();
         assert_eq!(line.gaps, gaps);
@@ -17,22 +17,20 @@ pub(super) fn check(queue: &Queue<Letter>) {
         assert!(line.entries.front().is_none_or(|entry| !entry.is_gone()), "a gap stands at the front");
         assert!(gaps <= GAPS_MAX + line.entries.len() - gaps, "gaps are not swept");
     }
-    for (slot, group) in queue.groups.iter().enumerate() {
-        if let Some(group) = group {
-            check_places(queue, slot, group);
-            check_consumers(group);
-            check_keys(group);
-        }
+    for (slot, group) in queue.tracker.groups.by_slot() {
+        check_places(queue, slot, group);
+        check_consumers(group);
+        check_keys(group);
     }
 }
 
 fn check_sums(queue: &Queue<Letter>) {
-    let all = queue.all_groups();
+    let all = queue.tracker.groups.mask();
     let mut len = 0;
     let mut bytes = 0;
     let mut hot = 0;
     let mut hot_bytes = 0;
-    for entry in queue.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
+    for entry in queue.tracker.messages.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
         len += usize::from(entry.count);
         bytes += u64::from(entry.cost);
         if let Slot::Hot(_) = entry.place {
@@ -41,12 +39,16 @@ fn check_sums(queue: &Queue<Letter>) {
         }
         assert_eq!(entry.wanted & !all, 0, "a group wants it that is not there");
         assert!(all == 0 || entry.wanted != 0, "no group wants it");
-        let is_seen = queue.soonest_expiry_ms <= entry.expires_at_ms;
-        assert!(is_seen || queue.is_leased(entry.position), "nobody will see that it has expired");
+        let is_seen = queue.tracker.messages.soonest_expiry_ms <= entry.expires_at_ms;
+        assert!(is_seen || queue.tracker.is_leased(entry.position), "nobody will see that it has expired");
     }
-    let counted = (queue.len, queue.bytes(), queue.hot, queue.hot_bytes);
+    let counted =
+        (queue.tracker.messages.len, queue.bytes(), queue.tracker.messages.hot, queue.tracker.messages.hot_bytes);
     assert_eq!(counted, (len, bytes, hot, hot_bytes), "the sums are wrong");
-    assert!(queue.due.keys().all(|position| queue.find(*position).is_some()), "what is gone is still due");
+    assert!(
+        queue.tracker.messages.due.keys().all(|position| queue.tracker.messages.find(*position).is_some()),
+        "what is gone is still due"
+    );
 }
 
 /// Checks that each message needed by a group is in exactly one place, and that no place has any other message.
@@ -56,8 +58,8 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         places.entry(position).or_default().push("leased");
     }
     for (rank, position) in group.returned.keys() {
-        let (line, _) = queue.find(*position).expect("what is gone is to be delivered again");
-        assert_eq!(u8::MAX - rank, queue.lines[line].priority);
+        let (line, _) = queue.tracker.messages.find(*position).expect("what is gone is to be delivered again");
+        assert_eq!(u8::MAX - rank, queue.tracker.messages.lines[line].priority);
         places.entry(*position).or_default().push("returned");
     }
     for position in group.waits.positions() {
@@ -68,7 +70,7 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         places.entry(*position).or_default().push("aside");
     }
     let mut pending = 0;
-    for (line, cursor) in queue.lines.iter().zip(&group.cursors) {
+    for (line, cursor) in queue.tracker.messages.lines.iter().zip(&group.cursors) {
         for entry in line.entries.iter().filter(|entry| entry.wanted & (1 << slot) != 0) {
             for position in entry.positions() {
                 pending += 1;

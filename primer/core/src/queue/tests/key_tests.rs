@@ -1,5 +1,7 @@
 //! Groups that keep keys in order.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::limits::ASIDE_MAX;
 
@@ -9,7 +11,7 @@ fn by_key() -> (Queue<Letter>, GroupId) {
 
 /// Returns a key that the first consumer owns, and a key that the second one owns.
 fn keys_of(queue: &Queue<Letter>, consumers: [ConsumerId; 2]) -> [u64; 2] {
-    let group = queue.groups[0].as_ref().unwrap();
+    let group = queue.tracker.groups.get(0).unwrap();
     consumers.map(|consumer| (0..1_000).find(|key| group.owner(*key) == Some(consumer)).unwrap())
 }
 
@@ -226,7 +228,7 @@ fn what_is_set_aside_is_bounded_and_what_was_taken_out_does_not_count() {
     push(&mut queue, keyed(1 << 20, 2));
     let slow = dispatch(&mut queue, 0);
     assert_eq!(ids(&slow), [0], "it looked further");
-    assert_eq!(queue.groups[0].as_ref().unwrap().keys.as_ref().unwrap().aside, ASIDE_MAX);
+    assert_eq!(queue.tracker.groups.get(0).unwrap().keys.as_ref().unwrap().aside, ASIDE_MAX);
     queue.purge();
     push(&mut queue, keyed(1 << 21, 3));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1 << 21]);

@@ -1,6 +1,7 @@
 //! Memory use of a queue.
 
 use super::*;
+use crate::queue::line::Line;
 
 /// A message that is never finished costs one entry, regardless of the messages behind it.
 #[test]
@@ -15,7 +16,10 @@ fn a_long_lease_pins_one_entry() {
         given(queue.take_events())[0].ack(&mut queue);
     }
     check(&queue);
-    assert!(queue.lines[0].entries.len() < 100 && queue.lines[0].entries.capacity() < 1_024);
+    assert!(
+        queue.tracker.messages.lines[0].entries.len() < 100
+            && queue.tracker.messages.lines[0].entries.capacity() < 1_024
+    );
     assert_eq!((queue.len(), queue.floor()), (1, long[0].position));
 }
 
@@ -24,9 +28,9 @@ fn a_burst_gives_its_memory_back() {
     let (mut queue, _, _) = served(TERMS, 1_000);
     push_all(&mut queue, 0..20_000);
     assert_eq!(drain(&mut queue, 0).len(), 20_000);
-    assert!(queue.lines[0].entries.capacity() <= 1_024);
+    assert!(queue.tracker.messages.lines[0].entries.capacity() <= 1_024);
     queue.give_back_memory();
-    assert_eq!((queue.lines[0].entries.capacity(), queue.memory()), (0, 0));
+    assert_eq!((queue.tracker.messages.lines[0].entries.capacity(), queue.memory()), (0, 0));
 }
 
 /// Size of an idle queue with a group and a consumer, after a busy time. There can be a million such queues. The sizes
@@ -37,9 +41,14 @@ fn an_idle_queue_is_small() {
     push_all(&mut queue, 0..10_000);
     assert_eq!(drain(&mut queue, 0).len(), 10_000);
     queue.give_back_memory();
-    let group = queue.groups[0].as_ref().unwrap();
-    assert!(group.returned.is_empty() && group.waits.is_empty() && queue.due.is_empty() && queue.dedupe.is_none());
-    let lines = queue.lines.capacity() * size_of::<Line<Letter>>();
+    let group = queue.tracker.groups.get(0).unwrap();
+    assert!(
+        group.returned.is_empty()
+            && group.waits.is_empty()
+            && queue.tracker.messages.due.is_empty()
+            && queue.dedupe.is_none()
+    );
+    let lines = queue.tracker.messages.lines.capacity() * size_of::<Line<Letter>>();
     let lists = group.consumers.capacity() * size_of::<group::Consumer>()
         + group.ring.capacity() * size_of::<ConsumerId>()
         + group.cursors.capacity() * size_of::<u64>()

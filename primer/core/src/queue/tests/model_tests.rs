@@ -3,6 +3,8 @@
 
 mod acts;
 
+use std::collections::BTreeMap;
+
 use super::*;
 
 /// Delivery state of a message in a group.

@@ -154,7 +154,7 @@ fn a_watermark_above_4_gib_holds() {
     let mut queue = queue(Terms { bytes_max: 5 * GIB as u64, ..TERMS });
     for id in 0..5 {
         push(&mut queue, Letter { cost: GIB, ..written(id) });
-        queue.chill_to(0);
+        queue.tracker.messages.chill_to(0, &queue.tracker.groups);
     }
     assert!(push_at(&mut queue, 0, 4, None, letter(5)).is_err());
 }

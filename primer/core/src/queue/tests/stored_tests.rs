@@ -27,7 +27,7 @@ fn what_is_stored_comes_in_its_order_once_it_was_read() {
         queue.restore(if position == 7 { 9 } else { 4 }, None, stub(position).into(), PartyId::NOBODY, |_| true);
     }
     check(&queue);
-    assert_eq!((queue.len(), queue.hot, queue.next_position()), (10, 0, Position(10)));
+    assert_eq!((queue.len(), queue.tracker.messages.hot, queue.next_position()), (10, 0, Position(10)));
     push(&mut queue, letter(10));
     queue.attach(group, credit(3)).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty(), "it was delivered without having been read");
@@ -70,14 +70,14 @@ fn the_newest_written_ones_go_from_memory() {
     }
     queue.chill();
     check(&queue);
-    assert_eq!(queue.hot, READY_HOT_MAX + 50, "what is not written stays");
+    assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "what is not written stays");
     let last = queue.peek(Position(hot + 49), false, 2);
     assert_eq!((&last[0].left, &last[1].left), (&Left::Stub(stub(hot + 49)), &Left::Item(letter(hot + 50))));
     queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
     assert_eq!(ids(&all), (0..hot + 100).collect::<Vec<_>>());
     all.iter().for_each(|one| one.ack(&mut queue));
-    assert_eq!((queue.hot, queue.hot_bytes, queue.memory()), (0, 0, 0));
+    assert_eq!((queue.tracker.messages.hot, queue.tracker.messages.hot_bytes, queue.memory()), (0, 0, 0));
 }
 
 #[test]

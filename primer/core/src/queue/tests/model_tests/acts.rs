@@ -149,7 +149,7 @@ impl Pair {
                 }
                 let is_within = self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max;
                 let unleased =
-                    self.queue.all_positions().into_iter().flatten().filter(|one| !self.queue.is_leased(*one));
+                    self.queue.all_positions().into_iter().flatten().filter(|one| !self.queue.tracker.is_leased(*one));
                 assert!(is_within || terms.overflow != Overflow::Reject && unleased.eq([position.0]));
             }
             Err(_) => {
@@ -208,7 +208,14 @@ impl Pair {
             let held: Vec<u64> = (self.model.holds.iter())
                 .filter(|hold| hold.serial == crew.serial)
                 .filter_map(|hold| hold.key)
-                .chain(self.queue.groups[usize::from(crew.id.0)].iter().flat_map(|group| group.waits.keys_held()))
+                .chain(
+                    self.queue
+                        .tracker
+                        .groups
+                        .get(usize::from(crew.id.0))
+                        .into_iter()
+                        .flat_map(|group| group.waits.keys_held()),
+                )
                 .collect();
             if !is_any && !its().all(is_free) {
                 continue;
@@ -220,7 +227,7 @@ impl Pair {
                 let is_held = !is_any && mail.letter.key.is_some_and(|key| held.contains(&key));
                 is_due && !mail.is_gone && !is_held
             });
-            let waits_for_store = !self.queue.to_load.is_empty();
+            let waits_for_store = !self.queue.tracker.messages.to_load.is_empty();
             assert!(ready.is_none() || waits_for_store, "{ready:?} could have been dispatched");
         }
     }
@@ -348,7 +355,7 @@ impl Pair {
                 self.queue.evict_below(below);
                 self.take(Cause::Evict(below));
             }
-            Act::Chill(hot_max) => self.queue.chill_to(hot_max),
+            Act::Chill(hot_max) => self.queue.tracker.messages.chill_to(hot_max, &self.queue.tracker.groups),
             Act::Load => self.reading.extend(self.queue.take_to_load()),
             Act::Answer(n, is_lost) => self.answer(n, is_lost),
             _ => unreachable!("the others are taken before"),

@@ -311,7 +311,7 @@ impl World {
 
     fn tend_memory(&mut self) {
         if self.dice.one_in(3) {
-            self.queue.chill_to(self.dice.below(3) as usize);
+            self.queue.tracker.messages.chill_to(self.dice.below(3) as usize, &self.queue.tracker.groups);
         }
         self.reading.extend(self.queue.take_to_load());
         let messages = 1 + self.dice.below(5);

@@ -1,0 +1,376 @@
+//! Dispatching: the assignment of messages to the consumers of a group.
+
+use std::collections::VecDeque;
+
+use super::{
+    Attempts, ConsumerId, Content, Death, Event, Fate, GroupId, LeaseId, Loan, Mode, Position,
+    group::{ConsumerGroup, Lease},
+    keys::{Age, Keys},
+    line::Slot,
+    tracker::Tracker,
+    waits::Waiting,
+};
+
+/// A message that can be delivered now.
+struct Ready<T> {
+    position: u64,
+    attempts: Attempts,
+    item: T,
+}
+
+/// Delivery state of a message for one group.
+enum Look<T> {
+    Ready(Ready<T>),
+    /// The message has to be read from the store first.
+    Cold,
+    /// The message has ended, waits for its time, or is needed by other groups only.
+    Not,
+}
+
+/// One pass of dispatching to one group.
+pub(super) struct Dispatcher<'q, T> {
+    pub(super) tracker: &'q mut Tracker<T>,
+    pub(super) next_lease: &'q mut u64,
+    /// Slot of the group.
+    pub(super) slot: usize,
+    pub(super) now_ms: u64,
+    /// See [`Terms::deliveries_max`](super::Terms::deliveries_max).
+    pub(super) deliveries_max: u32,
+}
+
+impl<T: Content> Dispatcher<'_, T> {
+    /// Dispatches as long as there are messages and credit.
+    pub(super) fn run(mut self) {
+        while self.has_taker() && self.dispatch_one() {}
+    }
+
+    fn has_taker(&self) -> bool {
+        self.group().is_some_and(|group| !group.ring.is_empty() && group.pending > 0)
+    }
+
+    /// Dispatches one message. Returns false if no message can be dispatched.
+    fn dispatch_one(&mut self) -> bool {
+        if self.group().is_some_and(|group| group.keys.is_some()) {
+            return self.dispatch_by_key();
+        }
+        let Some(ready) = self.next_ready() else { return false };
+        let Some(group) = self.group_mut() else { return false };
+        let Some(consumer) = group.next_consumer() else { return false };
+        self.give(consumer, ready, None);
+        true
+    }
+
+    /// Returns the next message of a group, by priority and then by position. Within a priority, returned messages come
+    /// before those that have never been dispatched.
+    fn next_ready(&mut self) -> Option<Ready<T>> {
+        loop {
+            let returned = self.group()?.returned.first_key_value().map(|(rank, _)| *rank);
+            let fresh = self.next_fresh();
+            let takes_returned = match (returned, fresh) {
+                (Some((rank, _)), Some((line, _))) => rank <= u8::MAX - self.tracker.messages.lines.get(line)?.priority,
+                (Some(_), None) => true,
+                (None, Some(_)) => false,
+                (None, None) => return None,
+            };
+            if takes_returned {
+                let group = self.group_mut()?;
+                let (rank, attempts) = group.returned.pop_first()?;
+                match self.look(rank.1, attempts) {
+                    Look::Ready(ready) => return Some(ready),
+                    Look::Cold => {
+                        self.group_mut()?.returned.insert(rank, attempts);
+                        return None;
+                    }
+                    Look::Not => {}
+                }
+                continue;
+            }
+            let (line, position) = fresh?;
+            let look = self.look_in(line, position, Attempts::default());
+            if !matches!(look, Look::Cold) {
+                *self.group_mut()?.cursors.get_mut(line)? = position + 1;
+            }
+            match look {
+                Look::Ready(ready) => return Some(ready),
+                Look::Cold => return None,
+                Look::Not => {}
+            }
+        }
+    }
+
+    /// Returns the line and the position of the first message, by priority, that has never been dispatched to a group.
+    /// Moves the cursors up to this message.
+    fn next_fresh(&mut self) -> Option<(usize, u64)> {
+        let group = self.tracker.groups.get_mut(self.slot)?;
+        assert_eq!(group.cursors.len(), self.tracker.messages.lines.len(), "a group has a cursor for each line");
+        let bit = 1_u64 << self.slot;
+        for (at, (line, cursor)) in self.tracker.messages.lines.iter().zip(&mut group.cursors).enumerate() {
+            let mut index = line.index(*cursor);
+            while let Some(entry) = line.at(index) {
+                if entry.wanted & bit != 0 {
+                    *cursor = entry.position.max(*cursor);
+                    return Some((at, *cursor));
+                }
+                *cursor = entry.positions().end;
+                index += 1;
+            }
+        }
+        None
+    }
+
+    /// Checks whether a message can be delivered to a group now. Ends a message that has expired, was refused by its
+    /// store, or has been delivered too often. Puts a scheduled message aside until its time.
+    fn look(&mut self, position: u64, attempts: Attempts) -> Look<T> {
+        let Some((line, _)) = self.tracker.messages.find(position) else { return Look::Not };
+        self.look_in(line, position, attempts)
+    }
+
+    /// Same as [`look`](Self::look) for a message whose line is known.
+    fn look_in(&mut self, line: usize, position: u64, attempts: Attempts) -> Look<T> {
+        let Some(entry) = self.tracker.messages.lines.get(line).and_then(|line| line.get(position)) else {
+            return Look::Not;
+        };
+        if entry.wanted & (1 << self.slot) == 0 {
+            return Look::Not;
+        }
+        let is_expired = self.now_ms > entry.expires_at_ms;
+        if is_expired && entry.count > 1 {
+            self.tracker.finish_all(self.slot, entry.positions(), Fate::Expired);
+            return Look::Not;
+        }
+        let mut attempts = attempts;
+        let item = match &entry.place {
+            Slot::Hot(item) if !item.is_void() => Some(item.clone()),
+            Slot::Hot(_) => {
+                self.tracker.end(position, Fate::Void);
+                return Look::Not;
+            }
+            Slot::Stored { .. } => None,
+            Slot::Gone => return Look::Not,
+        };
+        if is_expired {
+            self.tracker.finish(self.slot, position, Fate::Expired, attempts.failed);
+            return Look::Not;
+        }
+        if let Some(group) = self.group()
+            && let Some(before) = group.attempts_before.get(&position)
+        {
+            // The message may be the reason why the last process has ended.
+            attempts = Attempts { failed: attempts.failed.max(*before), unanswered: attempts.unanswered.max(1) };
+        }
+        // The node stopped, or the limit was lowered, before the last delivery ended.
+        if attempts.is_used_up(self.deliveries_max) {
+            self.tracker.finish(self.slot, position, Fate::Dead(Death::Deliveries), attempts.failed);
+            return Look::Not;
+        }
+        if !attempts.is_redelivery()
+            && let Some(due_ms) =
+                self.tracker.messages.due.get(&position).copied().filter(|due_ms| *due_ms > self.now_ms)
+        {
+            let key = item.as_ref().and_then(T::key);
+            if let Some(group) = self.group_mut() {
+                let key = key.filter(|_| group.keys.is_some());
+                group.waits.insert(due_ms, position, Waiting { attempts, key });
+            }
+            return Look::Not;
+        }
+        let Some(item) = item else {
+            self.tracker.messages.ask_for(line, position);
+            return Look::Cold;
+        };
+        if let Some(group) = self.group_mut()
+            && !group.attempts_before.is_empty()
+        {
+            group.attempts_before.remove(&position);
+        }
+        Look::Ready(Ready { position, attempts, item })
+    }
+
+    /// Delivers a message to a consumer. A suspect goes back to its place if the consumer holds other messages.
+    fn give(&mut self, consumer: ConsumerId, ready: Ready<T>, key: Option<u64>) {
+        let Ready { position, attempts, item } = ready;
+        let Some(group) = self.tracker.groups.get_mut(self.slot) else { return };
+        let is_once = group.options.mode == Mode::AtMostOnce;
+        // Without a limit no message becomes a dead letter, so there is no culprit to find.
+        let is_isolated = attempts.is_suspect() && self.deliveries_max > 0 && !is_once;
+        let lease = LeaseId(*self.next_lease);
+        if !group.lend(self.now_ms, consumer, Loan { lease, position, attempts }, is_isolated) {
+            self.tracker.give_back(self.slot, position, attempts, key);
+            return;
+        }
+        *self.next_lease += 1;
+        if is_once {
+            // The message keeps its credit until it is taken, however long that takes.
+            group.with_window(consumer, |window| window.extend(self.now_ms, lease, Some(u64::MAX)));
+            self.tracker.finish(self.slot, position, Fate::Acked, attempts.number());
+        } else {
+            group.leases.insert(position, Lease { consumer, key });
+        }
+        self.tracker.counts.delivered += 1;
+        self.tracker.counts.redelivered += u64::from(attempts.is_redelivery());
+        self.tracker.events.push(Event::Deliver {
+            group: GroupId(self.slot as u8),
+            consumer,
+            lease: (!is_once).then_some(lease),
+            position: Position(position),
+            attempts,
+            item,
+        });
+    }
+
+    fn group(&self) -> Option<&ConsumerGroup> {
+        self.tracker.groups.get(self.slot)
+    }
+
+    fn group_mut(&mut self) -> Option<&mut ConsumerGroup> {
+        self.tracker.groups.get_mut(self.slot)
+    }
+}
+
+/// Groups that keep [`Keys`] in order.
+impl<T: Content> Dispatcher<'_, T> {
+    /// Dispatches one message of a group that keeps keys in order. Returns false if no message can be dispatched.
+    fn dispatch_by_key(&mut self) -> bool {
+        // Returned messages are older than those that are set aside.
+        while let Some(ready) = self.next_returned() {
+            if self.route(ready, Age::Returned) {
+                return true;
+            }
+        }
+        let awaits_load = self.group().is_some_and(|one| !one.returned.is_empty());
+        !awaits_load && (self.dispatch_parked() || self.dispatch_fresh())
+    }
+
+    /// Dispatches a message of a parked key to a consumer with free credit.
+    fn dispatch_parked(&mut self) -> bool {
+        let Some(group) = self.group() else { return false };
+        let Some(keys) = group.keys.as_ref().filter(|keys| !keys.parked.is_empty()) else { return false };
+        let takers: Vec<(ConsumerId, usize)> = group
+            .ring
+            .iter()
+            .filter_map(|consumer| Some((*consumer, keys.parked.get(consumer).map(VecDeque::len)?)))
+            .collect();
+        for (consumer, parked) in takers {
+            for _ in 0..parked {
+                let Some(key) = self.keys_mut().and_then(|keys| keys.next_parked(consumer)) else { break };
+                match self.next_of_key(key) {
+                    Some(Look::Ready(ready)) => {
+                        self.give_of_key(consumer, ready, key);
+                        return true;
+                    }
+                    Some(_) => {
+                        if let Some(keys) = self.keys_mut() {
+                            keys.park(key, Some(consumer));
+                        }
+                    }
+                    None => {}
+                }
+            }
+        }
+        false
+    }
+
+    /// Returns the first message of a key that the group still needs. Returns `None` if there is none; the key is not
+    /// busy any more in this case.
+    fn next_of_key(&mut self, key: u64) -> Option<Look<T>> {
+        loop {
+            let (position, attempts) = self.keys_mut()?.pop_front(key)?;
+            match self.look(position, attempts) {
+                Look::Ready(ready) => return Some(Look::Ready(ready)),
+                Look::Cold => {
+                    self.keys_mut()?.push_front(key, position, attempts);
+                    return Some(Look::Cold);
+                }
+                Look::Not => {}
+            }
+        }
+    }
+
+    /// Dispatches the next message in order that has no key or a free key.
+    fn dispatch_fresh(&mut self) -> bool {
+        loop {
+            if self.is_aside_full() {
+                return false;
+            }
+            let ready = match self.next_in_line() {
+                Some(Look::Ready(ready)) => ready,
+                Some(Look::Not) => continue,
+                Some(Look::Cold) | None => return false,
+            };
+            if self.route(ready, Age::Fresh) {
+                return true;
+            }
+        }
+    }
+
+    /// Returns true if no further message can be set aside. Messages that have been removed from the
+    /// queue do not count.
+    fn is_aside_full(&mut self) -> bool {
+        let Tracker { messages, groups, .. } = self.tracker;
+        let Some(keys) = groups.keys_mut(self.slot) else { return true };
+        keys.is_full(|position| messages.wants(self.slot, position))
+    }
+
+    /// Returns the next message that has never been dispatched. Moves the cursor past the message, unless the message
+    /// has to be loaded first.
+    fn next_in_line(&mut self) -> Option<Look<T>> {
+        let (line, position) = self.next_fresh()?;
+        let look = self.look_in(line, position, Attempts::default());
+        if !matches!(look, Look::Cold) {
+            *self.group_mut()?.cursors.get_mut(line)? = position + 1;
+        }
+        Some(look)
+    }
+
+    /// Dispatches a message or sets the message aside for its key. Returns true if the message was dispatched.
+    fn route(&mut self, ready: Ready<T>, age: Age) -> bool {
+        let Some(group) = self.group_mut() else { return false };
+        let Some(key) = ready.item.key() else {
+            let Some(consumer) = group.next_consumer() else { return false };
+            self.give(consumer, ready, None);
+            return true;
+        };
+        let owner = group.owner(key).filter(|owner| group.free_of(*owner) > 0);
+        let Some(keys) = &mut group.keys else { return false };
+        if !keys.claim(key, ready.position, ready.attempts, age) {
+            return false;
+        }
+        let Some(owner) = owner else {
+            group.return_to_key(key, ready.position, ready.attempts);
+            return false;
+        };
+        self.give_of_key(owner, ready, key);
+        true
+    }
+
+    /// Returns the next returned message whose key was not known.
+    fn next_returned(&mut self) -> Option<Ready<T>> {
+        loop {
+            let (rank, attempts) = self.group_mut()?.returned.pop_first()?;
+            match self.look(rank.1, attempts) {
+                Look::Ready(ready) => return Some(ready),
+                Look::Cold => {
+                    self.group_mut()?.returned.insert(rank, attempts);
+                    return None;
+                }
+                Look::Not => {}
+            }
+        }
+    }
+
+    fn give_of_key(&mut self, consumer: ConsumerId, ready: Ready<T>, key: u64) {
+        let Some(group) = self.group() else { return };
+        let is_once = group.options.mode == Mode::AtMostOnce;
+        let is_pipelined = group.consumer(consumer).is_some_and(|known| known.is_pipelined);
+        self.give(consumer, ready, (!is_pipelined).then_some(key));
+        if (is_once || is_pipelined)
+            && let Some(group) = self.group_mut()
+        {
+            group.free_key(key);
+        }
+    }
+
+    fn keys_mut(&mut self) -> Option<&mut Keys> {
+        self.tracker.groups.keys_mut(self.slot)
+    }
+}

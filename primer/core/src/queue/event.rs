@@ -1,0 +1,158 @@
+//! Events and counters: the reports of a queue to its owner.
+
+use std::ops::Range;
+
+use super::{Attempts, ConsumerId, GroupId, LeaseId, Left, Position};
+
+/// Event that the queue's owner has to carry out. Events are carried out in order.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Event<T> {
+    /// A message is delivered to a consumer.
+    Deliver {
+        /// Group of the consumer.
+        group: GroupId,
+        /// Consumer that receives the message.
+        consumer: ConsumerId,
+        /// Lease of the message; `None` in an at-most-once group.
+        lease: Option<LeaseId>,
+        /// Position of the message.
+        position: Position,
+        /// Earlier deliveries to the group.
+        attempts: Attempts,
+        /// The message.
+        item: T,
+    },
+    /// A group has finished a message that other groups still need.
+    Done {
+        /// Group that has finished the message.
+        group: GroupId,
+        /// Position of the message.
+        position: Position,
+        /// Reason.
+        fate: Fate,
+        /// Number of deliveries to the group; 0 if unknown.
+        attempts: u32,
+        /// The message, if it moves to the dead letters.
+        left: Option<Left<T>>,
+    },
+    /// A message has left the queue.
+    Gone {
+        /// Last group that needed the message; `None` if the message ended for all groups at once.
+        group: Option<GroupId>,
+        /// Former position of the message.
+        position: Position,
+        /// Reason.
+        fate: Fate,
+        /// Number of deliveries to the group; 0 if unknown.
+        attempts: u32,
+        /// The message.
+        left: Left<T>,
+    },
+    /// Like [`Done`](Self::Done), for several stored messages. These never move to the dead letters.
+    AllDone {
+        /// Group that has finished the messages.
+        group: GroupId,
+        /// Positions of the messages.
+        positions: Range<u64>,
+        /// Reason.
+        fate: Fate,
+    },
+    /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
+    AllGone {
+        /// Former positions of the messages.
+        positions: Range<u64>,
+        /// Reason.
+        fate: Fate,
+    },
+}
+
+/// Reason why a message ended. The names are those of the counters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// A consumer acknowledged the message, or an at-most-once group received it.
+    Acked,
+    /// The message's time to live passed.
+    Expired,
+    /// The message was trimmed at the high watermark.
+    Trimmed,
+    /// The message was dropped to make room on the disk.
+    Evicted,
+    /// The message was removed by hand or with its group.
+    Removed,
+    /// The store refused the message.
+    Void,
+    /// The message's record was damaged.
+    Lost,
+    /// The message moves to the dead letters.
+    Dead(Death),
+}
+
+/// Reason why a message moves to the dead letters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Death {
+    /// A consumer rejected the message.
+    Rejected,
+    /// The message reached the maximum number of deliveries.
+    Deliveries,
+    /// The message was trimmed at the high watermark.
+    Overflow,
+}
+
+/// Number of messages by outcome, since the queue was created.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Accepted by a push.
+    pub pushed: u64,
+    /// Recognised by their identifier and not accepted again.
+    pub duplicates: u64,
+    /// Refused at the high watermark.
+    pub refused: u64,
+    /// Delivered to a consumer, counted at each delivery.
+    pub delivered: u64,
+    /// Delivered again to a consumer of the same group.
+    pub redelivered: u64,
+    /// Acknowledged by the last group in need of the message.
+    pub acked: u64,
+    /// Expired.
+    pub expired: u64,
+    /// Trimmed at the high watermark.
+    pub trimmed: u64,
+    /// Dropped to make room on the disk.
+    pub evicted: u64,
+    /// Moved to the dead letters: counted once per group, or once in all if trimmed.
+    pub dead: u64,
+    /// Removed by hand or with their group.
+    pub removed: u64,
+    /// Damaged on the disk.
+    pub lost: u64,
+}
+
+impl Counts {
+    pub(super) const ZERO: Self = Self {
+        pushed: 0,
+        duplicates: 0,
+        refused: 0,
+        delivered: 0,
+        redelivered: 0,
+        acked: 0,
+        expired: 0,
+        trimmed: 0,
+        evicted: 0,
+        dead: 0,
+        removed: 0,
+        lost: 0,
+    };
+
+    /// Counts messages that have left the queue.
+    pub(super) const fn add_gone(&mut self, fate: Fate, messages: u64) {
+        match fate {
+            Fate::Acked => self.acked += messages,
+            Fate::Expired => self.expired += messages,
+            Fate::Trimmed => self.trimmed += messages,
+            Fate::Evicted => self.evicted += messages,
+            Fate::Removed => self.removed += messages,
+            Fate::Lost => self.lost += messages,
+            Fate::Void | Fate::Dead(_) => {}
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The consumer groups of a queue, by slot. A slot is the number of a [`GroupId`], and of the group's bit in an entry.
+
+use std::ops::Range;
+
+use super::{ConsumerId, Credit, GroupId, Idle, group::ConsumerGroup, keys::Keys, name::DEFAULT_GROUP};
+use crate::limits::GROUPS_MAX;
+
+const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group has a bit in an entry");
+
+/// Consumer groups of a queue.
+#[derive(Debug)]
+pub(super) struct Groups {
+    slots: Vec<Option<Box<ConsumerGroup>>>,
+    next_consumer: u32,
+    /// True if the removal of a message has freed a key of a group since the last pass of dispatching.
+    pub(super) has_freed: bool,
+}
+
+impl Groups {
+    pub(super) const fn new() -> Self {
+        Self { slots: Vec::new(), next_consumer: 0, has_freed: false }
+    }
+
+    /// Puts a group into a [free slot](Self::free_slot).
+    pub(super) fn insert(&mut self, slot: usize, group: ConsumerGroup) {
+        if slot == self.slots.len() {
+            self.slots.push(None);
+        }
+        self.slots[slot] = Some(Box::new(group));
+    }
+
+    /// Removes a group. Returns false if there is none in the slot.
+    pub(super) fn remove(&mut self, slot: usize) -> bool {
+        self.slots.get_mut(slot).and_then(Option::take).is_some()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.slots.clear();
+    }
+
+    /// Adds a consumer to a group. Returns `None` if the group does not exist.
+    pub(super) fn attach(&mut self, slot: usize, credit: Credit) -> Option<ConsumerId> {
+        let id = ConsumerId(self.next_consumer);
+        let group = self.slots.get_mut(slot)?.as_mut()?;
+        self.next_consumer = self.next_consumer.checked_add(1)?;
+        group.attach(id, credit);
+        Some(id)
+    }
+
+    /// Returns the groups without a consumer.
+    pub(super) fn idle(&mut self, now_ms: u64) -> impl Iterator<Item = Idle> {
+        let groups = self.slots.iter_mut().enumerate();
+        groups.filter_map(move |(slot, group)| group.as_mut()?.idle(GroupId(slot as u8), now_ms))
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut ConsumerGroup> {
+        self.slots.get_mut(slot)?.as_deref_mut()
+    }
+
+    /// Returns the keys of a group that keeps keys in order.
+    #[inline]
+    pub(super) fn keys_mut(&mut self, slot: usize) -> Option<&mut Keys> {
+        self.get_mut(slot)?.keys.as_deref_mut()
+    }
+
+    #[inline]
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroup> {
+        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
+    #[inline]
+    pub(super) fn get(&self, slot: usize) -> Option<&ConsumerGroup> {
+        self.slots.get(slot)?.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroup> {
+        self.slots.iter().filter_map(Option::as_deref)
+    }
+
+    /// Returns the groups with their slots.
+    #[inline]
+    pub(super) fn by_slot(&self) -> impl Iterator<Item = (usize, &ConsumerGroup)> {
+        self.slots.iter().enumerate().filter_map(|(slot, group)| Some((slot, group.as_deref()?)))
+    }
+
+    /// Returns the slots that may have a group.
+    #[inline]
+    pub(super) const fn slots(&self) -> Range<usize> {
+        0..self.slots.len()
+    }
+
+    /// Returns the bits of all groups.
+    #[inline]
+    pub(super) fn mask(&self) -> u64 {
+        self.by_slot().map(|(slot, _)| 1_u64 << slot).sum()
+    }
+
+    /// Returns the slot for a new group with this name; `None` if there are too many groups.
+    pub(super) fn free_slot(&self, name: &str) -> Option<usize> {
+        let slot = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
+        // The last place is reserved for consumers that name no group. Other groups cannot take this place.
+        let others = self.iter().filter(|group| *group.name != *DEFAULT_GROUP).count();
+        let is_full = slot >= GROUPS_MAX || (name != DEFAULT_GROUP && others >= GROUPS_MAX - 1);
+        (!is_full).then_some(slot)
+    }
+}

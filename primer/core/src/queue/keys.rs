@@ -1,0 +1,133 @@
+//! Groups that keep keys in order. At most one message of a key is in flight, at the consumer that owns the key. The
+//! owner stays the same as long as the consumers of the group do. Only a pipelined consumer holds several of a key.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use foldhash::fast::FixedState;
+use hashbrown::{HashMap, hash_map::Entry};
+
+use super::{Attempts, ConsumerId};
+use crate::limits::ASIDE_MAX;
+
+/// A key with a message in flight, or with messages set aside.
+#[derive(Debug, Default)]
+pub(super) struct Key {
+    /// Positions of the messages set aside, with their earlier deliveries.
+    pub(super) waiting: VecDeque<(u64, Attempts)>,
+}
+
+/// Whether a message has been dispatched before.
+#[derive(Clone, Copy)]
+pub(super) enum Age {
+    Fresh,
+    Returned,
+}
+
+/// Keys of a group. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next
+/// message can be delivered. A key is not parked while one of its messages is in flight or waits for its time.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    pub(super) busy: HashMap<u64, Key, FixedState>,
+    pub(super) parked: BTreeMap<ConsumerId, VecDeque<u64>>,
+    /// Parked keys without a consumer.
+    pub(super) orphans: VecDeque<u64>,
+    /// Number of messages set aside, including messages that were removed from the queue afterwards.
+    pub(super) aside: usize,
+    /// Number of messages removed from the queue since the last sweep.
+    ended: usize,
+}
+
+impl Keys {
+    /// Makes a free key busy, and returns true. If the key is busy already, sets the message aside for it.
+    pub(super) fn claim(&mut self, key: u64, position: u64, attempts: Attempts, age: Age) -> bool {
+        let waiting = match self.busy.entry(key) {
+            Entry::Occupied(busy) => &mut busy.into_mut().waiting,
+            Entry::Vacant(free) => {
+                free.insert(Key::default());
+                return true;
+            }
+        };
+        let first_younger = match age {
+            Age::Returned => waiting.iter().position(|(other, _)| *other > position),
+            Age::Fresh => None,
+        };
+        waiting.insert(first_younger.unwrap_or(waiting.len()), (position, attempts));
+        self.aside += 1;
+        false
+    }
+
+    /// Frees a key, unless messages are set aside for it. Returns true if there are such messages.
+    pub(super) fn release(&mut self, key: u64) -> bool {
+        let Entry::Occupied(busy) = self.busy.entry(key) else { return false };
+        let has_more = !busy.get().waiting.is_empty();
+        if !has_more {
+            busy.remove();
+        }
+        has_more
+    }
+
+    /// Sets a message aside behind the others of its key. Returns true if the key was free.
+    pub(super) fn push_back(&mut self, key: u64, position: u64) -> bool {
+        let was_free = !self.busy.contains_key(&key);
+        self.busy.entry(key).or_default().waiting.push_back((position, Attempts::default()));
+        self.aside += 1;
+        was_free
+    }
+
+    /// Sets a message aside in front of the others of its key.
+    pub(super) fn push_front(&mut self, key: u64, position: u64, attempts: Attempts) {
+        self.busy.entry(key).or_default().waiting.push_front((position, attempts));
+        self.aside += 1;
+    }
+
+    /// Takes the first message that is set aside for a key. Frees the key if there is none.
+    pub(super) fn pop_front(&mut self, key: u64) -> Option<(u64, Attempts)> {
+        let Some(first) = self.busy.get_mut(&key)?.waiting.pop_front() else {
+            self.busy.remove(&key);
+            return None;
+        };
+        assert!(self.aside > 0, "a group counts each message that it sets aside");
+        self.aside -= 1;
+        Some(first)
+    }
+
+    /// Parks a key at its owner, or among the orphans.
+    pub(super) fn park(&mut self, key: u64, owner: Option<ConsumerId>) {
+        match owner {
+            Some(owner) => self.parked.entry(owner).or_default().push_back(key),
+            None => self.orphans.push_back(key),
+        }
+    }
+
+    /// Takes the first key that is parked at a consumer.
+    pub(super) fn next_parked(&mut self, consumer: ConsumerId) -> Option<u64> {
+        let its = self.parked.get_mut(&consumer)?;
+        let key = its.pop_front();
+        if its.is_empty() {
+            self.parked.remove(&consumer);
+        }
+        key
+    }
+
+    /// Records the removal of a message that may have been set aside.
+    pub(super) fn note_ended(&mut self) {
+        self.ended += 1;
+    }
+
+    /// Returns true if no further message can be set aside. Only the positions for which `is_wanted` returns
+    /// true count.
+    pub(super) fn is_full(&mut self, is_wanted: impl Fn(u64) -> bool) -> bool {
+        if self.aside < ASIDE_MAX {
+            return false;
+        }
+        if std::mem::take(&mut self.ended) == 0 {
+            return true;
+        }
+        self.aside = 0;
+        for key in self.busy.values_mut() {
+            key.waiting.retain(|(position, _)| is_wanted(*position));
+            self.aside += key.waiting.len();
+        }
+        self.aside >= ASIDE_MAX
+    }
+}
