@@ -3,7 +3,6 @@ use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 use proptest::prelude::*;
 
 use super::*;
-use crate::backlog::{Bounds, OverflowPolicy};
 
 /// Message that is stored once it has been committed.
 #[derive(Debug, Clone)]
