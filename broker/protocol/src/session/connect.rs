@@ -3,9 +3,7 @@
 //! This module applies the specification and the server's options. The caller authenticates the
 //! client and looks up the session.
 
-use primer_core::commit::Committed;
-
-use super::{Session, link::Link, options::ServerOptions};
+use super::options::ServerOptions;
 use crate::{
     ReasonCode, Version,
     codec::{
@@ -48,8 +46,8 @@ pub struct Terms {
     /// True if CONNECT requested a session that ends with the connection.
     pub(super) asked_for_no_expiry: bool,
     /// True if the server shortened the session expiry requested by the client.
-    shortened_expiry: bool,
-    server_keep_alive: bool,
+    pub(super) shortened_expiry: bool,
+    pub(super) server_keep_alive: bool,
 }
 
 impl Terms {
@@ -131,66 +129,37 @@ pub struct Greeting<'a> {
     pub user_property: Option<(&'a str, &'a str)>,
 }
 
-impl Session {
-    /// Begins a connection under `terms` and writes the successful CONNACK. `proof` guarantees that the session is
-    /// stored as its policy requires.
-    ///
-    /// Returns false and writes nothing if the CONNACK exceeds the client's maximum packet size. The connection must
-    /// then be closed without a packet [MQTT-3.1.2-24].
-    pub fn accept(
-        &mut self,
-        proof: Committed<Opening>,
-        terms: &Terms,
-        options: &ServerOptions,
-        greeting: Greeting<'_>,
-        out: &mut Vec<u8>,
-    ) -> bool {
-        let start = out.len();
-        let session_present = proof.into_token().session_present;
-        self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Box::new(Link::new(terms, options)));
-        let properties = if terms.version.is_v5() { announce(terms, options, greeting) } else { PropertiesBuf::new() };
-        let packet = Packet::ConnAck(ConnAck {
-            session_present: session_present && terms.version != Version::V31,
-            reason: ReasonCode::SUCCESS,
-            properties: properties.as_properties(),
-        });
-        write(&packet, terms.version, out);
-        if out.len() - start > terms.packet_bytes_max as usize {
-            out.truncate(start);
-            self.link = None;
-            return false;
+/// Writes the CONNACK that refuses a connection, with the closest return code before 5.0. Omits the reason string if
+/// the packet would exceed the client's maximum packet size [MQTT-3.2.2-19].
+pub fn refuse_connect(version: Version, reason: ReasonCode, why: &str, packet_bytes_max: u32, out: &mut Vec<u8>) {
+    let start = out.len();
+    let mut properties = PropertiesBuf::new();
+    let reason = if version.is_v5() {
+        if !why.is_empty() {
+            properties.push(&Property::ReasonString(why));
         }
-        self.outbound.resume(terms.version, out);
-        true
+        reason
+    } else {
+        ReasonCode(reason.to_v3_connack())
+    };
+    for properties in [properties.as_properties(), Properties::EMPTY] {
+        out.truncate(start);
+        write(&Packet::ConnAck(ConnAck { session_present: false, reason, properties }), version, out);
+        if out.len() - start <= packet_bytes_max as usize {
+            return;
+        }
     }
-
-    /// Begins a connection that this side has opened to another broker, to receive publishes. `options` has the limits
-    /// that CONNECT has announced.
-    pub fn receive_from_server(&mut self, version: Version, options: &ServerOptions) {
-        let terms = Terms {
-            version,
-            is_bridge: false,
-            clean_start: false,
-            session_expiry_s: 0,
-            keep_alive_s: 0,
-            window: 0,
-            packet_bytes_max: u32::MAX,
-            alias_out_maximum: 0,
-            problem_information: false,
-            wants_response_information: false,
-            assign_client_id: false,
-            authentication_method: None,
-            asked_for_no_expiry: false,
-            shortened_expiry: false,
-            server_keep_alive: false,
-        };
-        self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Box::new(Link { tells_no_match: false, ..Link::new(&terms, options) }));
-    }
+    out.truncate(start); // even the reason code does not fit: the server only closes the connection
 }
 
-fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> PropertiesBuf {
+/// Encodes a packet built by this crate. Packets without an encoding are omitted; the only possible cause is a text
+/// of more than 65,535 bytes.
+pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
+    let encoded = codec::encode(packet, version, out);
+    debug_assert!(encoded.is_ok(), "{packet:?} does not fit: {encoded:?}");
+}
+
+pub(super) fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> PropertiesBuf {
     let mut buf = PropertiesBuf::new();
     if terms.shortened_expiry {
         buf.push(&Property::SessionExpiry(terms.session_expiry_s));
@@ -229,34 +198,4 @@ fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> P
         }
     }
     buf
-}
-
-/// Writes the CONNACK that refuses a connection, with the closest return code before 5.0. Omits the reason string if
-/// the packet would exceed the client's maximum packet size [MQTT-3.2.2-19].
-pub fn refuse_connect(version: Version, reason: ReasonCode, why: &str, packet_bytes_max: u32, out: &mut Vec<u8>) {
-    let start = out.len();
-    let mut properties = PropertiesBuf::new();
-    let reason = if version.is_v5() {
-        if !why.is_empty() {
-            properties.push(&Property::ReasonString(why));
-        }
-        reason
-    } else {
-        ReasonCode(reason.to_v3_connack())
-    };
-    for properties in [properties.as_properties(), Properties::EMPTY] {
-        out.truncate(start);
-        write(&Packet::ConnAck(ConnAck { session_present: false, reason, properties }), version, out);
-        if out.len() - start <= packet_bytes_max as usize {
-            return;
-        }
-    }
-    out.truncate(start); // even the reason code does not fit: the server only closes the connection
-}
-
-/// Encodes a packet built by this crate. Packets without an encoding are omitted; the only possible cause is a text
-/// of more than 65,535 bytes.
-pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
-    let encoded = codec::encode(packet, version, out);
-    debug_assert!(encoded.is_ok(), "{packet:?} does not fit: {encoded:?}");
 }

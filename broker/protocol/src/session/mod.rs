@@ -17,7 +17,9 @@ mod link;
 pub mod options;
 mod outbound;
 
-use primer_core::backlog::Position;
+use std::ops::RangeInclusive;
+
+use primer_core::{backlog::Position, commit::Committed};
 
 pub use self::{
     alias::{AliasUse, AliasesOut},
@@ -26,15 +28,26 @@ pub use self::{
     options::ServerOptions,
     outbound::{Delivery, Resend, Sent},
 };
-use self::{connect::write, inbound::Inbound, link::Link, outbound::Outbound};
+use self::{
+    connect::{announce, write},
+    inbound::{Exchange, Inbound, take_place, write_explained},
+    link::Link,
+    outbound::{InFlight, Outbound, Phase, write_publish},
+};
 use crate::{
     ReasonCode, Version,
     codec::{
-        packet::{Outcome, Packet, PacketId, SubAck, Subscribe, SubscribeOptions, Unsubscribe},
+        ack::{AckKind, encode_ack},
+        packet::{
+            Ack, ConnAck, Outcome, Packet, PacketId, Publish, QoS, SubAck, Subscribe, SubscribeOptions, Unsubscribe,
+        },
         properties::{Properties, PropertiesBuf, Property},
     },
     violation::Violation,
 };
+
+/// Reason string for a publish that a destination had already.
+const DUPLICATE: &str = "duplicate: its primer-seq or primer-id is known, so it was not stored again";
 
 /// All that is left of a [`Session`] without exchanges: its connection, if any, and the numbers that it goes on from.
 #[derive(Debug, Default)]
@@ -269,6 +282,566 @@ impl Session {
                 Err(Violation::with(ReasonCode::BAD_AUTHENTICATION_METHOD, "MQTT-4.12.0-5", detail))
             }
             Some(_) => Ok(Step::Authenticate(outcome)),
+        }
+    }
+}
+
+/// Negotiation of a connection.
+impl Session {
+    /// Begins a connection under `terms` and writes the successful CONNACK. `proof` guarantees that the session is
+    /// stored as its policy requires.
+    ///
+    /// Returns false and writes nothing if the CONNACK exceeds the client's maximum packet size. The connection must
+    /// then be closed without a packet [MQTT-3.1.2-24].
+    pub fn accept(
+        &mut self,
+        proof: Committed<Opening>,
+        terms: &Terms,
+        options: &ServerOptions,
+        greeting: Greeting<'_>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let start = out.len();
+        let session_present = proof.into_token().session_present;
+        self.epoch = self.epoch.wrapping_add(1);
+        self.link = Some(Box::new(Link::new(terms, options)));
+        let properties = if terms.version.is_v5() { announce(terms, options, greeting) } else { PropertiesBuf::new() };
+        let packet = Packet::ConnAck(ConnAck {
+            session_present: session_present && terms.version != Version::V31,
+            reason: ReasonCode::SUCCESS,
+            properties: properties.as_properties(),
+        });
+        write(&packet, terms.version, out);
+        if out.len() - start > terms.packet_bytes_max as usize {
+            out.truncate(start);
+            self.link = None;
+            return false;
+        }
+        self.outbound.resume(terms.version, out);
+        true
+    }
+
+    /// Begins a connection that this side has opened to another broker, to receive publishes. `options` has the limits
+    /// that CONNECT has announced.
+    pub fn receive_from_server(&mut self, version: Version, options: &ServerOptions) {
+        let terms = Terms {
+            version,
+            is_bridge: false,
+            clean_start: false,
+            session_expiry_s: 0,
+            keep_alive_s: 0,
+            window: 0,
+            packet_bytes_max: u32::MAX,
+            alias_out_maximum: 0,
+            problem_information: false,
+            wants_response_information: false,
+            assign_client_id: false,
+            authentication_method: None,
+            asked_for_no_expiry: false,
+            shortened_expiry: false,
+            server_keep_alive: false,
+        };
+        self.epoch = self.epoch.wrapping_add(1);
+        self.link = Some(Box::new(Link { tells_no_match: false, ..Link::new(&terms, options) }));
+    }
+}
+
+/// Publishes from the client (MQTT 5.0, 4.3, 4.9).
+impl Session {
+    /// Restores a QoS 2 exchange whose message was committed before the server restarted. `fingerprint` is the
+    /// value from the token, if known.
+    pub fn restore_received(&mut self, packet_id: PacketId, fingerprint: Option<u32>) {
+        let serial = self.inbound.next_serial();
+        let epoch = self.epoch;
+        let counted = epoch.wrapping_sub(1); // takes its place when the client sends the publish again
+        self.inbound.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted, is_committed: true });
+    }
+
+    /// Returns the committed QoS 2 publishes that wait for their PUBREL, each with its fingerprint.
+    pub fn received(&self) -> impl Iterator<Item = (PacketId, Option<u32>)> {
+        let committed = self.inbound.received.iter().filter(|(_, exchange)| exchange.is_committed);
+        committed.map(|(packet_id, exchange)| (*packet_id, exchange.fingerprint))
+    }
+
+    pub(super) fn handle_publish<'a>(
+        &mut self,
+        publish: Publish<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<Step<'a>, Violation> {
+        let epoch = self.epoch;
+        let Some(link) = &mut self.link else { return Ok(Step::Nothing) };
+        if publish.qos > link.qos_max {
+            let detail = "QoS above the maximum that CONNACK announced";
+            return Err(Violation::with(ReasonCode::QOS_NOT_SUPPORTED, "MQTT-3.2.2-11", detail));
+        }
+        if publish.retain && !link.retain_available {
+            let detail = "retain is not available";
+            return Err(Violation::with(ReasonCode::RETAIN_NOT_SUPPORTED, "MQTT-3.2.2-14", detail));
+        }
+        let topic = match publish.topic_alias {
+            None => TopicRef::Packet(publish.topic),
+            Some(alias) => match link.aliases_in.resolve(alias, publish.topic)? {
+                None => TopicRef::Packet(publish.topic),
+                Some(topic) => TopicRef::Alias(topic),
+            },
+        };
+        let token = match publish.packet_id {
+            None => None,
+            Some(packet_id) if publish.qos == QoS::ExactlyOnce => {
+                let fingerprint = crc32c::crc32c_append(crc32c::crc32c(topic.as_bytes()), publish.payload);
+                if self.inbound.is_repeated(packet_id, fingerprint, link, epoch, out)? {
+                    return Ok(Step::Nothing);
+                }
+                take_place(link)?;
+                let serial = self.inbound.begin(packet_id, fingerprint, epoch);
+                Some(PublishToken { packet_id, qos: publish.qos, epoch, serial, fingerprint })
+            }
+            Some(packet_id) => {
+                take_place(link)?;
+                Some(PublishToken { packet_id, qos: publish.qos, epoch, serial: 0, fingerprint: 0 })
+            }
+        };
+        Ok(Step::Publish {
+            incoming: Incoming {
+                topic,
+                qos: publish.qos,
+                retain: publish.retain,
+                expiry_s: publish.expiry,
+                properties: publish.properties,
+                forwards_unchanged: publish.forwards_unchanged,
+                payload: publish.payload,
+            },
+            token,
+        })
+    }
+
+    /// Answers a publish with PUBACK or PUBREC, and consumes the proof. No other function writes a successful answer,
+    /// except for [`discard`](Self::discard) on a bridge before 5.0.
+    ///
+    /// With a proof the code compiles:
+    ///
+    /// ```
+    /// use primer_core::commit::Committed;
+    /// use primer_mqtt::session::{PublishToken, Session};
+    ///
+    /// fn answer(session: &mut Session, proof: Committed<PublishToken>, out: &mut Vec<u8>) {
+    ///     session.acknowledge(proof, out);
+    /// }
+    /// ```
+    ///
+    /// With only the token of the publish, which exists before anything is stored, the code does not compile:
+    ///
+    /// ```compile_fail,E0308
+    /// use primer_core::commit::Committed;
+    /// use primer_mqtt::session::{PublishToken, Session};
+    ///
+    /// fn answer(session: &mut Session, token: PublishToken, out: &mut Vec<u8>) {
+    ///     session.acknowledge(token, out);
+    /// }
+    /// ```
+    ///
+    /// A proof cannot be used for two answers:
+    ///
+    /// ```compile_fail,E0382
+    /// use primer_core::commit::Committed;
+    /// use primer_mqtt::session::{PublishToken, Session};
+    ///
+    /// fn answer(session: &mut Session, proof: Committed<PublishToken>, out: &mut Vec<u8>) {
+    ///     session.acknowledge(proof, out);
+    ///     session.acknowledge(proof, out);
+    /// }
+    /// ```
+    pub fn acknowledge(&mut self, proof: Committed<PublishToken>, out: &mut Vec<u8>) {
+        let reason = if proof.reached() { ReasonCode::SUCCESS } else { ReasonCode::NO_MATCHING_SUBSCRIBERS };
+        let is_duplicate = proof.is_duplicate();
+        let token = proof.into_token();
+        let epoch = self.epoch;
+        let waits_on = match token.qos {
+            QoS::ExactlyOnce => self.inbound.commit(token),
+            _ => Some(token.epoch),
+        };
+        let Some(link) = self.link.as_mut().filter(|_| waits_on == Some(epoch)) else { return };
+        // Five bytes always fit: a client with a smaller maximum packet size could not receive its CONNACK.
+        let reason = if link.tells_no_match { reason } else { ReasonCode::SUCCESS };
+        if token.qos == QoS::AtLeastOnce {
+            link.give_place(true);
+        }
+        if is_duplicate && link.version.is_v5() {
+            // A retry has succeeded, so the code is no error. It is the only one besides 0 that says so.
+            write_explained(link, token, ReasonCode::NO_MATCHING_SUBSCRIBERS, DUPLICATE, out);
+        } else if token.qos == QoS::AtLeastOnce {
+            encode_ack(AckKind::PubAck, token.packet_id, reason, link.version, out);
+        } else {
+            encode_ack(AckKind::PubRec, token.packet_id, reason, link.version, out);
+        }
+    }
+
+    /// Answers a publish that was refused, and of which nothing was stored.
+    ///
+    /// # Errors
+    /// Clients before 5.0 cannot receive a refusal. Their connection must end, so that they send the message again.
+    pub fn refuse(
+        &mut self,
+        token: PublishToken,
+        reason: ReasonCode,
+        why: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Violation> {
+        let (waits_on, counted) = match token.qos {
+            QoS::ExactlyOnce => self.inbound.forget(token).map(|exchange| (exchange.epoch, exchange.counted)),
+            _ => Some((token.epoch, token.epoch)),
+        }
+        .unzip();
+        let Some(link) = self.link.as_mut().filter(|_| waits_on == Some(self.epoch)) else { return Ok(()) };
+        if !link.version.is_v5() {
+            return Err(Violation::with(reason, "MQTT-3.3.5-2", "the publish was refused and 3.x has no word for it"));
+        }
+        link.give_place(counted == Some(self.epoch));
+        write_explained(link, token, reason, why, out);
+        Ok(())
+    }
+
+    /// Answers a publish of another broker that will never be accepted, so that it does not come again. Before 5.0, the
+    /// only such answer is an acknowledgement; the caller has counted the loss.
+    pub fn discard(&mut self, token: PublishToken, reason: ReasonCode, out: &mut Vec<u8>) {
+        if self.refuse(token, reason, "", out).is_err()
+            && let Some(link) = &mut self.link
+        {
+            link.give_place(true);
+            let kind = if token.qos == QoS::AtLeastOnce { AckKind::PubAck } else { AckKind::PubRec };
+            encode_ack(kind, token.packet_id, ReasonCode::SUCCESS, link.version, out);
+        }
+    }
+
+    /// Removes a publish that will not be completed because its connection ends. A retransmission by the client
+    /// then counts as a new publish.
+    pub fn abandon(&mut self, token: PublishToken) {
+        if token.qos == QoS::ExactlyOnce {
+            self.inbound.forget(token);
+        }
+    }
+
+    pub(super) fn handle_pubrel(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<(), Violation> {
+        let Some(link) = self.link.as_mut() else { return Ok(()) };
+        let mut reason = ReasonCode::SUCCESS;
+        match self.inbound.received.get(&ack.packet_id) {
+            Some(exchange) if !exchange.is_committed => {
+                return Err(Violation::protocol("MQTT-4.3.3-3", "PUBREL comes before its PUBREC"));
+            }
+            Some(exchange) => {
+                link.give_place(exchange.counted == self.epoch);
+                self.inbound.received.remove(&ack.packet_id);
+            }
+            None => {
+                if link.version.is_v5() {
+                    reason = ReasonCode::PACKET_IDENTIFIER_NOT_FOUND;
+                }
+                link.give_place(false); // the client gains a place with each PUBCOMP, also one with an error (4.9)
+            }
+        }
+        encode_ack(AckKind::PubComp, ack.packet_id, reason, link.version, out);
+        Ok(())
+    }
+}
+
+/// Publishes to the client (MQTT 5.0, 4.3, 4.4, 4.6, 4.9).
+impl Session {
+    /// Returns the total length in bytes of the topics for which the client has set an alias.
+    #[must_use]
+    pub fn alias_bytes(&self) -> usize {
+        self.link.as_ref().map_or(0, |link| link.aliases_in.bytes())
+    }
+
+    /// Returns the number of new QoS 1 and 2 publishes that may be sent now. The number is 0 without a connection and
+    /// while retransmissions are pending, and never exceeds the client's Receive Maximum [MQTT-3.3.4-7].
+    #[must_use]
+    pub fn credit(&self) -> usize {
+        match &self.link {
+            Some(link) if self.outbound.resend.is_empty() => usize::from(link.window.saturating_sub(link.unacked)),
+            _ => 0,
+        }
+    }
+
+    /// Releases memory that an idle session does not need. Call this occasionally, not for every message: otherwise a
+    /// window that empties and fills would reallocate each time.
+    pub fn give_back(&mut self) {
+        self.outbound.give_back();
+    }
+
+    /// Returns true if publishes are waiting for retransmission.
+    #[must_use]
+    pub fn has_resends(&self) -> bool {
+        !self.outbound.resend.is_empty()
+    }
+
+    /// Returns the number of open exchanges to the client.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.outbound.in_flight.len()
+    }
+
+    /// Returns the protocol version if this connection can take a frame shared by all connections of its version: the
+    /// client allows no topic aliases, and the frame does not exceed the maximum packet size.
+    #[must_use]
+    pub fn takes_plain(&self, frame_bytes: usize) -> Option<Version> {
+        let link = self.link.as_ref()?;
+        (link.aliases_out.is_off() && frame_bytes <= link.packet_bytes_max as usize).then_some(link.version)
+    }
+
+    /// Returns the client's maximum packet size in bytes, or `None` without a connection.
+    #[must_use]
+    pub fn packet_bytes_max(&self) -> Option<u32> {
+        self.link.as_ref().map(|link| link.packet_bytes_max)
+    }
+
+    /// Writes a QoS 0 publish.
+    pub fn send_at_most_once(&mut self, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
+        let Some(link) = &mut self.link else { return Sent::Offline };
+        write_publish(link, delivery, false, false, None, out)
+    }
+
+    /// Writes a new QoS 1 or 2 publish for the message at `position`. The caller must have
+    /// checked [`credit`](Self::credit).
+    pub fn send(&mut self, delivery: &Delivery<'_>, position: Position, out: &mut Vec<u8>) -> Sent {
+        self.send_new(delivery, position, false, out)
+    }
+
+    /// Like [`send`](Self::send), for a packet that is held back while later packets overtake it. Uses no topic alias,
+    /// because an overtaking packet could use the alias before the client has received it.
+    pub fn send_held(&mut self, delivery: &Delivery<'_>, position: Position, out: &mut Vec<u8>) -> Sent {
+        self.send_new(delivery, position, true, out)
+    }
+
+    fn send_new(&mut self, delivery: &Delivery<'_>, position: Position, held: bool, out: &mut Vec<u8>) -> Sent {
+        let Some(link) = &mut self.link else { return Sent::Offline };
+        let before = self.outbound.last_packet_id;
+        let Some(packet_id) = self.outbound.next_packet_id() else { return Sent::Offline };
+        let sent = write_publish(link, delivery, false, held, Some(packet_id), out);
+        if sent == Sent::Written {
+            link.unacked = link.unacked.saturating_add(1);
+            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
+        } else {
+            self.outbound.last_packet_id = before;
+        }
+        sent
+    }
+
+    /// Writes a publish that another server has sent before: with the same packet identifier, and with DUP. `held` is
+    /// true for a packet that is [held back](Self::send_held). The caller must have checked [`credit`](Self::credit).
+    ///
+    /// # Panics
+    /// Panics unless the identifier [is free](Self::is_free).
+    pub fn send_resumed(
+        &mut self,
+        delivery: &Delivery<'_>,
+        position: Position,
+        packet_id: PacketId,
+        held: bool,
+        out: &mut Vec<u8>,
+    ) -> Sent {
+        assert!(self.is_free(packet_id), "a packet identifier has one exchange");
+        let Some(link) = &mut self.link else { return Sent::Offline };
+        let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
+        if sent == Sent::Written {
+            link.unacked = link.unacked.saturating_add(1);
+            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
+        }
+        sent
+    }
+
+    /// Returns true if no exchange to the client has the packet identifier.
+    #[must_use]
+    pub fn is_free(&self, packet_id: PacketId) -> bool {
+        !self.outbound.in_flight.contains(packet_id)
+    }
+
+    /// Returns the publishes waiting for a PUBACK or a PUBREC.
+    pub fn unacknowledged(&mut self) -> impl Iterator<Item = (PacketId, QoS, Position)> {
+        self.outbound.in_flight.iter_mut().filter_map(|(packet_id, entry)| match entry.phase {
+            Phase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
+            Phase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
+            Phase::Released => None,
+        })
+    }
+
+    /// Returns the packet identifiers waiting for a PUBCOMP, in the order of their PUBRECs.
+    pub fn released(&mut self) -> Vec<PacketId> {
+        let mut released = Vec::new();
+        for (packet_id, entry) in self.outbound.in_flight.iter_mut() {
+            if matches!(entry.phase, Phase::Released) {
+                released.push((entry.order, packet_id));
+            }
+        }
+        released.sort_unstable();
+        released.into_iter().map(|(_, packet_id)| packet_id).collect()
+    }
+
+    /// Makes new packet identifiers begin after `last`.
+    pub const fn set_last_packet_id(&mut self, last: u16) {
+        self.outbound.last_packet_id = last;
+    }
+
+    /// Makes the next new publish take a free packet identifier of `range` that is not reserved. Returns false, and
+    /// changes nothing, if there is none.
+    pub fn choose_packet_id(&mut self, range: RangeInclusive<u16>, is_reserved: impl Fn(PacketId) -> bool) -> bool {
+        let first = usize::from(*range.start());
+        let len = range.len();
+        // Counts on in a circle, also from an identifier outside of the range.
+        let next = usize::from(self.outbound.last_packet_id) + 1 + first * len.saturating_sub(1);
+        let mut ids = (next..next + len).filter_map(|number| PacketId::new((first + number % len) as u16));
+        let Some(id) = ids.find(|id| self.is_free(*id) && !is_reserved(*id)) else { return false };
+        self.outbound.last_packet_id = id.get() - 1;
+        true
+    }
+
+    /// Returns the next publish to retransmit, if the window allows one. Write it with
+    /// [`send_again`](Self::send_again).
+    pub fn next_resend(&mut self) -> Option<Resend> {
+        let link = self.link.as_ref()?;
+        if link.unacked >= link.window {
+            return None;
+        }
+        while let Some(packet_id) = self.outbound.resend.pop_front() {
+            // The exchange may have received a late PUBREC; its PUBLISH must not be sent again [MQTT-4.3.3-6].
+            if let Some(entry) = self.outbound.find(packet_id)
+                && matches!(entry.phase, Phase::AtLeastOnce | Phase::ExactlyOnce)
+            {
+                return Some(Resend { packet_id, position: entry.position });
+            }
+        }
+        None
+    }
+
+    /// Retransmits a publish with the same packet identifier and with DUP [MQTT-3.3.1-1].
+    pub fn send_again(&mut self, resend: Resend, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
+        let Some(link) = &mut self.link else { return Sent::Offline };
+        let sent = write_publish(link, delivery, true, false, Some(resend.packet_id), out);
+        match sent {
+            Sent::Written => {
+                link.unacked = link.unacked.saturating_add(1);
+                if let Some(entry) = self.outbound.find(resend.packet_id) {
+                    entry.counted = true;
+                }
+            }
+            Sent::TooLarge => self.outbound.finish(resend.packet_id),
+            Sent::Offline => {}
+        }
+        sent
+    }
+
+    /// Returns a publish to the front of the retransmissions, because its message is not loaded.
+    pub fn postpone(&mut self, resend: Resend) {
+        self.outbound.resend.push_front(resend.packet_id);
+    }
+
+    /// Restores a publish that was in flight before the server restarted. Call this in the order of the transmissions.
+    pub fn restore_in_flight(&mut self, packet_id: PacketId, qos: QoS, position: Position) {
+        let order = self.outbound.next_order;
+        self.restore(packet_id, InFlight { phase: Phase::first(qos), position, order, counted: false });
+    }
+
+    /// Restores a QoS 2 publish that was waiting for its PUBCOMP. `order` is the order of the PUBRECs.
+    pub fn restore_released(&mut self, packet_id: PacketId, order: u64) {
+        self.restore(packet_id, InFlight { phase: Phase::Released, position: Position(0), order, counted: false });
+    }
+
+    /// Continues an exchange at QoS 2 with its PUBREL, because another server may have received the PUBREC. The packet
+    /// identifier must be free, or waiting for a PUBREC. Without a connection, the next connection writes the PUBREL.
+    pub fn send_release(&mut self, packet_id: PacketId, out: &mut Vec<u8>) {
+        self.end_exchange(packet_id);
+        self.outbound.begin(packet_id, Phase::Released, Position(0), self.link.is_some());
+        if let Some(link) = &mut self.link {
+            link.unacked = link.unacked.saturating_add(1);
+            encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, link.version, out);
+        }
+    }
+
+    fn restore(&mut self, packet_id: PacketId, entry: InFlight) {
+        self.outbound.next_order = self.outbound.next_order.max(entry.order + 1);
+        if !self.outbound.in_flight.contains(packet_id) {
+            self.outbound.in_flight.insert(packet_id, entry);
+            self.outbound.last_packet_id = packet_id.get();
+        }
+    }
+
+    /// Returns the order of a PUBREC that has just been handled, for storage across restarts.
+    #[must_use]
+    pub const fn last_pubrec(&self) -> u64 {
+        self.outbound.next_order.saturating_sub(1)
+    }
+
+    /// Returns the latest assigned packet identifier.
+    #[must_use]
+    pub const fn last_packet_id(&self) -> u16 {
+        self.outbound.last_packet_id
+    }
+
+    /// Removes an exchange whose message will not be sent again.
+    pub fn give_up(&mut self, resend: Resend) {
+        self.outbound.finish(resend.packet_id);
+    }
+
+    fn handle_puback(&mut self, ack: &Ack<'_>) -> Result<Step<'static>, Violation> {
+        match self.outbound.find(ack.packet_id).map(|entry| (entry.phase, entry.position)) {
+            Some((Phase::AtLeastOnce, position)) => {
+                self.end_exchange(ack.packet_id);
+                Ok(Step::Delivered { position, reason: ack.reason })
+            }
+            Some(_) => Err(Violation::protocol("MQTT-4.3.3-1", "PUBACK answers a QoS 2 publish")),
+            None => Ok(Step::Nothing),
+        }
+    }
+
+    pub(super) fn handle_pubrec(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<Step<'static>, Violation> {
+        let Some(version) = self.link.as_ref().map(|link| link.version) else { return Ok(Step::Nothing) };
+        let order = self.outbound.next_order;
+        let mut reason = ReasonCode::SUCCESS;
+        let step = match self.outbound.find(ack.packet_id) {
+            Some(entry) => match entry.phase {
+                Phase::ExactlyOnce if ack.reason.is_error() => {
+                    let position = entry.position;
+                    self.end_exchange(ack.packet_id);
+                    return Ok(Step::Delivered { position, reason: ack.reason });
+                }
+                Phase::ExactlyOnce => {
+                    entry.phase = Phase::Released;
+                    entry.order = order;
+                    let position = entry.position;
+                    self.outbound.next_order += 1;
+                    Step::Delivered { position, reason: ack.reason }
+                }
+                Phase::AtLeastOnce => {
+                    return Err(Violation::protocol("MQTT-4.3.2-1", "PUBREC answers a QoS 1 publish"));
+                }
+                Phase::Released => Step::Nothing,
+            },
+            None if ack.reason.is_error() => return Ok(Step::Nothing),
+            None => {
+                reason = ReasonCode::PACKET_IDENTIFIER_NOT_FOUND;
+                Step::Nothing
+            }
+        };
+        let reason = if version.is_v5() { reason } else { ReasonCode::SUCCESS };
+        encode_ack(AckKind::PubRel, ack.packet_id, reason, version, out);
+        Ok(step)
+    }
+
+    fn handle_pubcomp(&mut self, ack: &Ack<'_>) -> Result<Step<'static>, Violation> {
+        match self.outbound.find(ack.packet_id).map(|entry| entry.phase) {
+            Some(Phase::Released) => {
+                self.end_exchange(ack.packet_id);
+                Ok(Step::Credit)
+            }
+            Some(_) => Err(Violation::protocol("MQTT-4.3.3-6", "PUBCOMP comes before its PUBREL")),
+            None => Ok(Step::Nothing),
+        }
+    }
+
+    /// Ends an exchange and frees its place in the window.
+    fn end_exchange(&mut self, packet_id: PacketId) {
+        let counted = self.outbound.in_flight.remove(packet_id).is_some_and(|entry| entry.counted);
+        if let Some(link) = self.link.as_mut().filter(|_| counted) {
+            link.unacked = link.unacked.saturating_sub(1);
         }
     }
 }
