@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, fmt};
 
 use primer_core::address::{PROVISION_REQUEST, PROVISION_RESPONSE};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::limits::GRANT_BYTES_MAX;
 
@@ -117,6 +118,15 @@ impl Grant {
             is_complete: false,
             attributes: BTreeMap::new(),
         }
+    }
+
+    /// Reads the rights from the claims of a token, or from the answer of a service. A field with the value `null`
+    /// counts as absent.
+    ///
+    /// # Errors
+    /// A field is invalid or too large. The client has to be refused, because the invalid part may be a `deny`.
+    pub fn from_claims(issuer: Issuer, claims: &Map<String, Value>) -> Result<Self, GrantError> {
+        claims::read(issuer, claims)
     }
 
     /// Returns the grant of a device without credentials, which may only ask for them.

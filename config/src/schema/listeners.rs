@@ -62,6 +62,11 @@ impl Transport {
         }
     }
 
+    /// Returns the keys of listeners with this transport.
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'static super::Key> {
+        super::LISTENER_KEYS.get(&self).into_iter().flatten()
+    }
+
     /// Returns true if listeners with this transport have the keys of a field of [`Listener`].
     pub(super) fn has(self, part: &str) -> bool {
         match part {

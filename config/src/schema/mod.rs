@@ -70,13 +70,6 @@ fn keys_of(transport: Transport) -> Vec<Key> {
     keys
 }
 
-impl Transport {
-    /// Returns the keys of listeners with this transport.
-    pub(crate) fn keys(self) -> impl Iterator<Item = &'static Key> {
-        LISTENER_KEYS.get(&self).into_iter().flatten()
-    }
-}
-
 /// Prefix of all environment variables.
 pub(crate) const VARIABLE_PREFIX: &str = "PRIMER_";
 

@@ -15,29 +15,23 @@ pub(super) const ATTRIBUTE: &str = "client_attrs.";
 /// Fields of a rule. Ignoring another field, such as `ipaddr`, would widen the rule.
 const RULE_FIELDS: [&str; 6] = ["permission", "action", "topic", "topics", "qos", "retain"];
 
-impl Grant {
-    /// Reads the rights from the claims of a token, or from the answer of a service. A field with the value `null`
-    /// counts as absent.
-    ///
-    /// # Errors
-    /// A field is invalid or too large. The client has to be refused, because the invalid part may be a `deny`.
-    pub fn from_claims(issuer: Issuer, claims: &Map<String, Value>) -> Result<Self, GrantError> {
-        let mut grant = Self::new(issuer);
-        if let Some(value) = field(claims, "is_superuser") {
-            grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` is neither true nor false"))?;
-        }
-        grant.attributes = field(claims, "client_attrs").map(attributes).transpose()?.unwrap_or_default();
-        let groups = texts(field(claims, "groups")).ok_or(Field("`groups` is not a list of names"))?;
-        grant.groups = groups.into_iter().map(str::to_owned).chain(grant.attributes.get("group").cloned()).collect();
-        (grant.rules, grant.is_complete) = match field(claims, "acl") {
-            None => (None, false),
-            Some(Value::Array(list)) => (Some(ordered_rules(list)?), false),
-            Some(Value::Object(lists)) => (Some(allowed_topics(lists)?), true),
-            Some(_) => return Err(Field("`acl` is neither a list of rules nor an object with pub, sub and all")),
-        };
-        let is_small = grant.rules.as_ref().map_or(0, Vec::len) <= GRANT_RULES_MAX && grant.bytes() <= GRANT_BYTES_MAX;
-        if is_small { Ok(grant) } else { Err(GrantError::TooLarge) }
+/// Reads a grant; see [`Grant::from_claims`].
+pub(super) fn read(issuer: Issuer, claims: &Map<String, Value>) -> Result<Grant, GrantError> {
+    let mut grant = Grant::new(issuer);
+    if let Some(value) = field(claims, "is_superuser") {
+        grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` is neither true nor false"))?;
     }
+    grant.attributes = field(claims, "client_attrs").map(attributes).transpose()?.unwrap_or_default();
+    let groups = texts(field(claims, "groups")).ok_or(Field("`groups` is not a list of names"))?;
+    grant.groups = groups.into_iter().map(str::to_owned).chain(grant.attributes.get("group").cloned()).collect();
+    (grant.rules, grant.is_complete) = match field(claims, "acl") {
+        None => (None, false),
+        Some(Value::Array(list)) => (Some(ordered_rules(list)?), false),
+        Some(Value::Object(lists)) => (Some(allowed_topics(lists)?), true),
+        Some(_) => return Err(Field("`acl` is neither a list of rules nor an object with pub, sub and all")),
+    };
+    let is_small = grant.rules.as_ref().map_or(0, Vec::len) <= GRANT_RULES_MAX && grant.bytes() <= GRANT_BYTES_MAX;
+    if is_small { Ok(grant) } else { Err(GrantError::TooLarge) }
 }
 
 /// Splits a text at the first `${NAME}` into the text before, the name, and the text after.
