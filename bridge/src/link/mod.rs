@@ -1,12 +1,13 @@
 //! An open MQTT connection to a remote. A turn: read, acknowledge, take from the outbox, check the time, write.
 
+mod context;
+mod ending;
 mod exchanges;
-mod mirror;
 mod oversized;
+mod poison;
 mod receiving;
 mod refill;
 mod replay;
-mod sending;
 mod subscribing;
 mod suspects;
 mod unstored;
@@ -21,46 +22,61 @@ use std::{
     time::Duration,
 };
 
-use primer::Delivery;
-use primer_broker::bridging::BrokerName;
-use primer_core::quantity::time_text;
-use primer_mqtt::{
-    ReasonCode,
-    codec::{
-        self,
-        packet::{Outcome, Packet, PacketId, QoS},
-        properties::{PropertiesBuf, Property},
-    },
-    session::AliasesOut,
+use primer::{Delivery, drops::reason_of};
+use primer_broker::bridging::{Entering, Mark};
+use primer_core::{
+    commit::{self, Refused},
+    quantity::time_text,
+    stable_hash::stable_hash,
+    topic::check_topic,
 };
-use tokio::time::{Instant, Sleep, sleep_until};
+use primer_mqtt::{
+    ReasonCode, Violation,
+    codec::{
+        self, AckKind, Decoded, Role, Rules, encode_ack,
+        packet::{Ack, Outcome, Packet, PacketId, QoS, SubAck},
+        properties::{PropertiesBuf, Property},
+        publish::PublishFrame,
+    },
+    session::{AliasUse, AliasesOut, Incoming, PublishToken, Step, TopicRef},
+};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-pub(crate) use self::exchanges::EXCHANGES;
 use self::{
+    context::{LinkContext, Obstacle, prefetch, rates},
+    ending::{Ending, lost, told, violated},
     exchanges::{Exchanges, Way},
+    poison::Poison,
     receiving::Receiver,
     refill::Refill,
-    sending::Poison,
-    subscribing::Subscriptions,
+    replay::Replay,
+    subscribing::{Changes, Subscriptions},
     suspects::Suspects,
-    unstored::Unstored,
-    window::{History, Window},
+    unstored::{LAZY_PART, Unstored},
+    window::{Awaits, Flight, History, Window},
     wire::Wire,
 };
+pub(crate) use self::{ending::Closing, exchanges::EXCHANGES};
 use crate::{
-    bridge::{Bridge, Orders},
+    bridge::{Bridge, Orders, pause_after},
     cloud::Cloud,
-    greeting::{Opened, RemoteTerms, in_keys},
+    greeting::{self, Opened},
     lanes::Lanes,
-    limits::{DRAIN, REVIEW, TURNS_MAX, UPKEEP},
+    limits::{
+        ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, EXCHANGES_V3_MAX, LARGE_BYTES, OPEN_PUBLISHES_MAX, OUTPUT_BYTES,
+        PRECEDENCE, REVIEW, STALL_PAUSE, STRIKES_MAX, TURNS_MAX, UPKEEP,
+    },
     pace::Pace,
-    plan::Plan,
+    plan::qos_of,
     redial::Setback,
     status::Phase,
 };
 
 /// Time for the remote to close the connection after DISCONNECT. Closing first could destroy the last packets.
 const LINGER: Duration = Duration::from_millis(500);
+
+/// Subject of the problem of a remote that refuses messages.
+const REFUSING: &str = "refusing";
 
 fn hash(value: impl std::hash::Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
@@ -99,45 +115,9 @@ fn is_split(bridge: &Bridge) -> bool {
         .is_some_and(|cluster| !cluster.brokers().iter().all(primer::cluster::Peer::is_steady))
 }
 
-/// Reason for the end of a link.
-#[derive(Debug)]
-pub(crate) enum Ending {
-    /// This side has closed the link in good order.
-    Closed,
-    /// The remote has closed the connection, or has complained about a packet.
-    HungUp(String),
-    TimedOut(String),
-    TakenOver,
-    /// This broker has refused a message, which the remote sends again on the next connection.
-    Stalled(String),
-    Other(String),
-}
-
-/// Way to close a link in good order.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Closing {
-    pub(crate) until: Instant,
-    /// True to send the whole backlog, and not only to wait for the window.
-    pub(crate) sends_backlog: bool,
-    pub(crate) ends_session: bool,
-}
-
-impl Closing {
-    pub(crate) fn soon() -> Self {
-        Self { until: Instant::now() + DRAIN, sends_backlog: false, ends_session: false }
-    }
-}
-
 pub(crate) struct Link<'l> {
-    bridge: &'l Bridge,
-    index: usize,
-    plan: Arc<Plan>,
+    context: LinkContext<'l>,
     memory: &'l mut Memory,
-    terms: RemoteTerms,
-    /// Name of this broker.
-    own: BrokerName,
-    /// Topic for the state of the bridge.
-    notify_topic: Option<String>,
     wire: Wire,
     lanes: Lanes,
     refill: Refill,
@@ -215,13 +195,10 @@ impl<'l> Link<'l> {
         }
         let received = std::mem::take(&mut memory.received).into_iter().filter(|_| terms.is_resumed);
         let released = memory.window.begin(terms.is_resumed, has_exchanges);
-        let lanes = Lanes::new(&orders.lanes, sending::prefetch(plan, &terms));
+        let lanes = Lanes::new(&orders.lanes, prefetch(plan, &terms));
+        let own = bridge.broker.name();
+        let notify_topic = plan.notify_topic(&bridge.client_id(plan, 0));
         let mut link = Self {
-            bridge,
-            index,
-            plan: Arc::clone(plan),
-            own: bridge.broker.name(),
-            notify_topic: plan.notify_topic(&bridge.client_id(plan, 0)),
             wire: Wire::new(stream, rest),
             refill: Refill::default(),
             aliases: AliasesOut::new(terms.aliases_max),
@@ -239,7 +216,7 @@ impl<'l> Link<'l> {
             has_said_goodbye: false,
             timer: Box::pin(sleep_until(now)),
             wake_at: now,
-            terms,
+            context: LinkContext { bridge, index, plan: Arc::clone(plan), terms, own, notify_topic },
             memory,
         };
         link.memory.session = Some(session);
@@ -248,10 +225,10 @@ impl<'l> Link<'l> {
         link
     }
 
-    /// Goes on under a plan that [connects like](Plan::connects_like) the present one.
+    /// Goes on under a plan that [connects like](crate::plan::Plan::connects_like) the present one.
     pub(crate) fn follow(&mut self, orders: &Orders, is_retry: bool) {
-        self.plan = Arc::clone(&orders.plan);
-        self.lanes.change(&orders.lanes, sending::prefetch(&self.plan, &self.terms));
+        self.context.plan = Arc::clone(&orders.plan);
+        self.lanes.change(&orders.lanes, prefetch(&self.context.plan, &self.context.terms));
         self.subscriptions.is_due = true;
         if is_retry {
             self.lanes.hurry(Instant::now());
@@ -274,17 +251,17 @@ impl<'l> Link<'l> {
     pub(crate) async fn end(mut self, ending: Ending) -> Option<(String, Setback)> {
         self.settle();
         self.lanes.close();
-        self.memory.was_split = is_split(self.bridge);
+        self.memory.was_split = is_split(self.context.bridge);
         self.memory.has_left = matches!(ending, Ending::Closed);
         let is_hang_up = matches!(ending, Ending::HungUp(_));
-        let (messages, culprit) = self.memory.window.end(is_hang_up, sending::key_of);
+        let (messages, culprit) = self.memory.window.end(is_hang_up, key_of);
         let is_blamed = is_hang_up && (culprit.is_some() || !messages.is_empty()) && self.memory.poison.is_isolated();
         for filter in self.subscriptions.unanswered().filter(|_| is_hang_up) {
             self.memory.suspects.handle_hang_up(Instant::now(), filter.clone());
         }
         let is_blamed = is_blamed || self.subscriptions.is_probing && self.subscriptions.is_asking();
         let has_progress = self.finished > 0 && !messages.is_empty();
-        self.bridge.counters.lock().again += messages.len() as u64;
+        self.context.bridge.counters.lock().again += messages.len() as u64;
         messages.into_iter().for_each(|delivery| drop(delivery.release()));
         culprit.into_iter().for_each(|delivery| self.condemn(delivery));
         self.finish_receiving().await;
@@ -348,13 +325,13 @@ impl<'l> Link<'l> {
     fn settle(&mut self) {
         let count = self.acknowledged.len();
         Delivery::ack_all(self.acknowledged.drain(..));
-        self.memory.unstored.add(self.bridge.broker.node(), count);
+        self.memory.unstored.add(self.context.bridge.broker.node(), count);
     }
 
     fn write(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
         let before = self.wire.written;
         if let Poll::Ready(Err(error)) =
-            self.wire.poll_write(cx, self.bridge.broker.node(), &mut self.exchanges.is_dirty)
+            self.wire.poll_write(cx, self.context.bridge.broker.node(), &mut self.exchanges.is_dirty)
         {
             if error.kind() == std::io::ErrorKind::Other {
                 return Err(Ending::Other(error.to_string()));
@@ -385,13 +362,14 @@ impl<'l> Link<'l> {
 
     fn on_time(&mut self, now: Instant) -> Result<(), Ending> {
         // A link that is only slow gets more time with each attempt.
-        let patience = self.plan.definition.ack_timeout.0 * (1 << self.memory.timeouts.saturating_sub(1).min(3));
+        let patience =
+            self.context.plan.definition.ack_timeout.0 * (1 << self.memory.timeouts.saturating_sub(1).min(3));
         let silent =
             |what| Err(Ending::TimedOut(format!("the remote has not {what} in {} (ack_timeout)", time_text(patience))));
         if !self.memory.window.flights().is_empty() && self.is_time(now, self.times.waiting + patience) {
             return silent("acknowledged a packet");
         }
-        let keep_alive = self.terms.keep_alive;
+        let keep_alive = self.context.terms.keep_alive;
         let ping = self.ping;
         let is_alive = !keep_alive.is_zero() && !self.has_said_goodbye;
         match ping {
@@ -418,7 +396,7 @@ impl<'l> Link<'l> {
             self.subscriptions.is_due = true;
             self.memory.window.forget_unfinished().into_iter().for_each(|id| self.release(now, id));
         }
-        let idle_at = self.plan.definition.lazy.map(|lazy| self.times.message + lazy.idle.0);
+        let idle_at = self.context.plan.definition.lazy.map(|lazy| self.times.message + lazy.idle.0);
         let is_idle =
             idle_at.is_some_and(|at| self.is_time(now, at)) && self.subscriptions.is_ready && self.lanes.backlog() == 0;
         if self.closing.is_none() && (is_idle || self.receiver.reconnect_at().is_some_and(|at| self.is_time(now, at))) {
@@ -437,7 +415,9 @@ impl<'l> Link<'l> {
         if is_late || is_quiet && !(closing.sends_backlog && self.lanes.backlog() > 0) {
             self.notify(now, b"0", QoS::AtMostOnce);
             let mut properties = PropertiesBuf::new();
-            properties.extend((closing.ends_session && self.terms.keeps_session).then_some(Property::SessionExpiry(0)));
+            properties.extend(
+                (closing.ends_session && self.context.terms.keeps_session).then_some(Property::SessionExpiry(0)),
+            );
             if closing.ends_session {
                 self.unsubscribe_all(now);
             }
@@ -460,12 +440,11 @@ impl<'l> Link<'l> {
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
-        // The plan has checked the lengths of all texts.
-        let _ = codec::encode(packet, self.terms.dialect.version, &mut self.wire.output);
+        self.context.encode(packet, &mut self.wire.output);
     }
 
     fn report(&self) {
-        self.bridge.show(self.index, |state| {
+        self.context.show(|state| {
             state.in_flight = self.memory.window.flights().len();
             if self.subscriptions.is_ready {
                 state.phase = Phase::Connected;
@@ -475,11 +454,627 @@ impl<'l> Link<'l> {
     }
 }
 
-fn lost(error: &std::io::Error) -> Ending {
-    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    match error.kind() {
-        UnexpectedEof => Ending::HungUp("the remote has closed the connection".to_owned()),
-        BrokenPipe | ConnectionReset => Ending::HungUp("the remote has reset the connection".to_owned()),
-        _ => Ending::Other(in_keys(&primer_dial::reason(error))),
+/// Messages from the outbox to the remote, and the remote's answers.
+impl Link<'_> {
+    /// Sends messages as far as window, rate and output allow. Returns true if any message was taken.
+    fn send_messages(&mut self, cx: &Context<'_>, now: Instant) -> bool {
+        let held = Duration::from_millis(self.context.bridge.broker.held_ms());
+        let is_stopped = self.subscriptions.is_probing || self.closing.is_some_and(|closing| !closing.sends_backlog);
+        if is_stopped || !self.is_time(now, now + held) {
+            return false;
+        }
+        let offered = usize::from(self.context.terms.window);
+        if self.refill.is_waiting(cx, offered.saturating_sub(self.memory.window.flights().len()), offered) {
+            return false;
+        }
+        self.context.own = self.context.bridge.broker.name();
+        let node = self.context.bridge.broker.node();
+        let window = usize::from(greeting::window(&self.context.plan, self.context.version()));
+        let mut taken = 0;
+        let unstored = self.memory.unstored.count(node);
+        // mosquitto holds its acknowledgements back until TCP has acknowledged the first (Nagle). Unless that one lets
+        // a message out, or asks for a commit, both sides wait for the 40 ms of a delayed ACK.
+        let reserve = if self.context.version().is_v5() { 0 } else { window / LAZY_PART };
+        let flights_max = offered.min(window - reserve);
+        let now_ms = node.backend().clock().now_ms();
+        while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
+            let flights = self.memory.window.flights();
+            if flights.len() + unstored >= window {
+                self.memory.unstored.await_room(cx, node, window);
+                break;
+            }
+            let is_full = flights.len() >= flights_max || flights.back().is_some_and(|last| last.history.is_suspect);
+            if is_full || self.memory.pace.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
+                break;
+            }
+            let messages = || self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
+            let Some((delivery, is_live)) =
+                self.lanes.next(cx, now, |queue| messages().any(|one| one.queue() == queue))
+            else {
+                break;
+            };
+            match self.publish(now, now_ms, &delivery, is_live) {
+                Ok(Some((id, awaits, history))) => self.await_answer(now, id, awaits, Some((delivery, history))),
+                Ok(None) => self.finish(delivery),
+                Err(Obstacle::Wait) => {
+                    self.lanes.put_back(delivery);
+                    break;
+                }
+                Err(Obstacle::Expired) => drop(delivery.release()), // the queue counts it
+                Err(Obstacle::Looped) => {
+                    self.context.bridge.counters.lock().looped += 1;
+                    self.leave_out(delivery);
+                }
+                Err(Obstacle::Superseded) => {
+                    self.context.bridge.counters.lock().superseded += 1;
+                    self.leave_out(delivery);
+                }
+                Err(Obstacle::Never(reason, why)) => self.context.bridge.give_up(delivery, reason, &why),
+            }
+            taken += 1;
+        }
+        self.lanes.resume_at(now).into_iter().for_each(|at| self.wake_at = self.wake_at.min(at));
+        taken > 0
     }
+
+    /// Writes a message. Returns the identifier and the answer to wait for; `None` at QoS 0.
+    fn publish(
+        &mut self,
+        now: Instant,
+        now_ms: u64,
+        delivery: &Delivery,
+        is_live: bool,
+    ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
+        let message = delivery.message();
+        let version = self.context.version();
+        let (topic, qos_max) = self.context.plan.map_out(message.topic());
+        let mark = Mark::of(message.properties());
+        let mark = mark.filter(|mark| mark.ends_with(self.context.own));
+        self.context.check(&self.memory.poison, now, delivery, &topic, mark, now_ms)?;
+        if qos_max == QoS::AtMostOnce && self.is_superseded(delivery) {
+            return Err(Obstacle::Superseded);
+        }
+        let qos =
+            if is_live { QoS::AtMostOnce } else { qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce) };
+        let qos = qos.min(self.context.terms.qos_max);
+        let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| key_of(delivery));
+        let history = key.map(|key| self.memory.window.history(key)).unwrap_or_default();
+        let is_two_way = (delivery.sent().retain || self.context.expects_echoes())
+            && self.context.plan.map_in(&topic, None).is_some();
+        if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
+            return Err(Obstacle::Wait);
+        }
+        let retain = delivery.sent().retain
+            && self.context.terms.retains
+            && (mark.is_none() || self.context.is_still_retained(delivery));
+        let mut own_properties = std::mem::take(&mut self.properties);
+        let mut frame = PublishFrame {
+            dup: false,
+            qos,
+            retain,
+            topic: &topic,
+            packet_id: Some(PacketId::MIN),
+            topic_alias: None,
+            expiry: message.seconds_left(now_ms).filter(|_| !delivery.expires_by_queue()),
+            subscription_ids: &[],
+            forward: self.context.properties_of(delivery, mark, &mut own_properties),
+            payload: message.payload(),
+        };
+        let len = frame.encoded_len(version);
+        let max = self.context.terms.packet_bytes_max;
+        if len == 0 || len > max {
+            return Err(Obstacle::Never(
+                "too_large",
+                format!("the packet has {len} bytes, and the remote takes {max}"),
+            ));
+        }
+        let identified = (qos != QoS::AtMostOnce)
+            .then(|| self.memory.window.identify(key, qos).ok_or(Obstacle::Wait))
+            .transpose()?;
+        frame.packet_id = identified.map(|(id, _)| id);
+        frame.dup = identified.is_some_and(|(_, is_again)| is_again);
+        match if len + 8 <= max { self.aliases.choose(&topic) } else { AliasUse::None } {
+            AliasUse::None => {}
+            AliasUse::Set(alias) => frame.topic_alias = Some(alias),
+            AliasUse::Known(alias) => {
+                frame.topic = "";
+                frame.topic_alias = Some(alias);
+            }
+        }
+        frame.encode(version, &mut self.wire.output);
+        if is_two_way && self.context.expects_echoes() {
+            *self.context.bridge.echoes.lock().renew(now_ms, hash((&*topic, message.payload())), 0) += 1;
+        }
+        let (rate, rate_bytes) = rates(&self.context.plan, &self.context.terms);
+        let held = self.memory.pace.spend(now, rate, rate_bytes, len);
+        let mut counters = self.context.bridge.counters.lock();
+        counters.sent += 1;
+        counters.held_s += held.as_secs_f64();
+        self.times.message = now;
+        self.properties = own_properties;
+        let Some((id, _)) = identified else { return Ok(None) };
+        if qos == QoS::ExactlyOnce {
+            self.exchanges.set(Way::Out, id, key);
+        }
+        Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
+    }
+
+    fn has_to_wait(&mut self, now: Instant, qos: QoS, history: History, is_retained_both_ways: bool) -> bool {
+        if history.is_suspect && !self.is_proven {
+            self.send_ping(now); // a remote that hangs up in any case does not answer
+            return true;
+        }
+        let window = &self.memory.window;
+        history.is_suspect && !window.flights().is_empty()
+            || qos == QoS::ExactlyOnce && !self.context.version().is_v5() && window.exchanges() >= EXCHANGES_V3_MAX
+            || is_retained_both_ways && self.is_receiving_backlog(now)
+    }
+
+    /// Returns true for a retained message from before this connection that a later one has replaced.
+    fn is_superseded(&self, delivery: &Delivery) -> bool {
+        let has_waited = delivery.time_unix_ms() < self.times.opened_unix_ms;
+        delivery.sent().retain && has_waited && !self.context.is_still_retained(delivery)
+    }
+
+    /// Notes the packet at the end of the output as unanswered.
+    fn await_answer(&mut self, now: Instant, id: PacketId, awaits: Awaits, message: Option<(Delivery, History)>) {
+        if self.memory.window.flights().is_empty() {
+            self.times.waiting = now;
+        }
+        let (message, history) = message.unzip();
+        self.memory.window.push(Flight {
+            id,
+            awaits,
+            message,
+            history: history.unwrap_or_default(),
+            end: self.wire.end(),
+            sent_at: now,
+        });
+    }
+
+    /// Takes the packet that an answer belongs to out of the window.
+    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: Awaits) -> Option<Flight<Delivery>> {
+        let (flight, is_oldest) = self.memory.window.answer(id, awaits)?;
+        if is_oldest {
+            self.times.waiting = now;
+        }
+        Some(flight)
+    }
+
+    /// Handles PUBACK or PUBREC.
+    fn handle_ack(&mut self, now: Instant, ack: &Ack<'_>, awaits: Awaits) {
+        let Some(Flight { message: Some(delivery), history, sent_at, .. }) =
+            self.take_answered(now, ack.packet_id, awaits)
+        else {
+            return;
+        };
+        if self.memory.window.flights().len() + 1 == usize::from(self.context.terms.window) {
+            self.refill.handle_room(now - sent_at, self.context.terms.window);
+        }
+        if self.acknowledged.is_empty() {
+            let ms = (now - sent_at).as_secs_f64() * 1e3;
+            self.context.show(|state| {
+                state.ack_ms = Some(state.ack_ms.map_or(ms, |last| last + (ms - last) / 8.0));
+            });
+        }
+        if !ack.reason.is_error() {
+            self.finish(delivery);
+            if awaits == Awaits::PubRec {
+                Delivery::ack_all(self.acknowledged.drain(..)); // before the exchange is removed from the store
+                self.release(now, ack.packet_id);
+            }
+            return;
+        }
+        if awaits == Awaits::PubRec {
+            self.exchanges.set(Way::Out, ack.packet_id, None);
+        }
+        let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
+        let why = format!(
+            "the remote has refused a message to {:?}: {}{said}",
+            self.context.plan.map_out(delivery.topic()).0,
+            ack.reason
+        );
+        let strikes = history.strikes + u8::from(ack.reason == ReasonCode::UNSPECIFIED_ERROR);
+        let is_final = [ReasonCode::NOT_AUTHORIZED, ReasonCode::TOPIC_NAME_INVALID, ReasonCode::PAYLOAD_FORMAT_INVALID];
+        if is_final.contains(&ack.reason) || strikes >= STRIKES_MAX {
+            self.recover(&delivery);
+            return self.context.bridge.give_up(delivery, ack.reason.name(), &why);
+        }
+        self.context.bridge.count_refusal(ack.reason.name());
+        self.context.bridge.counters.lock().again += 1;
+        self.context.show(|state| {
+            drop(state.problems.insert(REFUSING.to_owned(), format!("{why}; the bridge tries again")));
+        });
+        self.memory.window.remember(key_of(&delivery), None, History { strikes, is_suspect: false });
+        self.lanes.postpone(now, delivery);
+    }
+
+    /// Removes a message from the outbox without sending it.
+    fn leave_out(&mut self, delivery: Delivery) {
+        self.finished += 1;
+        self.acknowledged.push(delivery);
+    }
+
+    fn finish(&mut self, delivery: Delivery) {
+        self.context.bridge.counters.lock().acknowledged += 1;
+        self.finished += 1;
+        self.memory.timeouts = 0;
+        self.memory.poison.handle_acceptance(&delivery);
+        self.recover(&delivery);
+        self.acknowledged.push(delivery);
+    }
+
+    fn recover(&mut self, delivery: &Delivery) {
+        if self.lanes.is_any_paused() {
+            self.lanes.recover(delivery);
+            if !self.lanes.is_any_paused() {
+                self.context.show(|state| drop(state.problems.remove(REFUSING)));
+            }
+        }
+    }
+
+    /// Sends PUBREL, once the store has forgotten the exchange.
+    pub(super) fn release(&mut self, now: Instant, id: PacketId) {
+        self.exchanges.set(Way::Out, id, None);
+        encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.context.version(), &mut self.wire.output);
+        self.await_answer(now, id, Awaits::PubComp, None);
+    }
+
+    /// Gives up a message on which the remote has hung up each time.
+    fn condemn(&mut self, delivery: Delivery) {
+        let topic = self.context.plan.map_out(delivery.topic()).0;
+        let why = format!(
+            "the remote has hung up {STRIKES_MAX} times on this message to {topic:?}: check its policy and its limits"
+        );
+        self.memory.poison.handle_culprit(Instant::now(), delivery.topic());
+        self.context.bridge.give_up(delivery, "hang_up", &why);
+    }
+
+    /// Publishes the state of the bridge at the remote, if the definition asks for that.
+    pub(super) fn notify(&mut self, now: Instant, payload: &[u8], qos: QoS) {
+        let tells_remote = self.context.index == 0 && self.context.plan.definition.notify_remote;
+        let Some(topic) = self.context.notify_topic.as_deref().filter(|_| tells_remote) else { return };
+        let qos = qos.min(self.context.terms.qos_max);
+        let packet_id =
+            (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
+        self.context.encode_notice(topic, payload, qos, packet_id, &mut self.wire.output);
+        packet_id.into_iter().for_each(|id| self.await_answer(now, id, Awaits::PubAck, None));
+    }
+}
+
+/// Packets of the remote.
+impl Link<'_> {
+    /// Reads once, and handles all complete packets. Returns true if there was input.
+    pub(super) fn read(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
+        let inlet = &self.receiver.inlet;
+        if inlet.is_congested() || inlet.open() >= OPEN_PUBLISHES_MAX {
+            self.times.heard = now;
+            self.times.waiting = now; // the remote's answers cannot be seen
+            return Ok(false);
+        }
+        let packet_bytes_max = self.context.bridge.broker.options().protocol.packet_bytes_max;
+        if self.wire.unwritten() > ANSWERS_BYTES_MAX + 2 * packet_bytes_max as usize {
+            return Ok(false);
+        }
+        if !std::mem::take(&mut self.receiver.has_rest) {
+            let Poll::Ready(read) = self.wire.poll_read(cx) else { return Ok(false) };
+            read.map_err(|error| lost(&error))?;
+        }
+        self.times.heard = now;
+        let rules =
+            Rules { role: Role::Client, version: Some(self.context.version()), max_packet_size: packet_bytes_max };
+        let mut input = std::mem::take(&mut self.wire.input);
+        let mut used = 0;
+        let mut publishes = Vec::new();
+        let was_skipping = self.receiver.skipping > 0;
+        let result = loop {
+            let skipped = self.receiver.skipping.min(self.wire.filled - used);
+            used += skipped;
+            self.receiver.skipping -= skipped;
+            let rest = &input[used..self.wire.filled];
+            match codec::decode(rest, &rules) {
+                Ok(Decoded::Packet { packet, len }) => {
+                    used += len;
+                    if let Err(ending) = self.handle(now, packet, &mut publishes) {
+                        break Err(ending);
+                    }
+                }
+                Ok(Decoded::Incomplete { .. }) => break Ok(true),
+                Err(violation) if violation.reason == ReasonCode::PACKET_TOO_LARGE && rest[0] >> 4 == 3 => {
+                    let Some(oversized) = oversized::read(rest, self.context.version()) else { break Ok(true) };
+                    match self.receiver.skip(&self.context, &oversized, &rules, &mut self.wire.output) {
+                        Ok(token) => {
+                            publishes.push(Entering { incoming: None, is_dispatched: false, token, note: None });
+                        }
+                        Err(violation) => break Err(violated(&violation)),
+                    }
+                }
+                Err(violation) => break Err(violated(&violation)),
+            }
+        };
+        self.receiver.take_in(&self.context, publishes);
+        if was_skipping || used == 0 && self.wire.filled > LARGE_BYTES {
+            self.times.waiting = now;
+        }
+        if used > 0 {
+            input.copy_within(used..self.wire.filled, 0);
+        }
+        self.wire.input = input;
+        self.wire.filled -= used;
+        result
+    }
+
+    fn handle<'a>(
+        &mut self,
+        now: Instant,
+        packet: Packet<'a>,
+        publishes: &mut Vec<Entering<'a>>,
+    ) -> Result<(), Ending> {
+        match packet {
+            Packet::PubAck(ack) => self.handle_ack(now, &ack, Awaits::PubAck),
+            Packet::PubRec(ack) if !self.has_said_goodbye => self.handle_ack(now, &ack, Awaits::PubRec),
+            Packet::PubComp(ack) => drop(self.take_answered(now, ack.packet_id, Awaits::PubComp)),
+            Packet::SubAck(ack) | Packet::UnsubAck(ack) => self.handle_suback(now, &ack),
+            Packet::PingResp => {
+                self.ping = None;
+                self.is_proven = true;
+            }
+            Packet::Disconnect(outcome) => return Err(told(outcome.reason, outcome.properties.reason_string())),
+            _ if self.has_said_goodbye => {}
+            Packet::Publish(_) | Packet::PubRel(_) => {
+                if let Packet::PubRel(ack) = &packet {
+                    self.exchanges.set(Way::In, ack.packet_id, None);
+                }
+                let step = self
+                    .receiver
+                    .session
+                    .handle(packet, &mut self.wire.output)
+                    .map_err(|violation| violated(&violation))?;
+                if let Step::Publish { incoming, token } = step {
+                    publishes.extend(self.handle_publish(now, incoming, token));
+                }
+            }
+            _ => return Err(violated(&Violation::protocol("MQTT5 4.13.1", "a second CONNACK, or AUTH"))),
+        }
+        Ok(())
+    }
+
+    fn handle_publish<'a>(
+        &mut self,
+        now: Instant,
+        incoming: Incoming<'a>,
+        token: Option<PublishToken>,
+    ) -> Option<Entering<'a>> {
+        self.receiver.received_at = Some(now);
+        self.times.message = now;
+        let is_resent_later =
+            self.receiver.stall.is_some() || self.closing.is_some() && self.context.terms.keeps_session;
+        if let Some(token) = token.filter(|_| is_resent_later) {
+            self.receiver.session.abandon(token);
+            return None;
+        }
+        let (incoming, is_dispatched) = self.localize(now, incoming).unzip();
+        let note = token.and_then(|token| self.exchanges.note_received(token.exactly_once()?, token.fingerprint()));
+        Some(Entering { incoming, is_dispatched: is_dispatched == Some(true), token, note })
+    }
+
+    /// Returns a message in the local form, with true for a message of a queue; `None` for a dropped message.
+    fn localize<'a>(&mut self, now: Instant, mut incoming: Incoming<'a>) -> Option<(Incoming<'a>, bool)> {
+        let broker = &self.context.bridge.broker;
+        let mut counters = self.context.bridge.counters.lock();
+        counters.received += 1;
+        if !self.context.version().is_v5() {
+            let mut echoes = self.context.bridge.echoes.lock();
+            let key = hash((&*incoming.topic, incoming.payload));
+            if let Some(owed) = echoes.get(broker.node().backend().clock().now_ms(), key).filter(|owed| **owed > 0) {
+                *owed -= 1;
+                counters.echo += 1;
+                return None;
+            }
+        }
+        let original = incoming.properties.user_properties().find(|(name, _)| *name == "primer-topic");
+        let original = original.map(|(_, topic)| topic).filter(|topic| check_topic(topic).is_ok());
+        let Some((topic, is_dispatched)) = self.context.plan.map_in(&incoming.topic, original) else {
+            counters.unwanted += 1;
+            return None;
+        };
+        if self.context.notify_topic.as_deref() == Some(&topic) {
+            counters.echo += 1; // this broker has the state of the bridge at first hand
+            return None;
+        }
+        if topic != *incoming.topic {
+            incoming.topic = TopicRef::Alias(topic.into());
+        }
+        let options = &broker.options().protocol;
+        if incoming.retain {
+            let topic = &*incoming.topic;
+            let is_same = || broker.retained(topic).is_some_and(|here| here.message.payload() == incoming.payload);
+            let is_replayed = self.subscriptions.replay.as_mut().is_some_and(|replay| replay.handle(now, hash(topic)));
+            if is_replayed && is_same() {
+                counters.unchanged += 1;
+                return None;
+            }
+            // The remote gets a value that is on its way later, and keeps that one.
+            let mut flights = self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
+            incoming.retain = options.retain_available && !flights.any(|one| one.sent().retain && one.topic() == topic);
+        }
+        incoming.qos = incoming.qos.min(options.qos_max.max(QoS::AtLeastOnce));
+        Some((incoming, is_dispatched))
+    }
+
+    /// Acknowledges the publishes that this broker has committed. Returns true if there were any.
+    fn answer_publishes(&mut self, cx: &Context<'_>, now: Instant) -> bool {
+        let mut has_some = false;
+        while let Poll::Ready(outcome) = self.receiver.inlet.poll_outcome(cx) {
+            has_some = true;
+            match outcome {
+                commit::Outcome::Committed(proof) if self.receiver.stall.is_some() => {
+                    self.receiver.session.acknowledge(proof, &mut Vec::new());
+                }
+                commit::Outcome::Committed(proof) => {
+                    self.memory.stall = Duration::ZERO;
+                    self.receiver.session.acknowledge(proof, &mut self.wire.output);
+                }
+                commit::Outcome::Refused { token, why } => self.refuse(now, token, why),
+            }
+        }
+        has_some
+    }
+
+    fn refuse(&mut self, now: Instant, token: PublishToken, why: Refused) {
+        *self.context.bridge.counters.lock().refused_here.entry(reason_of(why).name().to_owned()).or_default() += 1;
+        token.exactly_once().into_iter().for_each(|id| self.exchanges.set(Way::In, id, None));
+        let code = self.receiver.inlet.code_of(why);
+        let may_pass = !matches!(why, Refused::ByRule(_))
+            && [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
+        if self.receiver.stall.is_none() && !(may_pass && self.context.terms.keeps_session) {
+            return self.receiver.session.discard(token, code, &mut self.wire.output);
+        }
+        self.receiver.session.abandon(token);
+        if self.receiver.stall.is_none() {
+            self.memory.stall = STALL_PAUSE.after(self.memory.stall);
+            let why = format!("this broker has refused a message of the remote, which sends it again: {why}");
+            self.context.show(|state| drop(state.problems.insert("stalled".to_owned(), why.clone())));
+            self.receiver.stall = Some((why, now + self.memory.stall));
+        }
+    }
+
+    /// Returns true while the remote may be sending a backlog. The remote's retained messages come first,
+    /// so that both sides end with the same values.
+    fn is_receiving_backlog(&mut self, now: Instant) -> bool {
+        let silent_at = self.receiver.received_at.unwrap_or(self.times.opened) + BACKLOG_SILENCE;
+        if self.subscriptions.has_precedence && self.is_time(now, silent_at.min(self.times.opened + PRECEDENCE)) {
+            self.subscriptions.has_precedence = false;
+        }
+        self.subscriptions.has_precedence
+    }
+
+    /// Waits for the outcomes of the last publishes, and keeps the open exchanges for the next connection.
+    async fn finish_receiving(&mut self) {
+        let outcomes = std::future::poll_fn(|cx| {
+            self.answer_publishes(cx, Instant::now());
+            if self.receiver.is_quiet() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        // The remote repeats the messages that stay unanswered.
+        let _ = timeout(DRAIN, outcomes).await;
+        self.memory.received = self.receiver.session.received().collect();
+    }
+}
+
+/// Subscriptions at the remote.
+impl Link<'_> {
+    /// Subscribes to the filters that the remote lacks, and then unsubscribes from those that the plan lacks.
+    pub(super) fn subscribe(&mut self, now: Instant) {
+        self.watch_replay(now);
+        if self.subscriptions.is_asking() || self.closing.is_some() {
+            return;
+        }
+        self.reconcile(now);
+        if !self.subscriptions.is_due {
+            return;
+        }
+        if self.subscriptions.is_held && self.is_sending_backlog() && !self.is_time(now, self.times.opened + PRECEDENCE)
+        {
+            return;
+        }
+        let wanted = self.subscriptions.wanted_filters(&self.context, &self.memory.suspects, now);
+        if !wanted.is_empty() {
+            self.receiver.expect_messages();
+        }
+        let Changes { missing, unwanted } = self.subscriptions.changes(&self.context, wanted);
+        let suspect = missing.iter().find(|(filter, _)| self.memory.suspects.is_suspect(filter));
+        self.subscriptions.is_probing = suspect.is_some();
+        if let Some(suspect) = suspect {
+            return self.probe(now, suspect);
+        }
+        self.subscriptions.is_due = false;
+        self.subscriptions.is_checking = false;
+        let per_packet = self.context.terms.cloud.filters_max.0;
+        missing.chunks(per_packet).chain(unwanted.chunks(per_packet)).for_each(|filters| self.ask(now, filters));
+        self.subscriptions.store(&self.context, self.has_said_goodbye);
+    }
+
+    /// Asks for a suspect filter alone, once the remote has shown that it does not hang up in any case.
+    fn probe(&mut self, now: Instant, suspect: &(String, Option<QoS>)) {
+        if !self.is_proven {
+            self.send_ping(now);
+        } else if self.memory.window.flights().is_empty() {
+            self.ask(now, std::slice::from_ref(suspect));
+        }
+    }
+
+    fn is_sending_backlog(&self) -> bool {
+        self.finished < self.subscriptions.backlog && self.lanes.backlog() > 0
+    }
+
+    /// Brings the retained messages of both sides in line, once for each connection. The changes that have waited at
+    /// either side come first, then the remote's retained messages, and last those of this broker if the remote lacks
+    /// them. In any other order, an old value could replace a new one.
+    fn reconcile(&mut self, now: Instant) {
+        let Subscriptions { is_reconciled, is_due, replay, stale, refreshing, .. } = &self.subscriptions;
+        if *is_reconciled || *is_due {
+            return;
+        }
+        if stale.is_empty() || refreshing.is_some() {
+            if replay.is_none() {
+                self.subscriptions.is_reconciled = true;
+                self.context.bridge.restore_remote();
+            }
+            return;
+        }
+        let has_rested = self.memory.refresh_at.is_none_or(|at| self.is_time(now, at));
+        if has_rested && !self.is_receiving_backlog(now) && !self.is_sending_backlog() {
+            self.subscriptions.refreshing = Some(self.subscriptions.stale.clone());
+            self.subscriptions.is_due = true;
+        }
+    }
+
+    /// Ends all subscriptions of a removed bridge. Before 5.0, DISCONNECT cannot end a session.
+    fn unsubscribe_all(&mut self, now: Instant) {
+        let all: Vec<_> = self.subscriptions.known.keys().map(|filter| (filter.clone(), None)).collect();
+        all.chunks(self.context.terms.cloud.filters_max.0).for_each(|filters| self.ask(now, filters));
+    }
+
+    /// Sends SUBSCRIBE for filters with a QoS, or UNSUBSCRIBE for filters without.
+    fn ask(&mut self, now: Instant, filters: &[(String, Option<QoS>)]) {
+        let Some((packet_id, _)) = self.memory.window.identify(None, QoS::AtLeastOnce) else { return };
+        self.subscriptions.request(&self.context, now, packet_id, filters, &mut self.wire.output);
+        self.await_answer(now, packet_id, Awaits::Request, None);
+    }
+
+    /// Handles SUBACK or UNSUBACK.
+    fn handle_suback(&mut self, now: Instant, ack: &SubAck<'_>) {
+        let Some(filters) = self.subscriptions.asked.remove(&ack.packet_id) else { return };
+        self.take_answered(now, ack.packet_id, Awaits::Request);
+        self.subscriptions.handle_answer(&self.context, &mut self.memory.suspects, now, filters, ack.codes);
+        self.subscriptions.store(&self.context, self.has_said_goodbye);
+    }
+}
+
+/// Replay of the remote's retained messages.
+impl Link<'_> {
+    /// Ends the replay once the remote has answered after the last retained message.
+    fn watch_replay(&mut self, now: Instant) {
+        let Some(&Replay { until, is_closing, ref topics, .. }) = self.subscriptions.replay.as_ref() else { return };
+        self.memory.refresh_at = pause_after(topics.len()).map(|pause| until + pause);
+        if self.subscriptions.is_asking() || self.ping.is_some() || !self.is_time(now, until) {
+            return;
+        }
+        if !is_closing {
+            self.send_ping(now);
+            self.subscriptions.replay.iter_mut().for_each(|replay| replay.is_closing = true);
+        } else if let Some(replay) = self.subscriptions.replay.take() {
+            let is_undisturbed = self.receiver.stall().is_none() && self.closing.is_none();
+            if is_undisturbed && self.context.is_complete(&replay) {
+                self.context.delete_missing(&replay);
+            }
+            self.subscriptions.store(&self.context, self.has_said_goodbye);
+        }
+    }
+}
+
+/// Returns the hash for recognising a message at the next delivery from the outbox, also after a restart.
+fn key_of(delivery: &Delivery) -> u64 {
+    let message = delivery.message();
+    stable_hash((message.topic(), message.properties(), message.payload(), delivery.time_unix_ms()))
 }
