@@ -8,23 +8,78 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rhai::{Caches, Dynamic, EvalAltResult, GlobalRuntimeState, Module, Position, Scope, Shared, Stmt};
+use rhai::{Caches, Dynamic, Engine, EvalAltResult, GlobalRuntimeState, Module, Position, Scope, Shared, Stmt};
 use tokio::time::Instant;
 
 use crate::{
     call::{Call, CallHandle},
     failure::{Failure, FailureReason, Fault},
-    message::Msg,
+    limits::Limits,
+    message::{Msg, Stage},
     meter,
     natives::Outcome,
-    output::Verdict,
-    rule::{Called, How, Rule, Trace},
-    shard::shard,
-    state::RuleState,
+    output::{Output, Verdict},
+    shard::{SHARDS, shard},
+    state::{RuleState, StateChange},
 };
 
 /// Maximum length of a variable's value in a trace, in bytes.
 const VALUE_BYTES_MAX: usize = 1_024;
+
+/// Time and options of a rule call.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct How {
+    /// Current time for the script, in milliseconds since 1970.
+    pub now_unix_ms: u64,
+    /// Running time of the rule in milliseconds, added up over restarts of the node. Silence is measured by this time,
+    /// which never goes back.
+    pub running_ms: u64,
+    /// True if the result should include a [`Trace`].
+    pub is_traced: bool,
+}
+
+/// Details of a traced call.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Trace {
+    /// Variables of the rule's function at its end, each with its value as text.
+    pub variables: Vec<(String, String)>,
+    /// Lines written by `print` and `debug`.
+    pub prints: Vec<String>,
+}
+
+/// Result of a call.
+#[derive(Debug)]
+pub struct Called {
+    /// Verdict, or the reason why the call failed.
+    pub result: Result<Verdict, Failure>,
+    /// Message with the changes made by the rule; unchanged after a failure.
+    pub message: Msg,
+    /// Outputs; none after a failure.
+    pub outputs: Vec<Output>,
+    /// Changes of the rule's state; none after a failure.
+    pub changes: Vec<StateChange>,
+    /// Duration of the call.
+    pub took: Duration,
+    /// Rhai operations of the call.
+    pub operations: u64,
+    /// Trace of the call, if requested.
+    pub trace: Option<Trace>,
+}
+
+impl Called {
+    /// Returns the result for a message without a call of the function.
+    pub(crate) fn nothing(message: &Msg) -> Self {
+        Self {
+            result: Ok(Verdict::Ok),
+            message: message.clone(),
+            outputs: Vec::new(),
+            changes: Vec::new(),
+            took: Duration::ZERO,
+            operations: 0,
+            trace: None,
+        }
+    }
+}
 
 /// Compiled function of a rule.
 pub(crate) struct Function {
@@ -45,7 +100,7 @@ pub(crate) struct Function {
 pub(crate) type Constants = Shared<rhai::Locked<std::collections::BTreeMap<rhai::ImmutableString, Dynamic>>>;
 
 /// Scope, caches and call state, reused between the calls of a rule.
-pub(crate) struct CallContext {
+struct CallContext {
     scope: Scope<'static>,
     caches: Caches,
     call: Arc<Mutex<Call>>,
@@ -61,59 +116,6 @@ impl CallContext {
     }
 }
 
-/// Calls the function of a rule with a message; see [`Rule::call`].
-pub(crate) fn call(rule: &Rule, message: &Msg, state: &mut RuleState, how: How) -> Called {
-    let failed = |failure, ran: Option<Ran>| {
-        let (took, operations, trace) = ran.map_or_else(Default::default, |ran| (ran.took, ran.operations, ran.trace));
-        let outputs = Vec::new();
-        let changes = Vec::new();
-        Called { result: Err(failure), message: message.clone(), outputs, changes, took, operations, trace }
-    };
-    let origin = &message.content().origin;
-    if origin.hops >= rule.limits.hops {
-        let text = format!("the message has gone through {} rules", origin.hops);
-        return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
-    }
-    let mut context = rule.contexts[shard()].lock().pop().unwrap_or_else(CallContext::new);
-    state.begin_for(origin.user.as_deref());
-    {
-        let mut call = context.call.lock();
-        call.begin(how.now_unix_ms, rule.stage(), origin, &rule.limits);
-        std::mem::swap(&mut call.state, state);
-    }
-    let mut ran = run(rule, &mut context, message, how);
-    let mut call = context.call.lock();
-    call.release_captured();
-    std::mem::swap(&mut call.state, state);
-    let result = match call.failed.take() {
-        Some((Fault(reason, text), at)) => Err(Failure::new(reason, at, text)),
-        None => std::mem::replace(&mut ran.result, Ok((Verdict::Ok, message.clone()))),
-    };
-    let (verdict, changed) = match result {
-        Ok(ended) => ended,
-        Err(mut failure) => {
-            if call.found_state_full && failure.reason == FailureReason::Error {
-                failure.reason = FailureReason::State;
-            }
-            // The context may be inconsistent after an error, so it is dropped.
-            state.rollback();
-            return failed(failure, Some(ran));
-        }
-    };
-    let outputs = std::mem::take(&mut call.outputs);
-    drop(call);
-    rule.contexts[shard()].lock().push(context);
-    Called {
-        result: Ok(verdict),
-        message: changed,
-        outputs,
-        changes: state.changes(),
-        took: ran.took,
-        operations: ran.operations,
-        trace: ran.trace,
-    }
-}
-
 struct Ran {
     result: Result<(Verdict, Msg), Failure>,
     took: Duration,
@@ -121,44 +123,117 @@ struct Ran {
     trace: Option<Trace>,
 }
 
-fn run(rule: &Rule, context: &mut CallContext, message: &Msg, how: How) -> Ran {
-    let function = &rule.function;
-    let mut global = rule.engine.new_global_runtime_state();
-    global.lib.push(function.library.clone());
-    global.constants.clone_from(&function.constants);
-    global.source = Some(function.source.clone());
-    global.tag = std::mem::take(&mut context.tag);
-    context.scope.clear();
-    for (name, value) in &function.captured {
-        context.scope.push_constant_dynamic(name.as_str(), value.clone());
-    }
-    context.scope.push_dynamic(function.parameter.as_str(), Dynamic::from(message.clone()));
-    let begun = Instant::now();
-    let guard = meter::enter(rule.limits.timeout, rule.limits.memory_bytes, begun);
-    let ended = catch_unwind(AssertUnwindSafe(|| evaluate(rule, context, &mut global)));
-    let prints = if how.is_traced { guard.prints() } else { Vec::new() };
-    let operations = guard.operations();
-    let is_late = guard.is_late();
-    drop(guard);
-    context.tag = std::mem::take(&mut global.tag);
-    let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });
-    let result = match ended {
-        Ok(Ok(_)) if is_late => Err(Failure::of(&Fault::timeout().terminate())),
-        Ok(Ok(value)) => verdict(function, &context.scope, value),
-        Ok(Err(error)) => Err(Failure::of(&error)),
-        Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_text(panic.as_ref()))),
-    };
-    context.scope.clear();
-    Ran { result, took: begun.elapsed(), operations, trace }
+/// Function of a rule with all that its calls need.
+pub(crate) struct Executor {
+    function: Function,
+    engine: Arc<Engine>,
+    stage: Stage,
+    limits: Limits,
+    contexts: [Mutex<Vec<CallContext>>; SHARDS],
 }
 
-#[expect(deprecated, reason = "the other ways to call a function make Rhai's cache anew each time")]
-fn evaluate(
-    rule: &Rule,
-    context: &mut CallContext,
-    global: &mut GlobalRuntimeState,
-) -> Result<Dynamic, Box<EvalAltResult>> {
-    rule.engine.eval_statements_raw(global, &mut context.caches, &mut context.scope, &rule.function.body)
+impl Executor {
+    pub(crate) fn new(function: Function, engine: Arc<Engine>, stage: Stage, limits: Limits) -> Self {
+        Self { function, engine, stage, limits, contexts: Default::default() }
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Calls the function of a rule with a message; see [`Rule::call`](crate::Rule::call).
+    pub(crate) fn call(&self, message: &Msg, state: &mut RuleState, how: How) -> Called {
+        let failed = |failure, ran: Option<Ran>| {
+            let (took, operations, trace) =
+                ran.map_or_else(Default::default, |ran| (ran.took, ran.operations, ran.trace));
+            let outputs = Vec::new();
+            let changes = Vec::new();
+            Called { result: Err(failure), message: message.clone(), outputs, changes, took, operations, trace }
+        };
+        let origin = &message.content().origin;
+        if origin.hops >= self.limits.hops {
+            let text = format!("the message has gone through {} rules", origin.hops);
+            return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
+        }
+        let mut context = self.contexts[shard()].lock().pop().unwrap_or_else(CallContext::new);
+        state.begin_for(origin.user.as_deref());
+        {
+            let mut call = context.call.lock();
+            call.begin(how.now_unix_ms, self.stage, origin, &self.limits);
+            std::mem::swap(&mut call.state, state);
+        }
+        let mut ran = self.run(&mut context, message, how);
+        let mut call = context.call.lock();
+        call.release_captured();
+        std::mem::swap(&mut call.state, state);
+        let result = match call.failed.take() {
+            Some((Fault(reason, text), at)) => Err(Failure::new(reason, at, text)),
+            None => std::mem::replace(&mut ran.result, Ok((Verdict::Ok, message.clone()))),
+        };
+        let (verdict, changed) = match result {
+            Ok(ended) => ended,
+            Err(mut failure) => {
+                if call.found_state_full && failure.reason == FailureReason::Error {
+                    failure.reason = FailureReason::State;
+                }
+                // The context may be inconsistent after an error, so it is dropped.
+                state.rollback();
+                return failed(failure, Some(ran));
+            }
+        };
+        let outputs = std::mem::take(&mut call.outputs);
+        drop(call);
+        self.contexts[shard()].lock().push(context);
+        Called {
+            result: Ok(verdict),
+            message: changed,
+            outputs,
+            changes: state.changes(),
+            took: ran.took,
+            operations: ran.operations,
+            trace: ran.trace,
+        }
+    }
+
+    fn run(&self, context: &mut CallContext, message: &Msg, how: How) -> Ran {
+        let function = &self.function;
+        let mut global = self.engine.new_global_runtime_state();
+        global.lib.push(function.library.clone());
+        global.constants.clone_from(&function.constants);
+        global.source = Some(function.source.clone());
+        global.tag = std::mem::take(&mut context.tag);
+        context.scope.clear();
+        for (name, value) in &function.captured {
+            context.scope.push_constant_dynamic(name.as_str(), value.clone());
+        }
+        context.scope.push_dynamic(function.parameter.as_str(), Dynamic::from(message.clone()));
+        let begun = Instant::now();
+        let guard = meter::enter(self.limits.timeout, self.limits.memory_bytes, begun);
+        let ended = catch_unwind(AssertUnwindSafe(|| self.evaluate(context, &mut global)));
+        let prints = if how.is_traced { guard.prints() } else { Vec::new() };
+        let operations = guard.operations();
+        let is_late = guard.is_late();
+        drop(guard);
+        context.tag = std::mem::take(&mut global.tag);
+        let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });
+        let result = match ended {
+            Ok(Ok(_)) if is_late => Err(Failure::of(&Fault::timeout().terminate())),
+            Ok(Ok(value)) => verdict(function, &context.scope, value),
+            Ok(Err(error)) => Err(Failure::of(&error)),
+            Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_text(panic.as_ref()))),
+        };
+        context.scope.clear();
+        Ran { result, took: begun.elapsed(), operations, trace }
+    }
+
+    #[expect(deprecated, reason = "the other ways to call a function make Rhai's cache anew each time")]
+    fn evaluate(
+        &self,
+        context: &mut CallContext,
+        global: &mut GlobalRuntimeState,
+    ) -> Result<Dynamic, Box<EvalAltResult>> {
+        self.engine.eval_statements_raw(global, &mut context.caches, &mut context.scope, &self.function.body)
+    }
 }
 
 /// Returns the verdict and the resulting message: the parameter, or the message returned by the function.

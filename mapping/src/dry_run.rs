@@ -11,11 +11,13 @@ use primer_core::{address::QUEUE, queue::name};
 
 pub use self::figures::Figures;
 use crate::{
+    call_context::{Called, How},
     message::{Msg, Stage},
     options::OnError,
     output::Verdict,
-    rule::{Called, How, Rule, Source},
+    rule::Rule,
     ruleset::Ruleset,
+    source::Source,
     state::{RuleState, StateChange},
 };
 

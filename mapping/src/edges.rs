@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_core::address::{LOG, QUEUE};
 use rhai::{AST, ASTNode, Array, Dynamic, Expr, FnCallExpr, FnPtr, Map, Stmt};
 
-use crate::rule::Source;
+use crate::source::Source;
 
 /// Topic or queue to which a rule sends messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

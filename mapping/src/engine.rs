@@ -12,6 +12,7 @@ use rhai::{Dynamic, Engine, EvalAltResult, EvalContext, module_resolvers::DummyM
 
 use crate::{
     call::{CallHandle, KNOWN},
+    declaration,
     host::Host,
     limits::{FUNCTIONS_PER_FILE_MAX, Limits},
     lookup,
@@ -19,7 +20,6 @@ use crate::{
     meter,
     natives::{Outcome, SECTIONS},
     output::Verdict,
-    rule,
     state::StateHandle,
     values::{self, Number},
 };
@@ -96,7 +96,7 @@ fn built(host: &Host, stage: Stage) -> Engine {
     }
     values::register(&mut engine);
     engine.register_global_module(lookup::module(host.tables()).into());
-    engine.register_global_module(rule::module());
+    engine.register_global_module(declaration::module());
     engine.register_fn("sleep", |_: i64| asleep());
     engine.register_fn("sleep", |_: f64| asleep());
     for registration in host.registrations() {

@@ -9,6 +9,7 @@ mod call;
 mod call_context;
 mod check;
 pub mod commands;
+mod declaration;
 pub mod dry_run;
 mod duration;
 mod edges;
@@ -33,6 +34,7 @@ mod run;
 mod script;
 mod shard;
 mod silence;
+mod source;
 mod stamp;
 mod state;
 #[cfg(test)]
@@ -45,6 +47,7 @@ mod values;
 pub use rhai;
 
 pub use self::{
+    call_context::{Called, How, Trace},
     failure::{Failure, FailureReason},
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},
@@ -54,9 +57,10 @@ pub use self::{
     options::{Begin, Delivery, KeyBy, OnError, RuleOptions},
     output::{Output, Target, Verdict},
     reference::reference,
-    rule::{Called, How, Rule, Source, Trace},
+    rule::Rule,
     ruleset::Ruleset,
     run::{COMMANDS, Mapping, OWN_QUEUES, Reloaded, RuleStats, view},
     silence::Silence,
+    source::Source,
     state::{RuleState, StateChange},
 };

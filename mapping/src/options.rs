@@ -9,7 +9,7 @@ use rhai::{Dynamic, ImmutableString, Map};
 use crate::{
     duration::{self, shown},
     message::Stage,
-    rule::Source,
+    source::Source,
     timer,
 };
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::{
     commands::ScriptFunction,
+    declaration,
     engine::{CONSTANTS, with_types},
     host::{Host, Registration},
     limits::Limits,
@@ -15,7 +16,6 @@ use crate::{
     message::Stage,
     natives::SECTIONS,
     options::OPTIONS,
-    rule,
 };
 
 /// Signatures of functions, each with its description.
@@ -54,7 +54,7 @@ an object of keys and values, or an array of objects with a member `key`, `id` o
 #[must_use]
 pub fn reference(host: &Host) -> String {
     let mut page = String::from(INTRODUCTION);
-    put_section(&mut page, "Rules", "", &functions_of_module(&rule::module()));
+    put_section(&mut page, "Rules", "", &functions_of_module(&declaration::module()));
     put_options(&mut page);
     page.push_str("\n## Predefined names\n\n");
     for (name, text) in CONSTANTS {

@@ -11,8 +11,9 @@ use rhai::{AST, ASTNode, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, M
 use tokio::time::Instant;
 
 use crate::{
-    call_context::{Constants, Function},
+    call_context::{Constants, Executor, Function},
     check,
+    declaration::{Collector, Declared},
     edges::{self, Destination, Edges},
     failure::Failure,
     host::Host,
@@ -21,7 +22,7 @@ use crate::{
     message::Stage,
     meter,
     options::{OnError, RuleOptions},
-    rule::{Collector, Declared, Rule},
+    rule::Rule,
 };
 
 /// Maximum nesting depth of values in captured variables.
@@ -142,19 +143,17 @@ fn rule(
     let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
     let function = taken(ast, file, constants, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
+    let engine = Arc::clone(host.engines().of(options.stage));
     let rule = Rule {
         id: id.into(),
         source,
-        limits,
         file: Arc::clone(file),
         line: at.line().unwrap_or(0),
-        engine: Arc::clone(host.engines().of(options.stage)),
+        executor: Executor::new(function, engine, options.stage, limits),
         may_retry: options.on_error == OnError::Retry || check::calls(ast, "retry"),
         options,
         silence,
-        function,
         uses_state: check::mentions(ast, "state"),
-        contexts: Default::default(),
     };
     Ok((rule, name))
 }

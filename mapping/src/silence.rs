@@ -1,6 +1,6 @@
 //! Rules that are called when a topic has sent nothing for a time. The module depends only on messages, state and time,
-//! and has no timer. The caller queries when the next topic is due ([`Rule::next_silence_ms`]) and which topics are
-//! silent ([`Rule::silent`]).
+//! and has no timer. The caller queries when the next topic is due (`Rule::next_silence_ms`) and which topics are
+//! silent (`Rule::silent`).
 //!
 //! Time means the running time of the rule, added up over restarts and kept in the rule's state. A night without power
 //! does not count as silence, and changes of the wall clock have no effect.
@@ -14,18 +14,12 @@ use primer::limits::TABLE_KEY_BYTES_MAX;
 use rhai::Position;
 
 use crate::{
-    call_context,
+    call_context::{Called, Executor, How},
     failure::{Failure, FailureReason},
     message::{Content, Msg, Origin},
     output::Verdict,
-    rule::{Called, How, Rule},
-    state::{RuleState, StateChange},
+    state::{HEARD, RuleState},
 };
-
-/// Key prefix for the last message of a topic.
-const HEARD: &str = "~heard/";
-/// Key for the last recorded running time of the rule.
-const RUNNING: &str = "~running";
 
 /// Parameters of a silence rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +31,7 @@ pub struct Silence {
 }
 
 impl Silence {
-    fn after_ms(self) -> u64 {
+    pub(crate) fn after_ms(self) -> u64 {
         u64::try_from(self.after.as_millis()).unwrap_or(u64::MAX)
     }
 }
@@ -45,83 +39,12 @@ impl Silence {
 /// Running time and time of the publish; hops, QoS, retain; payload, properties; client, user.
 type Heard<'a> = (u64, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
 
-impl Rule {
-    /// Returns the silence for which the rule waits, if any.
-    #[must_use]
-    pub fn silence(&self) -> Option<Silence> {
-        self.silence
-    }
-
-    /// Returns the last messages of the silent topics, longest silence first, at most `messages_max`. The rule has to
-    /// be [called](Rule::call) with each of them.
-    #[must_use]
-    pub fn silent(&self, state: &RuleState, running_ms: u64, messages_max: usize) -> Vec<Msg> {
-        let Some(silence) = self.silence else { return Vec::new() };
-        let is_due = |(heard_ms, _): &(u64, &str)| heard_ms.saturating_add(silence.after_ms()) <= running_ms;
-        let mut due: Vec<(u64, &str)> = heard(state).filter(is_due).collect();
-        due.sort_unstable();
-        due.truncate(messages_max);
-        due.into_iter().filter_map(|(_, topic)| last_message(state, topic)).collect()
-    }
-
-    /// Returns the time at which the next topic after `from_ms` becomes silent. Both are running times of the
-    /// rule in milliseconds.
-    #[must_use]
-    pub fn next_silence_ms(&self, state: &RuleState, from_ms: u64) -> Option<u64> {
-        let after_ms = self.silence?.after_ms();
-        heard(state).map(|(heard_ms, _)| heard_ms.saturating_add(after_ms)).filter(|due_ms| *due_ms > from_ms).min()
-    }
-}
-
-impl RuleState {
-    /// Returns the last known running time of the rule in milliseconds.
-    #[must_use]
-    pub fn running_ms(&self) -> u64 {
-        let noted = self.get(RUNNING).and_then(|kept| minicbor::decode(kept).ok()).unwrap_or(0);
-        heard(self).map(|(heard_ms, _)| heard_ms).fold(noted, u64::max)
-    }
-
-    /// Records the running time of the rule, so that silences continue from there after a restart.
-    pub fn note_running(&mut self, running_ms: u64) -> Vec<StateChange> {
-        self.begin();
-        let noted = minicbor::to_vec(running_ms).is_ok_and(|value| self.put(RUNNING, &value).is_ok());
-        if noted { self.changes() } else { Vec::new() }
-    }
-}
-
-/// Returns the topics that are not silent, each with the time of its last message.
-fn heard(state: &RuleState) -> impl Iterator<Item = (u64, &str)> {
-    state.beginning_with(HEARD).filter_map(|(key, value)| {
-        let mut decoder = minicbor::Decoder::new(value);
-        decoder.array().ok()?;
-        Some((decoder.u64().ok()?, key.strip_prefix(HEARD)?))
-    })
-}
-
-fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
-    let kept = state.get(&format!("{HEARD}{topic}"))?;
-    let (_, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
-        minicbor::decode::<Heard<'_>>(kept).ok()?;
-    let client = client.map(Arc::from);
-    let user = user.map(Arc::from);
-    let origin = Origin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..Origin::default() };
-    Some(Msg::new(Content {
-        topic: topic.into(),
-        payload: payload[..].into(),
-        qos,
-        retain,
-        properties: properties[..].into(),
-        origin: Arc::new(origin),
-        ..Content::default()
-    }))
-}
-
 /// Handles a message for a silence rule: a new message, or the last message of a silent topic.
-pub(crate) fn call(rule: &Rule, silence: Silence, message: &Msg, state: &mut RuleState, how: How) -> Called {
+pub(crate) fn call(executor: &Executor, silence: Silence, message: &Msg, state: &mut RuleState, how: How) -> Called {
     let topic = message.content().topic.as_str();
     let heard = format!("{HEARD}{topic}");
     if message.content().origin.is_silent {
-        let mut called = call_context::call(rule, message, state, how);
+        let mut called = executor.call(message, state, how);
         // After a failure or a retry, the silence has not been reported: the topic stays due.
         if matches!(&called.result, Ok(verdict) if !matches!(verdict, Verdict::Retry(_))) {
             state.begin();
@@ -131,7 +54,7 @@ pub(crate) fn call(rule: &Rule, silence: Silence, message: &Msg, state: &mut Rul
         return called;
     }
     let is_back = silence.tells_return && state.get(&heard).is_none();
-    let mut called = if is_back { call_context::call(rule, message, state, how) } else { Called::nothing(message) };
+    let mut called = if is_back { executor.call(message, state, how) } else { Called::nothing(message) };
     state.begin_for(message.content().origin.user.as_deref());
     if let Err(why) = listen(state, &heard, message, how.running_ms) {
         state.rollback();
@@ -161,17 +84,20 @@ fn listen(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> R
     state.put(key, &value).map_err(|full| full.to_string())
 }
 
-impl Called {
-    /// Returns the result for a message without a call of the function.
-    pub(crate) fn nothing(message: &Msg) -> Self {
-        Self {
-            result: Ok(Verdict::Ok),
-            message: message.clone(),
-            outputs: Vec::new(),
-            changes: Vec::new(),
-            took: Duration::ZERO,
-            operations: 0,
-            trace: None,
-        }
-    }
+pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
+    let kept = state.get(&format!("{HEARD}{topic}"))?;
+    let (_, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
+        minicbor::decode::<Heard<'_>>(kept).ok()?;
+    let client = client.map(Arc::from);
+    let user = user.map(Arc::from);
+    let origin = Origin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..Origin::default() };
+    Some(Msg::new(Content {
+        topic: topic.into(),
+        payload: payload[..].into(),
+        qos,
+        retain,
+        properties: properties[..].into(),
+        origin: Arc::new(origin),
+        ..Content::default()
+    }))
 }

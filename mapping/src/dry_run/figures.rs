@@ -7,9 +7,9 @@ use primer_core::address::queue_topic;
 use serde_json::{Map, Value, json};
 
 use crate::{
+    call_context::Called,
     message::Msg,
     output::{Output, Target, Verdict},
-    rule::Called,
 };
 
 /// Maximum number of destinations with a count of their own.

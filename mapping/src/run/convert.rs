@@ -11,7 +11,7 @@ use primer_core::address::DELAYED;
 use crate::{
     message::{Content, Msg, Origin},
     output::{Output, Target},
-    rule::Source,
+    source::Source,
 };
 
 /// Converts a message of a queue for a rule.

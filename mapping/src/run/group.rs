@@ -12,11 +12,7 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
 use crate::{
-    failure::Failure,
-    options::OnError,
-    output::Verdict,
-    rule::{Called, Rule},
-    state::StateChange,
+    call_context::Called, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
 };
 
 /// Maximum number of messages in a transaction.

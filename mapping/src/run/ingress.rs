@@ -15,11 +15,12 @@ use primer_core::commit::Refused;
 
 use super::{convert, member::Member, stats::Stats, trace::Tracers};
 use crate::{
+    call_context::How,
     failure::FailureReason,
     message::Msg,
     options::OnError,
     output::{Output, Verdict},
-    rule::{How, Rule},
+    rule::Rule,
     ruleset::Ruleset,
     state::{RuleState, StateChange},
 };

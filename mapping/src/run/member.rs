@@ -16,9 +16,10 @@ use super::{
     trace::{Traced, Tracers},
 };
 use crate::{
+    call_context::{Called, How},
     failure::FailureReason,
     message::Msg,
-    rule::{Called, How, Rule},
+    rule::Rule,
     state::{RuleState, StateChange},
 };
 

@@ -8,7 +8,8 @@ use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
 use super::{OWN_QUEUES, group::BATCH_MAX, log_source::LogSource, view};
 use crate::{
     options::{Begin, Delivery, KeyBy},
-    rule::{Rule, Source},
+    rule::Rule,
+    source::Source,
 };
 
 /// Name of a rule's group in the rule's own queue.

@@ -16,7 +16,7 @@ use super::{
     rule_queue::RuleQueue,
     stats::Stats,
 };
-use crate::{output::Verdict, rule::Called, state::StateChange};
+use crate::{call_context::Called, output::Verdict, state::StateChange};
 
 /// Maximum time between two checks. A check also records the running time of the rule.
 const LOOK_MAX: Duration = Duration::from_secs(60);

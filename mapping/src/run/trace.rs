@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 
 use super::view;
 use crate::{
+    call_context::{Called, Trace},
     commands::RuleCall,
     message::Msg,
-    rule::{Called, Trace},
 };
 
 /// Maximum number of concurrent traces.

@@ -9,10 +9,12 @@ use primer_core::{
 use serde_json::{Map, Value, json};
 
 use crate::{
+    call_context::{Called, Trace},
     commands::{RuleCall, RuleOutput},
     message::{Msg, Stage},
     output::{Output, Target, Verdict},
-    rule::{Called, Rule, Source, Trace},
+    rule::Rule,
+    source::Source,
 };
 
 /// Maximum number of payload bytes shown.

@@ -13,9 +13,6 @@ pub(crate) mod sparkplug;
 pub(crate) mod tumbling;
 mod windows;
 
-#[cfg(test)]
-mod tests;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -29,6 +26,12 @@ pub(crate) use self::script::{StateHandle, module, shown};
 
 /// Number of ended entries that each write removes. More than one, so that a burst of keys goes away again.
 const REMOVALS_PER_WRITE: usize = 2;
+
+/// Key prefix for the last message of a topic.
+pub(crate) const HEARD: &str = "~heard/";
+
+/// Key for the last recorded running time of the rule.
+const RUNNING: &str = "~running";
 
 /// State of one rule.
 #[derive(Debug, Clone)]
@@ -276,3 +279,32 @@ impl RuleState {
         }
     }
 }
+
+/// Running time of a rule that waits for silence.
+impl RuleState {
+    /// Returns the last known running time of the rule in milliseconds.
+    #[must_use]
+    pub fn running_ms(&self) -> u64 {
+        let noted = self.get(RUNNING).and_then(|kept| minicbor::decode(kept).ok()).unwrap_or(0);
+        heard(self).map(|(heard_ms, _)| heard_ms).fold(noted, u64::max)
+    }
+
+    /// Records the running time of the rule, so that silences continue from there after a restart.
+    pub fn note_running(&mut self, running_ms: u64) -> Vec<StateChange> {
+        self.begin();
+        let noted = minicbor::to_vec(running_ms).is_ok_and(|value| self.put(RUNNING, &value).is_ok());
+        if noted { self.changes() } else { Vec::new() }
+    }
+}
+
+/// Returns the topics that are not silent, each with the time of its last message.
+pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = (u64, &str)> {
+    state.beginning_with(HEARD).filter_map(|(key, value)| {
+        let mut decoder = minicbor::Decoder::new(value);
+        decoder.array().ok()?;
+        Some((decoder.u64().ok()?, key.strip_prefix(HEARD)?))
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,92 @@
+//! Sources of rules: topic filters, a queue or a log, and their spelling in a script.
+
+use primer_core::{
+    address::{CONTROL, DELAYED, LOG, QUEUE, SHARE, queue_topic},
+    queue::name,
+    topic,
+};
+use rhai::Dynamic;
+
+use crate::duration::shown;
+
+/// Source of a rule's messages.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Source {
+    /// Publishes to topics that match one of these filters.
+    Topics(Vec<String>),
+    /// Queue of this name. The name `$dead/NAME` stands for the dead letters of a queue, and `$log/NAME` for a log.
+    Queue(String),
+}
+
+impl Source {
+    /// Returns the name of the log, if the source is one.
+    pub(crate) fn log(&self) -> Option<&str> {
+        if let Self::Queue(name) = self { name.strip_prefix(LOG) } else { None }
+    }
+
+    /// Returns the topic filters; none for a queue or a log.
+    #[must_use]
+    pub fn filters(&self) -> &[String] {
+        if let Self::Topics(filters) = self { filters } else { &[] }
+    }
+
+    /// Reads the source given in a script: a text, or an array of topic filters.
+    ///
+    /// # Errors
+    /// The value is not a valid source. The message contains the reason.
+    pub(crate) fn read(value: &Dynamic) -> Result<Self, String> {
+        let parse = |one: &Dynamic| match one.as_immutable_string_ref() {
+            Ok(text) => Self::parse(&text),
+            Err(_) => Err(format!("a source is a text or an array of texts, and not {}", shown(one))),
+        };
+        let Ok(all) = value.as_array_ref() else { return parse(value) };
+        let mut filters = Vec::new();
+        for one in all.iter() {
+            match parse(one)? {
+                Self::Topics(own) => filters.extend(own),
+                queue if all.len() == 1 => return Ok(queue),
+                queue => {
+                    return Err(format!(
+                        "several sources have to be topic filters, and {queue} is none: give it a rule of its own that \
+                         publishes its messages. Presence is on $device/+/presence, and alarms on $SYS/brokers/+/alarms/#"
+                    ));
+                }
+            }
+        }
+        if filters.is_empty() { Err("the array of sources is empty".to_owned()) } else { Ok(Self::Topics(filters)) }
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let queue = |queue: &str| match name::check(queue) {
+            Ok(()) => Ok(Self::Queue(queue.to_owned())),
+            Err(error) => Err(format!("the queue {queue:?}: {error}")),
+        };
+        if let Some(name) = text.strip_prefix(QUEUE).or_else(|| text.strip_prefix("queue ")) {
+            return queue(name.trim());
+        }
+        if text.starts_with(name::DEAD) {
+            return queue(text);
+        }
+        if let Some(log) = text.strip_prefix(LOG).or_else(|| text.strip_prefix("log ")) {
+            let log = log.trim();
+            return name::check(log)
+                .map(|()| Self::Queue(format!("{LOG}{log}")))
+                .map_err(|error| format!("the log {log:?}: {error}"));
+        }
+        topic::check_filter(text).map_err(|error| format!("the source {text:?} {error}"))?;
+        if let Some(own) = [SHARE, CONTROL, DELAYED].iter().find(|own| text.starts_with(**own)) {
+            return Err(format!("the source {text:?}: rules cannot stand on {own}..."));
+        }
+        Ok(Self::Topics(vec![text.to_owned()]))
+    }
+}
+
+impl std::fmt::Display for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Topics(filters) => f.write_str(&filters.join(", ")),
+            Self::Queue(queue) if queue.starts_with(name::DEAD) => f.write_str(queue),
+            Self::Queue(queue) => f.write_str(&queue_topic(queue)),
+        }
+    }
+}
