@@ -27,8 +27,8 @@ use tokio::{
 };
 
 use crate::{
-    lanes::LaneSpec,
     limits::{ECHOES, REPLAY_PAUSE, REPLAY_PAUSE_MAX, REPLAY_SMALL_MAX},
+    outbox::LaneSpec,
     plan::Plan,
     status::{BridgeCounters, Phase},
 };

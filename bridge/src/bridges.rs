@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use primer_broker::bridging::Bridging;
 
 use crate::{
-    bridge::Dialer, definition::BridgeDefinition, gathering, greeting, handler, registry::Registry,
+    bridge::Dialer, cluster_stats, definition::BridgeDefinition, handler, handshake, registry::Registry,
     status::BridgeStatus, supervisor::Surroundings,
 };
 
@@ -22,7 +22,7 @@ impl Bridges {
     /// Panics outside of a tokio runtime.
     #[must_use]
     pub fn start(broker: &Bridging, configured: Vec<(String, BridgeDefinition)>) -> Self {
-        let dialer: Dialer = Arc::new(|server| Box::pin(greeting::dial(server)));
+        let dialer: Dialer = Arc::new(|server| Box::pin(handshake::dial(server)));
         Self::start_with(broker, configured, dialer, primer::system::random())
     }
 
@@ -41,7 +41,7 @@ impl Bridges {
         let registry =
             Registry::start(Surroundings { broker: broker.clone(), dialer, seed, changed: Arc::default() }, configured);
         broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));
-        gathering::serve(&registry);
+        cluster_stats::serve(&registry);
         Self(registry)
     }
 

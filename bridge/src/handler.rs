@@ -8,18 +8,18 @@ use serde_json::{Map, Value};
 
 use crate::{
     bridge::Bridge,
+    cluster_stats::AskBridges,
     commands::{
         BridgeDetails, BridgeList, BridgeRetried, BridgeSynced, BridgeTrial, CreateBridge, DeleteBridge, GetBridge,
         ListAlarms, ListBridges, PauseBridge, ResumeBridge, RetryBridge, SyncBridge, TestBridge, UpdateBridge,
         WithBridge,
     },
+    connection_check,
     definition::{BridgeDefinition, HIDDEN},
-    gathering::AskBridges,
     limits::BRIDGES_MAX,
     registry::Registry,
-    report,
+    stats,
     supervisor::{self, PAUSED},
-    trial,
 };
 
 /// Extension that a password file needs in a command. A command could otherwise send any file to any address.
@@ -45,7 +45,7 @@ async fn list(registry: Arc<Registry>, request: ListBridges) -> Result<BridgeLis
 }
 
 async fn list_alarms(registry: Arc<Registry>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
-    Ok(registry.statuses(|_| true).await.iter().flat_map(report::alarms).collect())
+    Ok(registry.statuses(|_| true).await.iter().flat_map(stats::alarms).collect())
 }
 
 async fn get(registry: Arc<Registry>, GetBridge { name, node }: GetBridge) -> Result<BridgeDetails, CommandError> {
@@ -111,7 +111,7 @@ async fn sync(registry: Arc<Registry>, request: SyncBridge) -> Result<WithBridge
 }
 
 async fn test(registry: Arc<Registry>, TestBridge { name }: TestBridge) -> Result<BridgeTrial, CommandError> {
-    let steps = trial::run(&*find(&registry, &name)?).await;
+    let steps = connection_check::run(&*find(&registry, &name)?).await;
     Ok(BridgeTrial { name, steps })
 }
 

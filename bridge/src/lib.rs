@@ -6,9 +6,9 @@
 //!
 //! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: the keys of a bridge, written and checked;
 //! - `registry`: the definitions of all bridges; `supervisor`: a bridge and the election in a cluster; `handler`,
-//!   `report` and `trial` show and change bridges; `gathering` joins the figures of all nodes;
-//! - `bridge`: the shared state of a bridge's tasks; `lanes`: the outbox;
-//! - `runner`: the task of one connection, with `redial` (which address, when) and `greeting` (CONNECT);
+//!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the figures of all nodes;
+//! - `bridge`: the shared state of a bridge's tasks; `outbox`: the outbox;
+//! - `runner`: the task of one connection, with `reconnect` (which address, when) and `handshake` (CONNECT);
 //! - `link`: an open MQTT connection; `sink`: the remotes that take batches.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
@@ -16,29 +16,29 @@
 mod bridge;
 mod bridges;
 mod cloud;
+mod cluster_stats;
 mod columns;
 pub mod commands;
+mod connection_check;
 mod definition;
 mod endpoint;
-mod gathering;
-mod greeting;
 mod handler;
-mod lanes;
+mod handshake;
 mod limits;
 mod link;
-mod pace;
+mod outbox;
 mod plan;
-mod redial;
+mod rate_limit;
+mod reconnect;
 mod registry;
-mod report;
 mod runner;
 mod sink;
+mod stats;
 pub mod status;
 mod supervisor;
 #[cfg(test)]
 mod tests;
 mod topic_map;
-mod trial;
 
 pub use self::{
     bridge::{Dialer, Dialing},

@@ -18,10 +18,10 @@ use tokio::{
 use crate::{
     bridge::{RunRequest, TABLE},
     definition::BridgeDefinition,
-    lanes::LaneSpec,
     limits::{BRIDGES_MAX, DRAIN, LANE_GRACE},
+    outbox::LaneSpec,
     plan::Plan,
-    report::Report,
+    stats::Report,
     status::BridgeStatus,
     supervisor::{SYNCED, Supervisor, Surroundings},
 };
@@ -123,7 +123,7 @@ impl Registry {
         // Lets another node take over at once.
         let all = std::mem::take(&mut self.state.lock().running);
         for (name, one) in all.into_iter().filter(|_| matches!(request, RunRequest::Stop { sends_backlog: true, .. })) {
-            if let backlog @ 1.. = crate::lanes::backlog(&one.supervisor.orders().lanes) {
+            if let backlog @ 1.. = crate::outbox::backlog(&one.supervisor.orders().lanes) {
                 tracing::warn!("Bridge {name}: {backlog} messages are lost with this process; --data keeps them");
             }
         }

@@ -10,12 +10,12 @@ use tokio::{
 
 use crate::{
     bridge::{Bridge, LinkState, Orders, RunRequest},
-    greeting::{Caller, Dialect, Opened},
-    lanes,
+    handshake::{Caller, Dialect, Opened},
     limits::{DRAIN, FAILBACK},
     link::{Closing, Link, Memory},
+    outbox,
     plan::Plan,
-    redial::{Redial, Setback},
+    reconnect::{Redial, Setback},
     sink::{Batcher, Experience},
     status::Phase,
 };
@@ -247,7 +247,7 @@ impl Runner {
         let Some(lazy) = plan.definition.lazy else { return Some(()) };
         let mut first_seen = None;
         loop {
-            let backlog = lanes::backlog(&self.orders.lanes);
+            let backlog = outbox::backlog(&self.orders.lanes);
             first_seen = (backlog > 0).then(|| first_seen.unwrap_or_else(Instant::now));
             let has_failed =
                 self.bridge.links.lock().get(&self.index).is_some_and(|state| state.phase == Phase::Disconnected);

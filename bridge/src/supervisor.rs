@@ -13,8 +13,8 @@ use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 use crate::{
     bridge::{Bridge, Dialer, Orders, RunRequest, pause_after},
     endpoint::Remote,
-    lanes,
     limits::{HEAL_RETRIES, LANE_GRACE},
+    outbox,
     plan::Plan,
     runner::Runner,
     status::Phase,
@@ -120,12 +120,12 @@ impl Supervisor {
     pub(crate) fn apply(&mut self, plan: Arc<Plan>, is_local: bool) -> Result<(), QueueError> {
         let bridge = &self.bridge;
         let definition = &plan.definition;
-        let (lanes, mut routes) = lanes::prepare(&bridge.broker, &bridge.name, &plan)?;
+        let (lanes, mut routes) = outbox::prepare(&bridge.broker, &bridge.name, &plan)?;
         routes.retain(|_| definition.enabled);
         if !definition.enabled {
             bridge.remember(SYNCED, &BTreeSet::<String>::new()); // changes of retained messages are missed from now on
         }
-        let earlier = if lanes::backlog(&lanes) > 0 { bridge.recall(MAPPINGS) } else { Vec::new() };
+        let earlier = if outbox::backlog(&lanes) > 0 { bridge.recall(MAPPINGS) } else { Vec::new() };
         bridge.remember(MAPPINGS, &plan.inherit(earlier));
         let identity = Arc::clone(&bridge.identity);
         let state = Arc::clone(&bridge.outlet);
@@ -159,7 +159,7 @@ impl Supervisor {
             let others = idle.filter(|one| one.name != lane.group.name());
             others.filter_map(|one| lane.queue.group(&one.name).ok()).for_each(Group::remove);
         }
-        let is_gone = |lane: &lanes::LaneSpec| lane.queue.is_deleted() || lane.group.info().is_none();
+        let is_gone = |lane: &outbox::LaneSpec| lane.queue.is_deleted() || lane.group.info().is_none();
         self.candidate.take_if(|_| lanes.first().is_some_and(is_gone));
         lanes.iter().any(is_gone)
     }

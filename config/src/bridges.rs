@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    nearest::nearest,
     problem::{Origin, Problems, line_of},
     queues::table_key,
+    suggestion::nearest,
 };
 
 /// Keys with a list of mappings.

@@ -7,10 +7,10 @@ use crate::{
     Settings, bridges, definitions,
     effective::Entry,
     mosquitto,
-    nearest::nearest,
     problem::Origin,
     queues::{key_of, table_key},
     schema::{Default, Takes, Transport, variable_of},
+    suggestion::nearest,
 };
 
 /// Returns the description of one key; `None` if no key or table has this name.

@@ -15,13 +15,13 @@ mod layers;
 pub mod limits;
 mod logs;
 pub mod mosquitto;
-mod nearest;
 mod problem;
 mod queues;
 #[cfg(test)]
 mod sample_tests;
 pub mod schema;
 mod settings;
+mod suggestion;
 mod values;
 
 use std::{

@@ -7,8 +7,8 @@ use rhai::{Dynamic, EvalAltResult, NativeCallContext, Position, Scope};
 
 use crate::{
     failure::{FailureReason, Fault, MEMORY_ADVICE},
-    footprint::{self, Footprint, Weighed},
     limits::{Limits, OUTPUT_BYTES},
+    memory_usage::{self, Footprint, Weighed},
     message::{Msg, Origin, Stage},
     meter,
     output::{Output, Target},
@@ -141,7 +141,7 @@ impl Call {
         if self.captured.len().is_multiple_of(CAPTURED_A_MEASUREMENT) {
             let mut bytes = 0_usize;
             for value in &self.captured {
-                bytes = bytes.saturating_add(footprint::weight(value, self.memory_max).map_err(too_much)?);
+                bytes = bytes.saturating_add(memory_usage::weight(value, self.memory_max).map_err(too_much)?);
             }
             if bytes > self.memory_max {
                 return Err(too_much("what closures capture holds more bytes than allowed"));

@@ -3,15 +3,15 @@
 //! Rules of stage `ingress` are called one after another, each with the message that the rule before it has left. The
 //! other rules get the message that leaves the ingress. Each rule keeps its state from message to message.
 
-mod figures;
+mod stats;
 
 use std::sync::Arc;
 
 use primer_core::{address::QUEUE, queue::name};
 
-pub use self::figures::Figures;
+pub use self::stats::Figures;
 use crate::{
-    call_context::{Called, How},
+    executor::{Called, How},
     message::{Msg, Stage},
     options::OnError,
     output::Verdict,

@@ -11,6 +11,7 @@ use std::{
 use rhai::{Dynamic, Engine, EvalAltResult, EvalContext, module_resolvers::DummyModuleResolver};
 
 use crate::{
+    builtins::{Outcome, SECTIONS},
     call::{CallHandle, KNOWN},
     declaration,
     host::Host,
@@ -18,7 +19,6 @@ use crate::{
     lookup,
     message::{Msg, Stage},
     meter,
-    natives::{Outcome, SECTIONS},
     output::Verdict,
     state::StateHandle,
     values::{self, Number},

@@ -5,25 +5,26 @@
 
 #[doc(hidden)]
 pub mod bench;
+mod builtins;
 mod call;
-mod call_context;
-mod check;
 pub mod commands;
 mod declaration;
+mod destinations;
 pub mod dry_run;
 mod duration;
-mod edges;
 mod engine;
+mod executor;
 mod failure;
-mod footprint;
+mod file_stamp;
 mod functions;
 mod host;
 mod limits;
 mod load_error;
 mod lookup;
+mod memory_usage;
 mod message;
 mod meter;
-mod natives;
+mod name_check;
 mod options;
 mod output;
 pub mod record;
@@ -35,7 +36,6 @@ mod script;
 mod shard;
 mod silence;
 mod source;
-mod stamp;
 mod state;
 #[cfg(test)]
 mod testing;
@@ -47,7 +47,7 @@ mod values;
 pub use rhai;
 
 pub use self::{
-    call_context::{Called, How, Trace},
+    executor::{Called, How, Trace},
     failure::{Failure, FailureReason},
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},

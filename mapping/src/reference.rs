@@ -7,6 +7,7 @@ use rhai::{Engine, Module, Shared};
 use serde_json::Value;
 
 use crate::{
+    builtins::SECTIONS,
     commands::ScriptFunction,
     declaration,
     engine::{CONSTANTS, with_types},
@@ -14,7 +15,6 @@ use crate::{
     limits::Limits,
     lookup,
     message::Stage,
-    natives::SECTIONS,
     options::OPTIONS,
 };
 

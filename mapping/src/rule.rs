@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer_core::topic;
 
 use crate::{
-    call_context::{Called, Executor, How},
+    executor::{Called, Executor, How},
     limits::Limits,
     message::{Content, Msg, Origin, Stage},
     options::{Delivery, RuleOptions},

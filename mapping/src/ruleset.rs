@@ -10,7 +10,7 @@ use primer_core::trie::Trie;
 use rhai::Position;
 
 use crate::{
-    edges::Destination,
+    destinations::Destination,
     host::Host,
     load_error::{LoadError, LoadErrors},
     message::Stage,

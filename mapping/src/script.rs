@@ -11,16 +11,15 @@ use rhai::{AST, ASTNode, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, M
 use tokio::time::Instant;
 
 use crate::{
-    call_context::{Constants, Executor, Function},
-    check,
     declaration::{Collector, Declared},
-    edges::{self, Destination, Edges},
+    destinations::{self, Destination, Edges},
+    executor::{Constants, Executor, Function},
     failure::Failure,
     host::Host,
     limits::{ERRORS_PER_FILE_MAX, LOAD_TIMEOUT, Limits, SCRIPT_BYTES_MAX},
     load_error::LoadError,
     message::Stage,
-    meter,
+    meter, name_check,
     options::{OnError, RuleOptions},
     rule::Rule,
 };
@@ -49,7 +48,7 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let engine = &engines.group;
     let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), parse_text(&wrong))])?;
     ast.set_source(file);
-    let unknown = check::unknown(&ast, engine, &engines.catalogue);
+    let unknown = name_check::unknown(&ast, engine, &engines.catalogue);
     if !unknown.is_empty() {
         return Err(unknown.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
     }
@@ -150,10 +149,10 @@ fn rule(
         file: Arc::clone(file),
         line: at.line().unwrap_or(0),
         executor: Executor::new(function, engine, options.stage, limits),
-        may_retry: options.on_error == OnError::Retry || check::calls(ast, "retry"),
+        may_retry: options.on_error == OnError::Retry || name_check::calls(ast, "retry"),
         options,
         silence,
-        uses_state: check::mentions(ast, "state"),
+        uses_state: name_check::mentions(ast, "state"),
     };
     Ok((rule, name))
 }
@@ -177,7 +176,7 @@ fn taken(ast: &AST, file: &Arc<str>, constants: Option<&Constants>, pointer: &Fn
         });
     };
     let mut body = Vec::new();
-    edges::only(ast, pointer.fn_name(), wanted).walk(&mut |path| {
+    destinations::only(ast, pointer.fn_name(), wanted).walk(&mut |path| {
         if let [ASTNode::Stmt(statement)] = path {
             body.push((*statement).clone());
         }

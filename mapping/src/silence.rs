@@ -14,7 +14,7 @@ use primer::limits::TABLE_KEY_BYTES_MAX;
 use rhai::Position;
 
 use crate::{
-    call_context::{Called, Executor, How},
+    executor::{Called, Executor, How},
     failure::{Failure, FailureReason},
     message::{Content, Msg, Origin},
     output::Verdict,

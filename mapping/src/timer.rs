@@ -9,8 +9,8 @@ use std::time::Duration;
 use rhai::Dynamic;
 
 use crate::{
-    call_context::Called,
     duration::{self, shown},
+    executor::Called,
     state::tumbling::{CLOSED_MAX, PREFIX as WINDOW_PREFIX},
 };
 

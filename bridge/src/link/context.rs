@@ -21,11 +21,11 @@ use primer_mqtt::{
 };
 use tokio::time::Instant;
 
-use super::{hash, poison::Poison, replay::Replay};
+use super::{hash, poison::Poison, retained_replay::Replay};
 use crate::{
     bridge::{Bridge, LinkState},
     cloud::Cloud,
-    greeting::{self, RemoteTerms},
+    handshake::{self, RemoteTerms},
     limits::{REPLAY_SMALL_MAX, REPLAY_TOPICS_MAX, REPLAY_UNQUEUED_MAX},
     plan::Plan,
 };
@@ -241,6 +241,6 @@ pub(super) fn prefetch(plan: &Plan, terms: &RemoteTerms) -> usize {
     let window = usize::from(terms.window);
     // A small window of the remote must not make the reads small, unless new messages are to overtake the leased ones.
     let is_live_first = plan.out.iter().any(|route| route.mapping.live_first.unwrap_or(plan.definition.live_first));
-    let read = if is_live_first { window } else { greeting::window(plan, terms.dialect.version).into() };
+    let read = if is_live_first { window } else { handshake::window(plan, terms.dialect.version).into() };
     rates(plan, terms).0.map_or(usize::MAX, |rate| (rate * 4.0) as usize + 1).min(window + read.min(LOAD_WINDOW))
 }

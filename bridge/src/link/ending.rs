@@ -3,7 +3,7 @@
 use primer_mqtt::{ReasonCode, Violation};
 use tokio::time::Instant;
 
-use crate::{greeting::in_keys, limits::DRAIN};
+use crate::{handshake::in_keys, limits::DRAIN};
 
 /// Reason for the end of a link.
 #[derive(Debug)]

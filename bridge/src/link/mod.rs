@@ -1,18 +1,18 @@
 //! An open MQTT connection to a remote. A turn: read, acknowledge, take from the outbox, check the time, write.
 
 mod context;
+mod denied_filters;
 mod ending;
-mod exchanges;
 mod oversized;
+mod pending_acks;
 mod poison;
-mod receiving;
+mod qos2_store;
+mod receiver;
 mod refill;
-mod replay;
-mod subscribing;
-mod suspects;
-mod unstored;
+mod retained_replay;
+mod socket;
+mod subscriptions;
 mod window;
-mod wire;
 
 use std::{
     hash::BuildHasher,
@@ -44,31 +44,31 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use self::{
     context::{LinkContext, Obstacle, prefetch, rates},
+    denied_filters::Suspects,
     ending::{Ending, lost, told, violated},
-    exchanges::{Exchanges, Way},
+    pending_acks::{LAZY_PART, Unstored},
     poison::Poison,
-    receiving::Receiver,
+    qos2_store::{Exchanges, Way},
+    receiver::Receiver,
     refill::Refill,
-    replay::Replay,
-    subscribing::{Changes, Subscriptions},
-    suspects::Suspects,
-    unstored::{LAZY_PART, Unstored},
+    retained_replay::Replay,
+    socket::Wire,
+    subscriptions::{Changes, Subscriptions},
     window::{Awaits, Flight, History, Window},
-    wire::Wire,
 };
-pub(crate) use self::{ending::Closing, exchanges::EXCHANGES};
+pub(crate) use self::{ending::Closing, qos2_store::EXCHANGES};
 use crate::{
     bridge::{Bridge, Orders, pause_after},
     cloud::Cloud,
-    greeting::{self, Opened},
-    lanes::Lanes,
+    handshake::{self, Opened},
     limits::{
         ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, EXCHANGES_V3_MAX, LARGE_BYTES, OPEN_PUBLISHES_MAX, OUTPUT_BYTES,
         PRECEDENCE, REVIEW, STALL_PAUSE, STRIKES_MAX, TURNS_MAX, UPKEEP,
     },
-    pace::Pace,
+    outbox::Lanes,
     plan::qos_of,
-    redial::Setback,
+    rate_limit::Pace,
+    reconnect::Setback,
     status::Phase,
 };
 
@@ -469,7 +469,7 @@ impl Link<'_> {
         }
         self.context.own = self.context.bridge.broker.name();
         let node = self.context.bridge.broker.node();
-        let window = usize::from(greeting::window(&self.context.plan, self.context.version()));
+        let window = usize::from(handshake::window(&self.context.plan, self.context.version()));
         let mut taken = 0;
         let unstored = self.memory.unstored.count(node);
         // mosquitto holds its acknowledgements back until TCP has acknowledged the first (Nagle). Unless that one lets

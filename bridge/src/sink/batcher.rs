@@ -16,11 +16,11 @@ use crate::{
     bridge::{Bridge, Orders},
     definition::Body,
     endpoint::Remote,
-    lanes::Lanes,
     limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, SLOWNESS_MAX, STRIKES_MAX},
     link::Closing,
-    pace::Pace,
+    outbox::Lanes,
     plan::Plan,
+    rate_limit::Pace,
     status::Phase,
 };
 

@@ -19,7 +19,7 @@ use crate::{
     cloud::percent_encoded,
     definition::Body,
     endpoint::{Endpoint, Remote},
-    greeting,
+    handshake,
     limits::{RESPONSE_BYTES, RESPONSE_PATIENCE, RETRY_AFTER_MAX},
     plan::Plan,
 };
@@ -66,7 +66,7 @@ impl Sink for Http {
         let topic = batch.first().map(|first| percent_encoded(&target.plan.map_out(first.topic()).0, "/"));
         let topic = topic.unwrap_or_default();
         Write::new(body.len(), async move {
-            let password = greeting::password(&target.plan).await?;
+            let password = handshake::password(&target.plan).await?;
             let request =
                 || request(&target.plan, target.endpoint(), &topic, password.as_deref(), &content_type, body.clone());
             let answer = self.post(&target, request).await?;

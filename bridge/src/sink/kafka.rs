@@ -25,7 +25,7 @@ use super::{Refusal, Sink, Target, Verdict, Write, id::MessageUuid};
 use crate::{
     definition::Sasl,
     endpoint::{KAFKA_TOPIC_CHARS_MAX, Remote, is_kafka_char},
-    greeting,
+    handshake,
     limits::{METADATA_AGE, TOPICS_MAX},
 };
 
@@ -60,11 +60,11 @@ impl Kafka {
         };
         let client_id = definition.client_id.as_deref().unwrap_or("primer");
         let mut builder = ClientBuilder::new(vec![server.place()]).client_id(client_id).backoff_config(backoff);
-        if let Some(config) = greeting::tls_config(server).await? {
+        if let Some(config) = handshake::tls_config(server).await? {
             builder = builder.tls_config(config);
         }
         if let Some(username) = definition.username.clone() {
-            let login = Credentials::new(username, greeting::password(&target.plan).await?.unwrap_or_default());
+            let login = Credentials::new(username, handshake::password(&target.plan).await?.unwrap_or_default());
             builder = builder.sasl_config(match definition.sasl.unwrap_or_default() {
                 Sasl::Plain => SaslConfig::Plain(login),
                 Sasl::ScramSha256 => SaslConfig::ScramSha256(login),

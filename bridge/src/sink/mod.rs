@@ -14,7 +14,7 @@ mod postgres;
 #[cfg(feature = "postgres")]
 mod rows;
 #[cfg(feature = "postgres")]
-mod unverified;
+mod unverified_tls;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 

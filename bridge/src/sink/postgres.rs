@@ -27,12 +27,12 @@ use tokio_postgres::{
 use super::{
     Refusal, Sink, Target, Verdict, Write,
     rows::{self, Kind, Row},
-    unverified::Unverified,
+    unverified_tls::Unverified,
 };
 use crate::{
     columns::{Source, Table, quoted},
     endpoint::{Database, Remote},
-    greeting,
+    handshake,
 };
 
 /// The message SSLRequest (PostgreSQL manual, "Message Formats").
@@ -101,7 +101,7 @@ impl Postgres {
         let mut config = Config::new();
         // The stream has TLS already, if it is to have any.
         config.user(&database.username).dbname(&database.name).application_name("primer").ssl_mode(SslMode::Disable);
-        if let Some(password) = greeting::password(&target.plan).await?.or_else(|| database.password.clone()) {
+        if let Some(password) = handshake::password(&target.plan).await?.or_else(|| database.password.clone()) {
             config.password(password);
         }
         let stream = dial(target, database).await?;
@@ -269,7 +269,7 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
     let server = &target.endpoint().server;
     let plain = Server { tls: Tls { is_off: true, ..Tls::default() }, ..server.clone() };
     let mut stream = (target.dialer)(plain).await?;
-    let Some(config) = greeting::tls_config(server).await? else { return Ok(Unverified::wrap(stream)) };
+    let Some(config) = handshake::tls_config(server).await? else { return Ok(Unverified::wrap(stream)) };
     let answer = async {
         stream.write_all(&TLS_REQUEST).await?;
         stream.read_u8().await
@@ -277,7 +277,7 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
     match answer.await.map_err(|error| format!("the database has not answered: {error}"))? {
         b'S' => {
             let wrapped = primer_dial::tls::wrap(&config, server, stream).await;
-            let stream = wrapped.map_err(|error| greeting::in_keys(&error.to_string()))?;
+            let stream = wrapped.map_err(|error| handshake::in_keys(&error.to_string()))?;
             Ok(if server.tls.is_unverified { Unverified::wrap(stream) } else { stream })
         }
         b'N' if database.requires_tls => Err("the database has no TLS: turn `ssl` on there, or see sslmode".to_owned()),

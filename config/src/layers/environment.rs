@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Setting, Shortcuts, setting, text_of, unknown};
+use super::{Setting, Shortcuts, setting, text_of, unknown_names};
 use crate::{
     Machine,
     problem::{Origin, Problems},
@@ -35,7 +35,7 @@ pub(super) fn read(
             (None, Some(found)) if found.1.is_secret() => (found, true),
             _ => {
                 if name.contains("__") {
-                    problems.fault(&origin, "", unknown::variable(name));
+                    problems.fault(&origin, "", unknown_names::variable(name));
                 } else if let Some(meant) = nearly(name) {
                     problems.fault(&origin, "", format!("there is no such variable; did you mean {meant}?"));
                 }

@@ -10,7 +10,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use super::{Setting, setting, unknown};
+use super::{Setting, setting, unknown_names};
 use crate::{
     bridges::{self, BridgeRule},
     logs::{self, LogRule},
@@ -107,7 +107,7 @@ impl<'a> FileReader<'a> {
                 "bridges" => self.layer.bridges.extend(bridges::read(self.file, self.text, value, self.problems)),
                 "listeners" => self.listeners(key, value),
                 _ if schema::section(name).is_some() => self.section(name, key, value),
-                _ => self.fault(key.span(), name, unknown::table(name)),
+                _ => self.fault(key.span(), name, unknown_names::table(name)),
             }
         }
     }
@@ -120,7 +120,7 @@ impl<'a> FileReader<'a> {
             let name = key.get_ref().as_ref();
             match schema::find(&format!("{table}.{name}")) {
                 Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value.get_ref()),
-                None => self.fault(key.span(), &format!("{table}.{name}"), unknown::key(table, name)),
+                None => self.fault(key.span(), &format!("{table}.{name}"), unknown_names::key(table, name)),
             }
         }
     }
@@ -132,7 +132,7 @@ impl<'a> FileReader<'a> {
         for (key, value) in transports {
             let name = key.get_ref().as_ref();
             let Some(transport) = Transport::named(name) else {
-                self.fault(key.span(), &format!("listeners.{name}"), unknown::transport(name));
+                self.fault(key.span(), &format!("listeners.{name}"), unknown_names::transport(name));
                 continue;
             };
             let Some(listeners) = value.get_ref().as_table() else {
@@ -173,7 +173,7 @@ impl<'a> FileReader<'a> {
             match schema::find(&format!("{table}.{name}")) {
                 Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value.get_ref()),
                 None => {
-                    let says = unknown::listener_key(transport, listener, name);
+                    let says = unknown_names::listener_key(transport, listener, name);
                     self.fault(key.span(), &format!("{table}.{name}"), says);
                 }
             }

@@ -3,7 +3,7 @@
 
 mod environment;
 mod file;
-mod unknown;
+mod unknown_names;
 
 use std::{
     collections::BTreeMap,
@@ -183,7 +183,7 @@ fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
         let origin = Origin::Flag("--set".to_owned());
         match crate::schema::find(name) {
             Some(key) => settings.extend(setting(name, key, Given::Word(text), Path::new(""), origin, problems)),
-            None => problems.fault(&origin, name, unknown::full_name(name)),
+            None => problems.fault(&origin, name, unknown_names::full_name(name)),
         }
     }
     settings

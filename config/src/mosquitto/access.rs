@@ -13,7 +13,7 @@ use super::{
     plugins::Plugin,
     reader::Line,
     report::Report,
-    written::Written,
+    writer::Written,
 };
 use crate::{Machine, values::quoted};
 

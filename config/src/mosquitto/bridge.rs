@@ -8,12 +8,12 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
+    options,
     reader::Line,
     report::{
         Report,
         ReportSection::{self, Different, Needless, Other},
     },
-    words,
 };
 
 /// Longest name of a bridge, less the room for a number.
@@ -61,7 +61,7 @@ struct Connection<'c> {
 
 /// Returns the bridges with their names.
 pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, BridgeDefinition)> {
-    let lines: Vec<&Line> = global.iter().filter(|line| words::is_of_bridge(&line.word)).collect();
+    let lines: Vec<&Line> = global.iter().filter(|line| options::is_of_bridge(&line.word)).collect();
     let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
     for section in lines.chunk_by(|_, next| next.word != "connection") {
         let [begun, lines @ ..] = section else { continue };

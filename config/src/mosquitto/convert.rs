@@ -6,14 +6,14 @@ use super::{
     access::{self, Sources},
     bridge,
     listener::{self, Listener},
+    options,
     plugins::{self, Plugin},
     reader::Line,
     report::{
         Report,
         ReportSection::{Different, Other},
     },
-    words,
-    written::Written,
+    writer::Written,
 };
 use crate::{Machine, values::quoted};
 
@@ -74,15 +74,15 @@ const SWITCHES: &[(&str, &str)] =
 /// Writes the options that have a counterpart, and adds notes about the other options.
 pub(super) fn convert(lines: &[Line], machine: &dyn Machine, report: &mut Report) -> Written {
     let mut written = Written::default();
-    for line in lines.iter().filter(|line| !words::is_known(&line.word)) {
-        report.fault(&line.origin, line.key(), words::unknown(&line.word));
+    for line in lines.iter().filter(|line| !options::is_known(&line.word)) {
+        report.fault(&line.origin, line.key(), options::unknown(&line.word));
     }
     let is_own = lines.iter().rev().find(|line| line.word == "per_listener_settings");
     let is_own = is_own.and_then(|line| boolean(line, report)).is_some_and(|value| value == "true");
     let (global, mut listeners) = parted(lines, is_own, report);
     listener::merge_families(&mut listeners);
     let plugins = plugins::read(lines, is_own, report);
-    for line in global.iter().filter(|line| !words::is_of_bridge(&line.word) && words::is_known(&line.word)) {
+    for line in global.iter().filter(|line| !options::is_of_bridge(&line.word) && options::is_known(&line.word)) {
         whole(line, &mut written, report);
     }
     storage(&global, &plugins, &mut written, report);
@@ -108,7 +108,7 @@ pub(super) fn convert(lines: &[Line], machine: &dyn Machine, report: &mut Report
             word if is_only && (OF_ACCESS.contains(&word) || word == "listener_allow_anonymous") => {}
             "max_connections" if line.value == "-1" => {}
             "max_connections" => written.key("mqtt.max_connections", &line.value, line, report),
-            word => match words::reason(word) {
+            word => match options::reason(word) {
                 Some((group, why)) => line.note(group, report, why),
                 None => {
                     line.note(Other, report, "it has no effect: it is an option of listeners, and none precedes it");
@@ -186,7 +186,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
         | "allow_anonymous"
         | "password_file"
         | "acl_file" => {}
-        word if words::is_of_plugin(word) => {}
+        word if options::is_of_plugin(word) => {}
         "upgrade_outgoing_qos" | "allow_duplicate_messages" if boolean(line, report).as_deref() == Some("false") => {}
         "log_dest" if line.value == "stderr" || line.value == "stdout" => {}
         "max_inflight_messages" => {
@@ -230,7 +230,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
             report.fault(&line.origin, line.key(), says);
         }
         word => {
-            if let Some((group, why)) = words::reason(word) {
+            if let Some((group, why)) = options::reason(word) {
                 line.note(group, report, why);
             }
         }

@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use super::{
     access::Security,
     convert::{boolean, path},
+    options,
     reader::Line,
     report::{
         Report,
         ReportSection::{Different, Needless, Other},
     },
-    words,
-    written::Written,
+    writer::Written,
 };
 use crate::{Origin, schema::Transport, values::quoted};
 
@@ -198,7 +198,7 @@ impl Listener {
             | "max_topic_alias" => return,
             "tls_keyform" if line.value == "pem" => return,
             word => {
-                if let Some((group, why)) = words::reason(word) {
+                if let Some((group, why)) = options::reason(word) {
                     line.note(group, report, why);
                 }
                 return;

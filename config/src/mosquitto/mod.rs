@@ -5,21 +5,21 @@ mod access;
 mod bridge;
 mod convert;
 mod listener;
+mod options;
 mod plugins;
 mod reader;
 mod report;
-mod safety;
-mod service;
-mod trial;
-mod words;
-mod written;
+mod restrictions;
+mod service_paths;
+mod validation;
+mod writer;
 
 use std::{fmt::Write, path::Path};
 
 use self::report::Report;
 pub use self::{
     report::{Note, ReportSection},
-    service::{FileCopy, Service},
+    service_paths::{FileCopy, Service},
 };
 use crate::{Machine, problem::Faults};
 
@@ -78,7 +78,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
         return Err(Faults(report.faults));
     }
     let body = written.to_toml();
-    trial::note_faults(&body, machine, &mut report);
+    validation::note_faults(&body, machine, &mut report);
     let mut toml = format!("# Made from {} by `primer import`.\n", file.display());
     let notes = report.into_notes();
     if !notes.is_empty() {
@@ -93,12 +93,12 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
 
 /// Returns the keys that replace an option of mosquitto, empty if no fixed key fits; `None` if there is no counterpart.
 pub(crate) fn keys_of(word: &str) -> Option<&'static [&'static str]> {
-    words::keys(word)
+    options::keys(word)
 }
 
 /// Returns the reason why an option of mosquitto has no counterpart.
 pub(crate) fn why_none(word: &str) -> Option<&'static str> {
-    words::reason(word).map(|(_, why)| why)
+    options::reason(word).map(|(_, why)| why)
 }
 
 /// Returns the number of the first line with content, from 1, if the line belongs to a mosquitto.conf: a known option
@@ -107,7 +107,7 @@ pub(crate) fn first_line_of_one(text: &str) -> Option<usize> {
     let said = |line: &str| !line.is_empty() && !line.starts_with('#');
     let (index, line) = text.lines().map(str::trim).enumerate().find(|(_, line)| said(line))?;
     let (word, value) = line.split_once(char::is_whitespace)?;
-    (words::is_known(word) && !value.trim_start().starts_with('=')).then_some(index + 1)
+    (options::is_known(word) && !value.trim_start().starts_with('=')).then_some(index + 1)
 }
 
 /// Formats the notes as lines, with a heading for each group.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{access::Security, reader::Line, report::Report, words, written::Written};
+use super::{access::Security, options, reader::Line, report::Report, writer::Written};
 use crate::{Machine, values::quoted};
 
 const UNKNOWN: &str = "Primer cannot load this plugin, which may keep clients out: its listeners are off. Give them a \
@@ -34,7 +34,7 @@ pub(super) fn read<'l>(lines: &'l [Line], per_listener: bool, report: &mut Repor
                 Some(plugin) => plugin.users.get_or_insert_default().push(listener),
                 None => report.fault(&line.origin, line.key(), "no `plugin_load` before this line has that name"),
             },
-            word if words::option_of_plugin(word).is_some() => {
+            word if options::option_of_plugin(word).is_some() => {
                 plugins.last_mut().into_iter().for_each(|plugin| plugin.options.push(line));
             }
             _ => {}
@@ -95,7 +95,7 @@ impl Plugin<'_> {
     }
 
     fn option(&self, name: &str) -> Option<&Line> {
-        self.options.iter().rev().find(|line| words::option_of_plugin(&line.word) == Some(name)).copied()
+        self.options.iter().rev().find(|line| options::option_of_plugin(&line.word) == Some(name)).copied()
     }
 
     fn value(&self, name: &str) -> Option<&str> {

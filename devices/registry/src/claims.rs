@@ -14,7 +14,7 @@ use crate::{
     certificates::CertificateAuthority,
     presences::Presences,
     registry::{Registry, random, renew},
-    saver::Saver,
+    write_requests::Saver,
 };
 
 /// Tag with the SHA-256 of the public key in a device's certificate request.

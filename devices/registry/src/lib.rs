@@ -10,7 +10,7 @@
 //! - `registry`: secrets, groups and tags; `claims` and `certificates`: devices that register themselves;
 //! - `twins`, `sparkplug`, `home_assistant`: the conventions of others;
 //! - `service` answers the broker, and `handler` the commands of operators;
-//! - `task` is the only writer to the store. The other modules reach it through `saver`.
+//! - `task` is the only writer to the store. The other modules reach it through `write_requests`.
 
 mod certificates;
 mod claims;
@@ -21,12 +21,12 @@ mod limits;
 mod options;
 mod presences;
 mod registry;
-mod saver;
 mod service;
 mod sparkplug;
 pub mod status;
 mod task;
 mod twins;
+mod write_requests;
 
 use std::sync::Arc;
 

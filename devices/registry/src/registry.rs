@@ -12,7 +12,7 @@ use primer_broker::{
 };
 use primer_devices::registration::{Registration, SecretHash, Stage};
 
-use crate::{limits::share, saver::Saver};
+use crate::{limits::share, write_requests::Saver};
 
 const WRONG_SECRET: Denial =
     (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "check the identifier and the secret of the device");

@@ -24,7 +24,7 @@ use primer_devices::{
 
 use crate::{
     certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::RegistryOptions,
-    presences::Presences, registry::Registry, saver::Saver, sparkplug::Sparkplug, twins::Twins,
+    presences::Presences, registry::Registry, sparkplug::Sparkplug, twins::Twins, write_requests::Saver,
 };
 
 /// Maximum number of bytes of a user name in a presence row.

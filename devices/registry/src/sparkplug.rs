@@ -20,8 +20,8 @@ use primer_devices::{
 
 use crate::{
     presences::Presences,
-    saver::{Continuation, Saver},
     status::Product,
+    write_requests::{Continuation, Saver},
 };
 
 /// Births and deaths of edge nodes and devices.

@@ -14,8 +14,8 @@ use crate::{
     limits::{ALIVE_INTERVAL_MS, SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
     presences::count_refusal,
     registry::check_disk,
-    saver::Continuation,
     service::Service,
+    write_requests::Continuation,
 };
 
 /// Interval of the search for expired twins, in milliseconds.

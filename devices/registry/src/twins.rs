@@ -26,7 +26,7 @@ use crate::{
     limits::{SHADOWS_MAX, share},
     presences::message,
     registry::check_disk,
-    saver::{Continuation, Saver},
+    write_requests::{Continuation, Saver},
 };
 
 /// Key and encoded document of a twin that another node has replaced.

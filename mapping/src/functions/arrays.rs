@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use rhai::{Array, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
 
 use super::{Outcome, SIZE_A_LOOK, failed, shown};
-use crate::{call::charge, footprint, meter, values};
+use crate::{call::charge, memory_usage, meter, values};
 
 pub(super) fn module() -> Module {
     exported_module!(array_functions)
@@ -39,7 +39,7 @@ fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> O
 /// size counts towards the deadline checks. Without them, the search for an array in itself would copy the array once
 /// per element without any limit.
 fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize) -> Outcome<Option<usize>> {
-    let bytes = footprint::bytes(value);
+    let bytes = memory_usage::bytes(value);
     let mut pace = Pace(0);
     for (index, item) in array.iter_mut().enumerate().skip(from) {
         pace.go(bytes)?;
@@ -154,7 +154,7 @@ mod array_functions {
         for (index, item) in array.iter_mut().enumerate() {
             let index = [INT::try_from(index).unwrap_or(INT::MAX).into()];
             let value = function.call_raw_with_extra_args("map", &ctx, Some(item), [], index, Some(0))?;
-            charge(&ctx, footprint::bytes(&value))?;
+            charge(&ctx, memory_usage::bytes(&value))?;
             made.push(value);
         }
         Ok(made)

@@ -29,7 +29,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use rhai::Dynamic;
 
-use crate::stamp::Stamp;
+use crate::file_stamp::Stamp;
 
 pub(crate) use self::script::module;
 

@@ -10,10 +10,11 @@ use primer::error::TableError;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    Shared, common_scripts, group,
+    Shared, common_scripts,
     ingress::Guards,
     library::{From, Library},
     member::Member,
+    queued,
     rule_queue::{self, RuleQueue},
 };
 use crate::{
@@ -327,7 +328,7 @@ impl Runner {
             Ok(consumer) => {
                 let node = shared.node.clone();
                 let own = place.clone();
-                let rule = group::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
+                let rule = queued::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
                 primer::system::spawn_on(&shared.runtime, async move {
                     tokio::select! {
                         biased;

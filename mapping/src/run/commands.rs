@@ -11,11 +11,11 @@ use primer_core::topic;
 use super::{
     Shared,
     active::{Candidate, ScriptRequest, Switched, UNKEPT},
-    cluster_state, cluster_trace,
-    difference::Trial,
-    figures, folder, history,
+    cluster_history, cluster_state, cluster_stats, cluster_trace,
+    diff::Trial,
+    directory, history,
     library::From,
-    recent, reload,
+    reload,
     trace::Wanted,
 };
 use crate::commands::{
@@ -73,7 +73,7 @@ async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, Comman
 }
 
 pub(super) async fn apply(shared: Arc<Shared>, request: ApplyScript) -> Result<Applied, CommandError> {
-    let name = folder::name(&request.name)?;
+    let name = directory::name(&request.name)?;
     let one = Candidate { name: name.clone(), request: ScriptRequest::Text(request.text, From::Applied) };
     if request.check == Some(true) {
         let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
@@ -97,7 +97,7 @@ fn unknown(name: &str) -> CommandError {
 }
 
 async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptText, CommandError> {
-    let name = folder::name(&request.name)?;
+    let name = directory::name(&request.name)?;
     let read = move |shared: &Arc<Shared>| {
         let active = shared.active.lock();
         let (current, before) = active.library.standing(&name).ok_or_else(|| unknown(&name))?;
@@ -120,7 +120,7 @@ fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, Stri
 }
 
 async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<RolledBack, CommandError> {
-    let name = folder::name(&request.name)?;
+    let name = directory::name(&request.name)?;
     let wanted = name.clone();
     let (version, text) = beside(&shared, move |shared| older(shared, &wanted, request.version)).await??;
     switch(&shared, Candidate { name, request: ScriptRequest::Version(version, text) }).await?;
@@ -128,7 +128,7 @@ async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<Rolled
 }
 
 async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, CommandError> {
-    let name = folder::name(&request.name)?;
+    let name = directory::name(&request.name)?;
     let wanted = name.clone();
     let standing = beside(&shared, move |shared| shared.active.lock().library.standing(&wanted)).await?;
     if standing.and_then(|(active, _)| active).is_none() {
@@ -156,7 +156,7 @@ async fn reload_now(shared: Arc<Shared>, _: Reload) -> Result<ReloadReport, Comm
 }
 
 async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, CommandError> {
-    let (rules, missing) = figures::of_cluster(&shared, request.node.as_deref()).await?;
+    let (rules, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
     let complete = move |shared: &Arc<Shared>| {
         let directory = shared.folder.lock().as_ref().map(|folder| folder.directory().display().to_string());
         let table_errors = shared.table_errors.lock().iter().map(|(file, why)| format!("{file}: {why}")).collect();
@@ -179,7 +179,7 @@ async fn list_resting(shared: Arc<Shared>, _: ListResting) -> Result<Resting, Co
 }
 
 async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<FiguresByRule, CommandError> {
-    let (mut rows, missing) = figures::of_cluster(&shared, request.node.as_deref()).await?;
+    let (mut rows, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
     if let Some(rule) = &request.rule {
         rows.retain(|row| row.id == *rule);
         if rows.is_empty() {
@@ -194,8 +194,8 @@ async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<FiguresByRule, 
 async fn get_history(shared: Arc<Shared>, request: GetHistory, call: Call) -> Result<RuleHistory, CommandError> {
     let last = within("last", request.last, 100, 1..=history::MESSAGES_MAX)?;
     shared.member(&request.rule)?; // names the rules that there are
-    let all = recent::of_cluster(&shared, &request.rule, last).await;
-    Ok(RuleHistory { messages: recent::newest_within(&all, call.room.saturating_sub(SPARE)) })
+    let all = cluster_history::of_cluster(&shared, &request.rule, last).await;
+    Ok(RuleHistory { messages: cluster_history::newest_within(&all, call.room.saturating_sub(SPARE)) })
 }
 
 async fn trace(shared: Arc<Shared>, request: TraceRules, call: Call) -> Result<RuleCalls, CommandError> {

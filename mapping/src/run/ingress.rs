@@ -15,7 +15,7 @@ use primer_core::commit::Refused;
 
 use super::{convert, member::Member, stats::Stats, trace::Tracers};
 use crate::{
-    call_context::How,
+    executor::How,
     failure::FailureReason,
     message::Msg,
     options::OnError,

@@ -16,7 +16,7 @@ use super::{
     trace::{Traced, Tracers},
 };
 use crate::{
-    call_context::{Called, How},
+    executor::{Called, How},
     failure::FailureReason,
     message::Msg,
     rule::Rule,

@@ -7,21 +7,21 @@
 
 mod active;
 mod circuit_breaker;
+mod cluster_history;
 mod cluster_state;
+mod cluster_stats;
 mod cluster_trace;
 mod commands;
 mod common_scripts;
 mod convert;
-mod difference;
-mod figures;
-mod folder;
-mod group;
+mod diff;
+mod directory;
 mod history;
 mod ingress;
 mod library;
 mod log_source;
 mod member;
-mod recent;
+mod queued;
 mod reload;
 mod rule_queue;
 mod silence;
@@ -42,7 +42,7 @@ use tokio::runtime::Handle;
 
 use self::{
     active::Active,
-    folder::Folder,
+    directory::Folder,
     ingress::{Gate, Guarding},
     library::Library,
     member::Member,
@@ -156,8 +156,8 @@ impl Mapping {
         let gate = Gate { clock: node.backend().clock(), guards, tracers, admitted: 0.into() };
         node.backend().set_ingress(Arc::new(gate));
         node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
-        figures::serve(&shared);
-        recent::serve(&shared);
+        cluster_stats::serve(&shared);
+        cluster_history::serve(&shared);
         cluster_state::serve(&shared);
         cluster_trace::serve(&shared);
         let changes = common_scripts::table(node).watch("");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     Shared,
     active::{Candidate, ScriptRequest},
-    folder::Texts,
+    directory::Texts,
     library::From,
 };
 

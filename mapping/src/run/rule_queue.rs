@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
 use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
 
-use super::{OWN_QUEUES, group::BATCH_MAX, log_source::LogSource, view};
+use super::{OWN_QUEUES, log_source::LogSource, queued::BATCH_MAX, view};
 use crate::{
     options::{Begin, Delivery, KeyBy},
     rule::Rule,

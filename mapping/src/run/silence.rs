@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::{
     Shared, convert,
-    group::{AGAIN, BATCH_MAX, SLICE},
     member::Member,
+    queued::{AGAIN, BATCH_MAX, SLICE},
     rule_queue::RuleQueue,
     stats::Stats,
 };
-use crate::{call_context::Called, output::Verdict, state::StateChange};
+use crate::{executor::Called, output::Verdict, state::StateChange};
 
 /// Maximum time between two checks. A check also records the running time of the rule.
 const LOOK_MAX: Duration = Duration::from_secs(60);

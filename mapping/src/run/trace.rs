@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 
 use super::view;
 use crate::{
-    call_context::{Called, Trace},
     commands::RuleCall,
+    executor::{Called, Trace},
     message::Msg,
 };
 

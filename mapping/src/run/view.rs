@@ -9,8 +9,8 @@ use primer_core::{
 use serde_json::{Map, Value, json};
 
 use crate::{
-    call_context::{Called, Trace},
     commands::{RuleCall, RuleOutput},
+    executor::{Called, Trace},
     message::{Msg, Stage},
     output::{Output, Target, Verdict},
     rule::Rule,

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     control::{self, NodeScope, Target},
-    inspect::{pages, why},
+    inspect::{top_pages, why},
 };
 
 /// Commands of `primer client`.
@@ -52,7 +52,7 @@ pub(crate) fn run(command: ClientCommand) -> anyhow::Result<()> {
             let mut all = control::call(&target, &GetOverview { sort, filter, limit: Some(count), node })?;
             let more = if all.clients.len() == count { "\nthere may be more: see --count and --filter\n" } else { "" };
             all.clients.retain(|client| !client.id.starts_with(COMMAND_LINE_PREFIX));
-            let text = format!("{}{more}{}", pages::clients(&all), control::missing_nodes(&all.missing));
+            let text = format!("{}{more}{}", top_pages::clients(&all), control::missing_nodes(&all.missing));
             control::print(&target, &json!({"clients": all.clients, "missing": all.missing}), |_| text)
         }
         ClientCommand::Show(Named { client, target }) => {

@@ -14,7 +14,7 @@ use primer_broker::{
 use serde_json::json;
 
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{self, NodeScope, Target, missing_nodes, show},
     table::{Align, Table, plain},
     units,

@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use primer_config::{Flags, Settings, explain};
 
-use crate::{features, files_of_config, machine::ThisMachine, serve::Said};
+use crate::{config_files, features, machine::ThisMachine, serve::Said};
 
 /// Name of the file that `primer init` writes, and that is read from the working directory by default.
 pub(crate) const FILE: &str = "primer.toml";
@@ -61,13 +61,13 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<ExitCode> {
     for warning in &settings.warnings {
         println!("warning: {warning}");
     }
-    for warning in files_of_config::absent_addresses(&settings) {
+    for warning in config_files::absent_addresses(&settings) {
         println!("warning: {warning}");
     }
     if let Some(warning) = features::warning(&settings) {
         println!("warning: {warning}");
     }
-    let faults = files_of_config::faults(&settings);
+    let faults = config_files::faults(&settings);
     if !faults.is_empty() {
         bail!("{}", faults.join("\n"));
     }

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
+    atomic_write,
     control::{Connection, write},
-    install,
     table::{Align::Left, Table, plain},
 };
 
@@ -119,7 +119,7 @@ impl Contexts {
         let path = path().context("contexts need the variable HOME or XDG_CONFIG_HOME")?;
         let cannot = || format!("cannot write {}", path.display());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name("")).with_context(cannot)?;
-        install::replace_private(&path, toml::to_string(self)?.as_bytes()).with_context(cannot)
+        atomic_write::replace_private(&path, toml::to_string(self)?.as_bytes()).with_context(cannot)
     }
 
     /// Returns the options of a context that are set, with a hidden password.

@@ -14,7 +14,7 @@ use clap::Args;
 use primer_broker::journal;
 use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 
-use crate::data::{budget, budget_bytes, leave_to_owner};
+use crate::data_dir::{budget, budget_bytes, leave_to_owner};
 
 /// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
 pub(crate) const INCOMPLETE: u8 = 2;

@@ -3,21 +3,24 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod access;
+mod atomic_write;
 mod backup;
 mod ban;
 mod bridge;
 #[cfg(feature = "tools")]
 mod client;
 mod cluster;
+#[cfg(feature = "tools")]
+mod completions;
 mod config;
-mod consent;
+mod config_files;
+mod confirmation;
 mod context;
 mod control;
-mod data;
+mod data_dir;
 mod device;
 mod dump;
 mod features;
-mod files_of_config;
 mod grammar;
 #[cfg(feature = "http")]
 mod http;
@@ -25,13 +28,12 @@ mod http;
 mod import;
 mod init;
 mod inspect;
-mod install;
 mod log;
 mod log_level;
 mod machine;
 #[cfg(feature = "tools")]
 mod mqtt;
-mod operators;
+mod operator_socket;
 mod passwd;
 mod queue;
 #[cfg(all(test, feature = "tools", feature = "http"))]
@@ -41,8 +43,6 @@ mod reload;
 mod rules;
 mod serve;
 mod settings;
-#[cfg(feature = "tools")]
-mod shell;
 mod store;
 mod systemd;
 mod table;
@@ -164,7 +164,7 @@ enum Command {
     Store(store::Store),
     /// Print the completion script for a shell.
     #[cfg(feature = "tools")]
-    Completions(shell::Completions),
+    Completions(completions::Completions),
     /// Write a manual page for each command into a directory, for packages.
     #[command(hide = true)]
     #[cfg(feature = "tools")]
@@ -264,8 +264,8 @@ fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
         Command::Restore(arguments) => dump::restore(arguments),
         Command::Store(what) => store::run(what),
         #[cfg(feature = "tools")]
-        Command::Completions(arguments) => shell::complete(&arguments, program()),
+        Command::Completions(arguments) => completions::complete(&arguments, program()),
         #[cfg(feature = "tools")]
-        Command::Man { directory } => shell::write_manual(&directory, program()),
+        Command::Man { directory } => completions::write_manual(&directory, program()),
     }
 }

@@ -1,14 +1,14 @@
 //! `primer demo`: a small plant of real brokers and MQTT clients, with a ledger of what they lose.
 //!
-//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `show` leads through
+//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `scenario` leads through
 //! a run. The demo uses the broker only as a user can: by files, commands and MQTT.
 
+mod cleanup;
 mod clients;
-mod janitor;
 mod ledger;
 mod plant;
+mod scenario;
 mod screen;
-mod show;
 mod site;
 
 use std::{path::PathBuf, time::Duration};
@@ -16,7 +16,8 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{plant::Plant, show::Show};
+use self::scenario::Show;
+use crate::plant::Plant;
 
 /// Options of `primer demo`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +43,7 @@ impl Demo {
     pub fn run(&self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
         let outcome =
-            if self.janitor { runtime.block_on(janitor::run()) } else { runtime.block_on(self.until_signal()) };
+            if self.janitor { runtime.block_on(cleanup::run()) } else { runtime.block_on(self.until_signal()) };
         runtime.shutdown_timeout(Duration::from_secs(1));
         outcome
     }

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use tokio::{net::TcpSocket, task::spawn_blocking, time::sleep};
 
-use crate::{janitor::Janitor, plant::Plant};
+use crate::{cleanup::Janitor, plant::Plant};
 
 /// Indices of the brokers.
 pub(crate) const FIRST: usize = 0;

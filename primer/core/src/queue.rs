@@ -20,20 +20,20 @@
 //! `dispatcher` borrows the tracker to deliver to one group.
 
 mod dedupe;
+mod delays;
 mod dispatcher;
 mod event;
 mod group;
 mod groups;
 mod keys;
-mod line;
 mod messages;
 pub mod name;
 mod occupancy;
 mod options;
 mod peek;
+mod priority_list;
 mod tracker;
 mod verdict;
-mod waits;
 mod window;
 
 #[cfg(test)]
@@ -51,7 +51,7 @@ pub use self::{
     verdict::{Attempts, Verdict},
     window::{Credit, LeaseId, Loan, Others, Window},
 };
-use self::{dispatcher::Dispatcher, group::ConsumerGroup, line::Slot, tracker::Tracker, waits::Waiting};
+use self::{delays::Waiting, dispatcher::Dispatcher, group::ConsumerGroup, priority_list::Slot, tracker::Tracker};
 pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     backlog::Span,

@@ -4,7 +4,7 @@
 //! [`Session::next_event`] returns the events. A session outlives its connections: [`Session::begin`] starts the next
 //! connection, and unfinished publishes are sent again.
 
-mod flight;
+mod in_flight;
 mod packets;
 
 use std::{
@@ -14,7 +14,7 @@ use std::{
 
 pub use self::packets::{connect_packet, publish_packet};
 use self::{
-    flight::{Flight, Flights, Stage},
+    in_flight::{Flight, Flights, Stage},
     packets::{options_byte, packet_id},
 };
 use crate::{

@@ -8,8 +8,8 @@ pub mod ack;
 mod clause;
 mod connack;
 mod connect;
+mod disconnect_auth;
 mod fixed_header;
-mod outcome;
 pub mod packet;
 pub mod properties;
 pub mod publish;
@@ -122,10 +122,10 @@ fn decode_body<'a>(header: &FixedHeader, body: &'a [u8], rules: &Rules) -> Resul
         Kind::SubAck => Packet::SubAck(suback::decode_suback(body, version)?),
         Kind::Unsubscribe => Packet::Unsubscribe(subscribe::decode_unsubscribe(body, version)?),
         Kind::UnsubAck => Packet::UnsubAck(suback::decode_unsuback(body, version)?),
-        Kind::PingReq => outcome::decode_ping(Packet::PingReq, body, version)?,
-        Kind::PingResp => outcome::decode_ping(Packet::PingResp, body, version)?,
-        Kind::Disconnect => Packet::Disconnect(outcome::decode_disconnect(body, version, role)?),
-        Kind::Auth => Packet::Auth(outcome::decode_auth(body, role)?),
+        Kind::PingReq => disconnect_auth::decode_ping(Packet::PingReq, body, version)?,
+        Kind::PingResp => disconnect_auth::decode_ping(Packet::PingResp, body, version)?,
+        Kind::Disconnect => Packet::Disconnect(disconnect_auth::decode_disconnect(body, version, role)?),
+        Kind::Auth => Packet::Auth(disconnect_auth::decode_auth(body, role)?),
     })
 }
 
@@ -179,7 +179,7 @@ fn encode_packet(packet: &Packet<'_>, writer: &mut Writer<'_>) -> Result<(), Enc
         Packet::UnsubAck(unsuback) => suback::encode_unsuback(unsuback, writer),
         Packet::PingReq => writer.packet(0xC0, |_| Ok(())),
         Packet::PingResp => writer.packet(0xD0, |_| Ok(())),
-        Packet::Disconnect(outcome) => outcome::encode_disconnect(outcome, writer),
-        Packet::Auth(outcome) => outcome::encode_auth(outcome, writer),
+        Packet::Disconnect(outcome) => disconnect_auth::encode_disconnect(outcome, writer),
+        Packet::Auth(outcome) => disconnect_auth::encode_auth(outcome, writer),
     }
 }

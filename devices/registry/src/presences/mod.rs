@@ -43,7 +43,7 @@ use crate::{
     limits::{DISPLACED_MS, EVENTS_PER_COMMIT_MAX, share},
     options::RegistryOptions,
     registry::Registry,
-    saver::Saver,
+    write_requests::Saver,
 };
 
 const RESTART: &str = "broker_restarted";

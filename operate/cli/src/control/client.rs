@@ -19,7 +19,7 @@ use primer_mqtt::{
 
 use super::{
     Connection, Target,
-    link::{Link, Way},
+    stream::{Link, Way},
 };
 
 /// Time without a packet after which the client sends PINGREQ, and then time for the answer.

@@ -3,7 +3,7 @@
 
 pub(crate) mod client;
 mod connection;
-mod link;
+mod stream;
 
 use std::{
     fmt,

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use primer_registry::commands::{ApproveDevice, GetDevice, Rebirth, RemoveDevice};
 
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{self, Target},
 };
 

@@ -6,7 +6,7 @@ use anyhow::Context;
 use primer_broker::journal;
 use primer_dump::{Converted, Restore, Source};
 
-use crate::data::{budget_bytes, leave_to_owner};
+use crate::data_dir::{budget_bytes, leave_to_owner};
 
 pub(super) fn run(file: &Path, directory: &Path, merge: bool) -> anyhow::Result<ExitCode> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use primer_config::mosquitto::{self, FileCopy, Service};
 
 use crate::{
-    install::{SERVICE_MODE, place},
+    atomic_write::{SERVICE_MODE, place},
     machine::ThisMachine,
 };
 

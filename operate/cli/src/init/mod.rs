@@ -24,7 +24,7 @@ use self::{
     certificates::Authority,
     site::{Logins, Site},
 };
-use crate::{config, context::Contexts, control::Connection, data, install, operators::SERVICE_SOCKET};
+use crate::{atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET};
 
 /// Configuration, with placeholders in braces.
 const TEMPLATE: &str = include_str!("primer.toml");
@@ -82,7 +82,7 @@ pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
         site.stop().await;
         outcome
     });
-    data::leave_to_owner(&data);
+    data_dir::leave_to_owner(&data);
     outcome
 }
 
@@ -152,13 +152,13 @@ impl<'i> Setup<'i> {
 
         self.write("ca.crt", PUBLIC, &authority.own.certificate)?;
         self.write("server.crt", PUBLIC, &server.certificate)?;
-        self.write("server.key", if self.init.install { install::SERVICE_MODE } else { PRIVATE }, &server.key)?;
+        self.write("server.key", if self.init.install { atomic_write::SERVICE_MODE } else { PRIVATE }, &server.key)?;
         if self.init.renew {
             println!("The new certificate is for {}. Start the broker again.", hosts.join(", "));
             println!("The dashboard answers under a new name once that is in http.hosts.");
             return Ok(());
         }
-        let mode = if self.init.install { install::SERVICE_MODE } else { PUBLIC };
+        let mode = if self.init.install { atomic_write::SERVICE_MODE } else { PUBLIC };
         self.write(config::FILE, mode, &self.configuration(&hosts))?;
         // The users come last, because a failure after that would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
@@ -237,7 +237,8 @@ impl<'i> Setup<'i> {
     fn write(&self, name: &str, mode: u32, text: &str) -> anyhow::Result<()> {
         let path = self.directory.join(name);
         let group = self.init.install.then_some(fs::metadata(&self.directory)?.gid());
-        install::place(&path, text.as_bytes(), mode, group).with_context(|| format!("cannot write {}", path.display()))
+        atomic_write::place(&path, text.as_bytes(), mode, group)
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 
     fn print_next_steps(&self, host: &str, logins: Option<&Logins>) -> anyhow::Result<()> {

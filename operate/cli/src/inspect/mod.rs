@@ -2,10 +2,10 @@
 
 pub(crate) mod audit;
 #[cfg(feature = "tools")]
-pub(crate) mod pages;
-#[cfg(feature = "tools")]
 pub(crate) mod status;
 #[cfg(feature = "tools")]
 pub(crate) mod top;
+#[cfg(feature = "tools")]
+pub(crate) mod top_pages;
 pub(crate) mod trace;
 pub(crate) mod why;

@@ -6,7 +6,7 @@ use primer_bridge::commands::ListBridges;
 use primer_broker::inspect::commands::GetOverview;
 use serde_json::json;
 
-use super::pages;
+use super::top_pages;
 use crate::{
     bridge,
     control::{self, Control, Target},
@@ -30,10 +30,11 @@ pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
         "bridges": bridges,
     });
     control::print(target, &status, |_| {
-        let verdict = if is_well { "All is well.\n".to_owned() } else { all.alarms.iter().map(pages::alarm).collect() };
-        let mut parts = vec![verdict, pages::summary(&all)];
-        parts.extend(Some(pages::disks(&all)).filter(|lines| !lines.is_empty()));
-        parts.extend((!all.queues.is_empty()).then(|| pages::queues(&all)));
+        let verdict =
+            if is_well { "All is well.\n".to_owned() } else { all.alarms.iter().map(top_pages::alarm).collect() };
+        let mut parts = vec![verdict, top_pages::summary(&all)];
+        parts.extend(Some(top_pages::disks(&all)).filter(|lines| !lines.is_empty()));
+        parts.extend((!all.queues.is_empty()).then(|| top_pages::queues(&all)));
         parts.extend((!bridges.is_empty()).then(|| bridge::show::list(&bridges)));
         parts.join("\n")
     })?;

@@ -21,7 +21,7 @@ use ratatui::{
 };
 
 use super::{
-    pages::{self, Page},
+    top_pages::{self, Page},
     trace::{self, Tracer},
     why,
 };
@@ -104,8 +104,8 @@ pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
     screen.refresh()?;
     if top.once || top.target.json || !std::io::stdout().is_terminal() {
         let all = &screen.overview;
-        let alarms: String = all.alarms.iter().map(pages::alarm).collect();
-        let text = format!("{}{alarms}\n{}", pages::summary(all), top.page.text(all, &screen.stats));
+        let alarms: String = all.alarms.iter().map(top_pages::alarm).collect();
+        let text = format!("{}{alarms}\n{}", top_pages::summary(all), top.page.text(all, &screen.stats));
         match top.page {
             Page::Rules => print(&top.target, &screen.stats, |_| text),
             _ => print(&top.target, all, |_| text),
@@ -215,10 +215,10 @@ impl Screen<'_> {
     }
 
     fn draw(&mut self, frame: &mut Frame<'_>) {
-        let alarms = Text::from(self.overview.alarms.iter().take(ALARMS_MAX).map(pages::alarm).collect::<String>());
+        let alarms = Text::from(self.overview.alarms.iter().take(ALARMS_MAX).map(top_pages::alarm).collect::<String>());
         let heights = [Length(2), Length(alarms.height() as u16), Length(1), Fill(1), Length(2)];
         let [first, second, head, body, last] = Layout::vertical(heights).areas(frame.area());
-        frame.render_widget(Text::from(pages::summary(&self.overview)).bold(), first);
+        frame.render_widget(Text::from(top_pages::summary(&self.overview)).bold(), first);
         frame.render_widget(alarms.red(), second);
         frame.render_widget(Text::from(self.help()).reversed(), last);
         match &self.mode {

@@ -11,7 +11,7 @@ use primer::{
 
 pub(crate) use self::show::nodes;
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{self, Target},
     settings,
 };

@@ -1,7 +1,7 @@
 //! Hashes of passwords, and `primer user --file`, which edits a password file.
 
-pub(crate) mod ask;
 mod file;
+pub(crate) mod prompt;
 
 use std::path::Path;
 
@@ -44,7 +44,7 @@ impl Hashing {
     /// Asks for a password, and returns its hash.
     pub(crate) fn ask(&self) -> anyhow::Result<Hash> {
         let kind = self.kind()?;
-        let password = ask::password()?;
+        let password = prompt::password()?;
         let length = password.len();
         ensure!(length > 0, "the password is empty");
         ensure!(length <= PASSWORD_BYTES_MAX, "the password has {length} bytes; the maximum is {PASSWORD_BYTES_MAX}");

@@ -16,7 +16,7 @@ use primer::queue_commands::{
 };
 
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{self, NodeScope, Target},
     settings,
 };

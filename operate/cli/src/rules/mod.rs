@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{consent::Destructive, control::Target, table::plain, units};
+use crate::{confirmation::Destructive, control::Target, table::plain, units};
 
 /// Commands of `primer rule`.
 #[derive(Debug, Subcommand)]

@@ -16,7 +16,7 @@ use primer_mapping::{
 
 use super::names;
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{self, Target, print},
     table::plain,
 };

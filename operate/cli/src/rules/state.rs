@@ -4,7 +4,7 @@ use clap::Args;
 use primer_mapping::commands::{GetState, ResetState, StateEntries};
 
 use crate::{
-    consent::Destructive,
+    confirmation::Destructive,
     control::{Target, missing_nodes, show},
     table::{Align, Table, plain, terminal_width},
     units,

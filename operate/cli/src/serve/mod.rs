@@ -8,7 +8,7 @@ mod log;
 mod log_level;
 mod options;
 mod reload;
-mod tell;
+mod startup_log;
 
 use std::{
     pin::pin,
@@ -123,7 +123,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
         Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")?;
     let services = parts.context("the broker did not start")?;
     let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
-    tell::tell(settings, &guard, &broker, begun);
+    startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
     let services = match http::start(&broker, settings) {
         Ok(admin) => Services { admin, ..services },
@@ -132,7 +132,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
             return Err(error);
         }
     };
-    tell::tell_ready(&broker);
+    startup_log::tell_ready(&broker);
     let watchdog = primer::system::spawn(systemd::feed_watchdog(broker.console()));
     let mut lost_lines = pin!(log.tell_lost());
     let running =

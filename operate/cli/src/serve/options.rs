@@ -6,7 +6,7 @@ use primer_broker::{
 };
 use primer_config::Settings;
 
-use crate::{machine, operators, systemd};
+use crate::{machine, operator_socket, systemd};
 
 /// Resources that the process has got at its start.
 pub(super) struct Process {
@@ -31,7 +31,7 @@ impl Process {
                 usize::MAX
             }
         };
-        let operators = operators::default_listener(settings).unwrap_or_else(|error| {
+        let operators = operator_socket::default_listener(settings).unwrap_or_else(|error| {
             tracing::warn!("No socket for operators: {error:#}; configure a Unix listener with `operators = true`");
             None
         });

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 
 #[cfg(feature = "http")]
 use super::http;
-use super::{Services, access, log::Output, options::Process, tell};
+use super::{Services, access, log::Output, options::Process, startup_log};
 use crate::{config, systemd};
 
 /// Way back to the caller of the command.
@@ -143,7 +143,7 @@ impl Running<'_> {
             }
             Err(error) => tracing::error!("{error:#}"),
         }
-        tell::tell_ready(self.broker);
+        startup_log::tell_ready(self.broker);
         if let Some(reply) = reply {
             // The caller may have gone; the log has the outcome.
             let _ = reply.send(outcome.map_err(|error| format!("{error:#}").into()));
@@ -223,7 +223,7 @@ impl Running<'_> {
         after
             .iter()
             .filter(|entrance| !before.contains(entrance))
-            .for_each(|opened| tell::tell_entrance(new, self.guard, opened));
+            .for_each(|opened| startup_log::tell_entrance(new, self.guard, opened));
         true
     }
 

@@ -14,7 +14,7 @@ use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
 use serde::Deserialize;
 
 use super::{
-    gather::missing_header,
+    aggregate::missing_header,
     routes::{Routes, routes},
 };
 use crate::{

@@ -9,7 +9,7 @@ use primer_broker::bans::{self, Ban, BanKind};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    page::{Page, Paging, read_time, time},
+    pagination::{Page, Paging, read_time, time},
     routes::{Routes, routes},
 };
 use crate::{

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::{

@@ -8,7 +8,7 @@ use primer_broker::console::Replies;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::{

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    elsewhere::{ForClient, Outcome, at_its_node},
-    gather::{ClusterAnswer, Gathered, ListRange, Rows, Scope, missing_header},
-    page::{Page, Paging, check_bulk, cut, read_time, time},
+    aggregate::{ClusterAnswer, Gathered, ListRange, Rows, Scope, missing_header},
+    forward::{ForClient, Outcome, at_its_node},
+    pagination::{Page, Paging, check_bulk, cut, read_time, time},
     routes::{Routes, routes},
 };
 use crate::{

@@ -8,7 +8,7 @@ use primer::cluster::Cluster;
 use primer_broker::cluster::commands::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::{

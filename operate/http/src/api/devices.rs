@@ -21,7 +21,7 @@ use primer_registry::{
 use serde_json::{Map, Value};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
 use crate::{

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    gather::Scope,
+    aggregate::Scope,
     inspect::hide_payloads,
     routes::{Routes, routes},
 };

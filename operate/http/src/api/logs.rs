@@ -24,7 +24,7 @@ use primer_dump::CsvExport;
 use serde::Deserialize;
 
 use super::{
-    page::{Page, Paging},
+    pagination::{Page, Paging},
     routes::{Routes, routes},
 };
 use crate::{

@@ -1,6 +1,7 @@
 //! Handlers by resource. Each file begins with its routes and their roles.
 
 mod access;
+mod aggregate;
 mod backup;
 mod bans;
 mod bridges;
@@ -8,15 +9,13 @@ mod charts;
 mod clients;
 mod cluster;
 mod devices;
-mod elsewhere;
-mod figures;
-mod gather;
+mod forward;
 mod health;
 mod inspect;
 mod live;
 mod logs;
 mod openapi;
-mod page;
+mod pagination;
 mod publish;
 mod queues;
 mod retained;
@@ -25,6 +24,7 @@ mod rules;
 mod settings;
 mod shadows;
 mod sign_in;
+mod stats;
 mod subscriptions;
 mod workers;
 
@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use axum::{Extension, Router, middleware, routing::get};
 
-use self::{elsewhere::Forwarded, gather::ListRange};
+use self::{aggregate::ListRange, forward::Forwarded};
 use crate::{app::App, guard, options::Role, web};
 
 fn all_routes() -> routes::Routes {
@@ -46,7 +46,7 @@ fn all_routes() -> routes::Routes {
         clients::add,
         cluster::add,
         devices::add,
-        figures::add,
+        stats::add,
         health::add,
         inspect::add,
         live::add,
@@ -95,10 +95,10 @@ pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     channels.serve_call::<Forwarded<subscriptions::SetSubscription>>(app);
     channels.serve_call::<charts::GetChart>(app);
     channels.serve_call::<clients::DisconnectAll>(app);
-    channels.serve_call::<figures::GetNode>(app);
-    channels.serve_call::<figures::GetNumbers>(app);
-    channels.serve_call::<figures::ListAlarms>(app);
-    channels.serve_call::<figures::ListListeners>(app);
+    channels.serve_call::<stats::GetNode>(app);
+    channels.serve_call::<stats::GetNumbers>(app);
+    channels.serve_call::<stats::ListAlarms>(app);
+    channels.serve_call::<stats::ListListeners>(app);
     channels.serve_call::<inspect::GetStore>(app);
     channels.serve_call::<retained::ListPublishers>(app);
     channels.serve_call::<settings::ListSettings>(app);

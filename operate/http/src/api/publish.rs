@@ -26,7 +26,7 @@ use serde::{
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::{
-    page::{check_bulk, cut},
+    pagination::{check_bulk, cut},
     routes::{Routes, routes},
 };
 use crate::{

@@ -17,8 +17,8 @@ use primer::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
-    page::{Page, Paging},
+    aggregate::{ClusterAnswer, Gathered, Scope},
+    pagination::{Page, Paging},
     routes::{Routes, routes},
 };
 use crate::{

@@ -14,7 +14,7 @@ use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    page::{Page, Paging, cut, time},
+    pagination::{Page, Paging, cut, time},
     routes::{Routes, routes},
 };
 use crate::{

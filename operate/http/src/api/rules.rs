@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope, missing_header},
-    page::{Page, Paging},
+    aggregate::{ClusterAnswer, Gathered, Scope, missing_header},
+    pagination::{Page, Paging},
     routes::{Routes, routes},
 };
 use crate::{

@@ -15,14 +15,13 @@ use primer_broker::console::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, Gathered, Scope},
     routes::{Routes, routes},
 };
-use crate::auth::commands::CreatedKey;
 use crate::{
     app::{App, AppState},
     auth::{
-        commands::{CreateKey, DeleteKey, ListKeys},
+        commands::{CreateKey, CreatedKey, DeleteKey, ListKeys},
         keys::KeyRow,
     },
     error::{Answer, ApiError, Done},

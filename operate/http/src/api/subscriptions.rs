@@ -19,9 +19,9 @@ use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    elsewhere::{ForClient, Outcome, at_its_node},
-    gather::{ClusterAnswer, Gathered, ListRange, Rows, Scope},
-    page::{Page, Paging, cut},
+    aggregate::{ClusterAnswer, Gathered, ListRange, Rows, Scope},
+    forward::{ForClient, Outcome, at_its_node},
+    pagination::{Page, Paging, cut},
     publish::read_qos,
     routes::{Routes, routes},
 };

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use super::{
     Attempts, ConsumerId, Content, Death, Event, Fate, GroupId, LeaseId, Loan, Mode, Position,
+    delays::Waiting,
     group::{ConsumerGroup, Lease},
     keys::{Age, Keys},
-    line::Slot,
+    priority_list::Slot,
     tracker::Tracker,
-    waits::Waiting,
 };
 
 /// A message that can be delivered now.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::{Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, keys::Keys, waits::Waits};
+use super::{Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, delays::Waits, keys::Keys};
 
 /// Delivery guarantee of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 use super::{
     Content, Occupancy, Position, Stub, Terms, Usage,
     groups::Groups,
-    line::{Entry, Line, Slot},
+    priority_list::{Entry, Line, Slot},
 };
 use crate::{
     backlog::{Span, Tolerance, span::Likeness},

@@ -7,8 +7,8 @@ use super::{
     Attempts, Content, Counts, Event, Fate, GroupId, Left, Position,
     group::rank,
     groups::Groups,
-    line::{Entry, Slot},
     messages::{At, Messages},
+    priority_list::{Entry, Slot},
 };
 use crate::{backlog::Span, shares::PartyId};
 

@@ -1,18 +1,18 @@
 //! Properties of MQTT 5.0 (2.2.2): a checked block of bytes with getters, and a builder.
 //!
 //! [`Properties`] keeps the encoded bytes, and each getter scans them: packets have few properties, and most are read
-//! once. Rules of the packet (allowed properties, repetition) are in `place`, rules of a single property in `property`.
+//! once. Rules of the packet (which properties, how often) are in `allowed`, those of one property in `property`.
 
+mod allowed;
 mod buf;
-mod place;
 mod property;
 
 use std::fmt;
 
 use crate::{Version, Violation, codec::reader::PacketReader};
 
+pub(super) use allowed::{PropertyPlace, read};
 pub use buf::PropertiesBuf;
-pub(super) use place::{PropertyPlace, read};
 pub use property::Property;
 use property::{ForwardableIter, Iter, id, skip};
 
@@ -33,7 +33,7 @@ impl<'a> Properties<'a> {
     /// # Errors
     /// The bytes are malformed, or hold properties not allowed in PUBLISH.
     pub fn of_message(bytes: &'a [u8]) -> Result<Self, Violation> {
-        place::check(bytes, PropertyPlace::PublishToServer).map(|_| Self { bytes })
+        allowed::check(bytes, PropertyPlace::PublishToServer).map(|_| Self { bytes })
     }
 
     /// Returns the encoded identifiers and values.

@@ -1,6 +1,6 @@
 //! A single property: its identifier, its type and its allowed values (MQTT 5.0, table 2-4).
 //!
-//! Rules about the packets that may have a property are in `place`.
+//! Rules about the packets that may have a property are in `allowed`.
 
 use super::super::{clause, reader::PacketReader, varint};
 use crate::{ReasonCode, Version, Violation};

@@ -5,9 +5,9 @@
 mod case;
 mod cases;
 mod dump;
-mod figures;
 mod history;
 mod live;
+mod stats;
 mod stdin;
 
 use std::{
@@ -173,7 +173,7 @@ fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
         let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());
     }
-    let mut all: Vec<String> = run.figures().map(|(rule, figures)| figures::people(rule, figures)).collect();
+    let mut all: Vec<String> = run.figures().map(|(rule, figures)| stats::people(rule, figures)).collect();
     all.extend(Some(cases.people()).filter(|cases| !cases.is_empty()));
     write(all.join("\n").as_bytes())
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{super::line::GAPS_MAX, super::*, Letter};
-use crate::queue::group::ConsumerGroup;
+use super::{super::*, Letter};
+use crate::queue::{group::ConsumerGroup, priority_list::GAPS_MAX};
 
 /// Panics if the queue violates an invariant.
 pub(super) fn check(queue: &Queue<Letter>) {

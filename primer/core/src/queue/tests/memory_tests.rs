@@ -1,7 +1,7 @@
 //! Memory use of a queue.
 
 use super::*;
-use crate::queue::line::Line;
+use crate::queue::priority_list::Line;
 
 /// A message that is never finished costs one entry, regardless of the messages behind it.
 #[test]

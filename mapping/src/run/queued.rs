@@ -11,9 +11,7 @@ use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
-use crate::{
-    call_context::Called, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
-};
+use crate::{executor::Called, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange};
 
 /// Maximum number of messages in a transaction.
 pub(crate) const BATCH_MAX: usize = 512;

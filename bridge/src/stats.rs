@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::{
     bridge::{Orders, RunRequest},
     definition::MqttVersion,
-    lanes::LaneSpec,
+    outbox::LaneSpec,
     status::{BridgeStatus, LaneStatus, Phase},
     supervisor::Supervisor,
 };

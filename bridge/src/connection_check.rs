@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     bridge::Bridge,
     endpoint::Remote,
-    greeting::{self, Caller},
+    handshake::{self, Caller},
     plan::Plan,
     sink::Target,
     status::{Phase, TrialStep},
@@ -37,7 +37,7 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
 
 async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut Vec<String>) -> Result<(), String> {
     let endpoint = &plan.endpoints[address];
-    if greeting::password(plan).await?.is_some() {
+    if handshake::password(plan).await?.is_some() {
         steps.push("the password is at hand".to_owned());
     }
     let whole = &endpoint.server;

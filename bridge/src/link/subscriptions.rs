@@ -17,8 +17,8 @@ use primer_mqtt::{
 };
 use tokio::time::Instant;
 
-use super::{context::LinkContext, replay::Replay, suspects::Suspects};
-use crate::{bridge::Bridge, greeting::RemoteTerms, limits::PARTS_MAX, plan::Plan};
+use super::{context::LinkContext, denied_filters::Suspects, retained_replay::Replay};
+use crate::{bridge::Bridge, handshake::RemoteTerms, limits::PARTS_MAX, plan::Plan};
 
 /// Part of the bridge's lasting state: the filters by session.
 const FILTERS: &str = "filters";

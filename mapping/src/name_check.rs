@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FnCallExpr, Map, Position, Stmt};
 
 use crate::{
-    edges,
+    destinations,
     engine::{CONSTANTS, Catalogue},
 };
 
@@ -36,7 +36,7 @@ pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &Catalogue) -> Vec<
     check.walk(&ast.clone_statements_only(), &BTreeSet::new(), &mut errors);
     for function in ast.iter_functions() {
         let parameters = function.params.iter().copied().collect();
-        check.walk(&edges::only(ast, function.name, function.params.len()), &parameters, &mut errors);
+        check.walk(&destinations::only(ast, function.name, function.params.len()), &parameters, &mut errors);
     }
     // The walk can find a name several times at the same position, for instance in a closure. Each is reported once.
     errors.sort();

@@ -7,7 +7,7 @@ use primer_core::address::queue_topic;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    call_context::Called,
+    executor::Called,
     message::Msg,
     output::{Output, Target, Verdict},
 };

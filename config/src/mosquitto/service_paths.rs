@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     report::{Report, ReportSection::Other},
-    written::Written,
+    writer::Written,
 };
 use crate::{schema::Transport, values::quoted};
 

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::{
     Shared,
     active::{Candidate, ScriptRequest},
-    folder, history,
+    cluster_history, directory, history,
     library::From,
-    recent, view,
+    view,
 };
 use crate::{
     Msg, Rule, Ruleset,
@@ -51,7 +51,7 @@ impl Trial {
         let typed = request.message.as_ref().map(record::from_json).transpose();
         Ok(Self {
             typed: typed.map_err(|error| format!("`message`: {error}"))?,
-            name: folder::name(&request.name)?,
+            name: directory::name(&request.name)?,
             text: request.text,
             last: within("last", request.last, 500, 1..=history::MESSAGES_MAX)?,
             histories: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl Trial {
         let end = Instant::now() + PATIENCE;
         for member in shared.members() {
             if self.typed.is_none() && member.rule().file() == self.name && Instant::now() < end {
-                let messages = recent::of_cluster(shared, &member.id, self.last).await;
+                let messages = cluster_history::of_cluster(shared, &member.id, self.last).await;
                 self.histories.insert(member.id.to_string(), messages);
             }
         }

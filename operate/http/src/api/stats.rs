@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    gather::{ClusterAnswer, Gathered, Scope},
-    page::{Page, Paging, time},
+    aggregate::{ClusterAnswer, Gathered, Scope},
+    pagination::{Page, Paging, time},
     routes::{Routes, routes},
 };
 use crate::{

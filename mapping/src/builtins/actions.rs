@@ -160,10 +160,10 @@ pub(crate) mod output_functions {
                 "ttl" => message.content_mut().ttl = ttl_of(value)?,
                 "headers" => {
                     let map = value.read_lock::<Map>().ok_or("headers are a map")?.clone();
-                    crate::natives::properties::property_functions::set_headers(&mut message, map)?;
+                    crate::builtins::properties::property_functions::set_headers(&mut message, map)?;
                 }
                 "content_type" => {
-                    let set = crate::natives::properties::property_functions::set_content_type;
+                    let set = crate::builtins::properties::property_functions::set_content_type;
                     set(&mut message, value.clone())?;
                 }
                 _ => return Err(unknown_option(name, "qos, retain, ttl, headers, content_type")),

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     commands::{RuleFigures, RuleRow},
-    edges::Destination,
+    destinations::Destination,
     message::Stage,
 };
 

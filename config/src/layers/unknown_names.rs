@@ -4,8 +4,8 @@ use primer_core::renamed;
 
 use crate::{
     mosquitto,
-    nearest::nearest,
     schema::{Transport, named_keys, section, sections, variable_of},
+    suggestion::nearest,
 };
 
 /// Returns the message for an unknown table.

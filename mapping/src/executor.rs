@@ -12,12 +12,12 @@ use rhai::{Caches, Dynamic, Engine, EvalAltResult, GlobalRuntimeState, Module, P
 use tokio::time::Instant;
 
 use crate::{
+    builtins::Outcome,
     call::{Call, CallHandle},
     failure::{Failure, FailureReason, Fault},
     limits::Limits,
     message::{Msg, Stage},
     meter,
-    natives::Outcome,
     output::{Output, Verdict},
     shard::{SHARDS, shard},
     state::{RuleState, StateChange},

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{context::LinkContext, oversized::Oversized};
 use crate::{
     bridge::Bridge,
-    greeting::{self, RemoteTerms},
+    handshake::{self, RemoteTerms},
     plan::Plan,
 };
 
@@ -44,7 +44,7 @@ impl Receiver {
         let mut session = Session::default();
         let version = terms.dialect.version;
         // Twice the announced window, for brokers that count their repetitions apart.
-        let receive_maximum = greeting::window(plan, version).saturating_mul(2).max(1_000);
+        let receive_maximum = handshake::window(plan, version).saturating_mul(2).max(1_000);
         let options = ServerOptions {
             receive_maximum,
             alias_maximum: plan.definition.topic_alias_maximum,

@@ -12,7 +12,7 @@ use primer::cluster::Call;
 use primer_broker::console::{Console, Replies};
 use serde::{Deserialize, Serialize};
 
-use super::page::{Page, Paging};
+use super::pagination::{Page, Paging};
 use crate::{app::App, error::ApiError};
 
 /// Characters of a node's name that are percent-encoded in the header, beside those outside of ASCII.

@@ -1,7 +1,7 @@
 //! Options of mosquitto: the keys that replace them, or the reason why there is no counterpart.
 
 use super::report::ReportSection::{self, Different, Needless, Other};
-use crate::nearest::nearest;
+use crate::suggestion::nearest;
 
 /// Group of an option without counterpart, and the reason.
 pub(super) type Reason = (ReportSection, &'static str);

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{limits::SCRIPT_BYTES_MAX, lookup::LookupFormat, stamp::Stamp};
+use crate::{file_stamp::Stamp, limits::SCRIPT_BYTES_MAX, lookup::LookupFormat};
 
 /// File extension of scripts.
 pub(crate) const EXTENSION: &str = "rhai";

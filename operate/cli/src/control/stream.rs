@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::Connection;
-use crate::operators;
+use crate::operator_socket;
 
 const HOST: &str = "127.0.0.1";
 
@@ -36,7 +36,7 @@ impl Link {
     pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, Way)> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime")?;
         let mut server = connection.server();
-        for path in operators::candidates(connection.port).into_iter().filter(|_| connection.prefers_socket()) {
+        for path in operator_socket::candidates(connection.port).into_iter().filter(|_| connection.prefers_socket()) {
             let socket = Server { unix: Some(path), ..Server::default() };
             if let Ok(stream) = runtime.block_on(primer_dial::open(&socket, None)) {
                 return Ok((Self { runtime, stream }, Way { address: socket.place(), needs_login: false }));

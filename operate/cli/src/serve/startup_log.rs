@@ -9,7 +9,7 @@ use primer_broker::{
 };
 use primer_config::{Access, Settings};
 
-use crate::operators;
+use crate::operator_socket;
 
 /// Logs the listeners and the storage.
 pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: Instant) {
@@ -30,7 +30,7 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
         tracing::info!("No client is admitted until this node has the users and rules of its cluster");
     }
     match (&settings.broker.data, broker.report()) {
-        (Some(data), Some(report)) => crate::data::tell(data, report, begun.elapsed()),
+        (Some(data), Some(report)) => crate::data_dir::tell(data, report, begun.elapsed()),
         _ => tracing::info!(
             "Messages are kept in memory only, up to {} MiB (--memory-limit), and are lost at exit; --data DIR stores \
              them on disk",
@@ -46,7 +46,7 @@ pub(super) fn tell_ready(broker: &Broker) {
 
 /// Logs where a listener serves, and for which clients.
 pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entrance) {
-    if entrance.name == operators::LISTENER {
+    if entrance.name == operator_socket::LISTENER {
         return tracing::info!("Commands of this user need no password at {}", entrance.place);
     }
     let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
