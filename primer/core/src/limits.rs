@@ -3,7 +3,7 @@
 /// Maximum number of groups per queue. Each entry of a queue has one bit per group.
 pub const GROUPS_MAX: usize = 64;
 
-/// Highest priority. The range 0 to 9 is that of JMS and AMQP. Each priority in use has a line of its own.
+/// Highest priority. The range 0 to 9 is that of JMS and AMQP. Each priority in use has a list of its own.
 pub const PRIORITY_MAX: u8 = 9;
 
 /// Default priority of a message: the middle of the range, as in JMS.

@@ -9,7 +9,7 @@
 //! finished is delivered again, until it has failed too often and moves to the dead letters. In an at-most-once group,
 //! a message is finished when it is dispatched.
 //!
-//! Each priority has a line of its own. Within a line, messages keep the order in which they were pushed. A group that
+//! Each priority has a list of its own. Within a list, messages keep the order in which they were pushed. A group that
 //! keeps keys in order has at most one message of a key in flight, at the consumer that owns the key.
 //!
 //! The state machine belongs to a single node and assigns its own positions. Copies of a message on other nodes
@@ -379,7 +379,7 @@ impl<T: Content> Queue<T> {
         }
         let is_first = self.tracker.groups.mask() == 0;
         let slot = self.tracker.groups.free_slot(name)?;
-        let mut group = ConsumerGroup::new(name, options, self.tracker.messages.lines.len(), LeaseId(self.next_lease));
+        let mut group = ConsumerGroup::new(name, options, self.tracker.messages.lists.len(), LeaseId(self.next_lease));
         if from_now {
             group.cursors.fill(self.tracker.messages.next);
         } else {
@@ -470,7 +470,7 @@ impl<T: Content> Queue<T> {
         GroupFigures {
             pending: group.pending,
             leased: group.leases.len(),
-            waiting: group.waits.len(),
+            waiting: group.delays.len(),
             consumers: group.consumers.len(),
         }
     }
@@ -603,7 +603,7 @@ impl<T: Content> Queue<T> {
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
         let others = Others {
             has_consumers: group.consumers.len() > 1,
-            has_messages: group.pending > group.leases.len() + group.waits.len(),
+            has_messages: group.pending > group.leases.len() + group.delays.len(),
         };
         for (loan, verdict) in group.expire(now_ms, others) {
             let verdict = match verdict {
@@ -618,7 +618,7 @@ impl<T: Content> Queue<T> {
     fn end_delays(&mut self, slot: usize, now_ms: u64) {
         loop {
             let Some(group) = self.tracker.groups.get_mut(slot) else { return };
-            let Some((position, Waiting { attempts, key })) = group.waits.pop_due(now_ms) else { return };
+            let Some((position, Waiting { attempts, key })) = group.delays.pop_due(now_ms) else { return };
             self.tracker.messages.unschedule(position);
             match key {
                 // The message has not been delivered yet, so its key was free during the delay.
@@ -659,7 +659,7 @@ impl<T: Content> Queue<T> {
         if delay_ms == 0 || !self.tracker.messages.wants(slot, position) {
             self.tracker.give_back(slot, position, attempts, lease.key);
         } else if let Some(group) = self.tracker.groups.get_mut(slot) {
-            group.waits.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key: lease.key });
+            group.delays.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key: lease.key });
         }
     }
 }
@@ -1097,9 +1097,9 @@ impl<T: Content> Queue<T> {
         let mut seen = Vec::new();
         let mut next = Some(from.0);
         while let Some(from) = next.filter(|_| seen.len() < messages_max.min(PEEK_MAX)) {
-            let nearest = self.tracker.messages.lines.iter().filter_map(|line| {
-                let (position, entry) = if is_backward { line.last_up_to(from)? } else { line.first_from(from)? };
-                Some((position, line.priority, entry))
+            let nearest = self.tracker.messages.lists.iter().filter_map(|list| {
+                let (position, entry) = if is_backward { list.last_up_to(from)? } else { list.first_from(from)? };
+                Some((position, list.priority, entry))
             });
             let nearest = nearest.min_by_key(|(position, ..)| position.abs_diff(from));
             let Some((position, priority, entry)) = nearest else { break };

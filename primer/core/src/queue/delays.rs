@@ -19,13 +19,13 @@ pub(super) struct Waiting {
 
 /// Delayed messages by the end of the delay.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct Delays {
     by_time: BTreeMap<(u64, u64), Waiting>,
     /// End of the delay by position, to find messages that are removed from the queue.
     until_ms: HashMap<u64, u64, FixedState>,
 }
 
-impl Waits {
+impl Delays {
     pub(super) fn len(&self) -> usize {
         self.by_time.len()
     }
@@ -70,7 +70,7 @@ impl Waits {
 }
 
 #[cfg(test)]
-impl Waits {
+impl Delays {
     pub(super) fn positions(&self) -> impl Iterator<Item = u64> {
         self.by_time.keys().map(|(_, position)| *position)
     }

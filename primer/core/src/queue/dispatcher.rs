@@ -67,7 +67,7 @@ impl<T: Content> Dispatcher<'_, T> {
             let returned = self.group()?.returned.first_key_value().map(|(rank, _)| *rank);
             let fresh = self.next_fresh();
             let takes_returned = match (returned, fresh) {
-                (Some((rank, _)), Some((line, _))) => rank <= u8::MAX - self.tracker.messages.lines.get(line)?.priority,
+                (Some((rank, _)), Some((list, _))) => rank <= u8::MAX - self.tracker.messages.lists.get(list)?.priority,
                 (Some(_), None) => true,
                 (None, Some(_)) => false,
                 (None, None) => return None,
@@ -85,10 +85,10 @@ impl<T: Content> Dispatcher<'_, T> {
                 }
                 continue;
             }
-            let (line, position) = fresh?;
-            let look = self.look_in(line, position, Attempts::default());
+            let (list, position) = fresh?;
+            let look = self.look_in(list, position, Attempts::default());
             if !matches!(look, Look::Cold) {
-                *self.group_mut()?.cursors.get_mut(line)? = position + 1;
+                *self.group_mut()?.cursors.get_mut(list)? = position + 1;
             }
             match look {
                 Look::Ready(ready) => return Some(ready),
@@ -98,15 +98,15 @@ impl<T: Content> Dispatcher<'_, T> {
         }
     }
 
-    /// Returns the line and the position of the first message, by priority, that has never been dispatched to a group.
+    /// Returns the list and the position of the first message, by priority, that has never been dispatched to a group.
     /// Moves the cursors up to this message.
     fn next_fresh(&mut self) -> Option<(usize, u64)> {
         let group = self.tracker.groups.get_mut(self.slot)?;
-        assert_eq!(group.cursors.len(), self.tracker.messages.lines.len(), "a group has a cursor for each line");
+        assert_eq!(group.cursors.len(), self.tracker.messages.lists.len(), "a group has a cursor for each list");
         let bit = 1_u64 << self.slot;
-        for (at, (line, cursor)) in self.tracker.messages.lines.iter().zip(&mut group.cursors).enumerate() {
-            let mut index = line.index(*cursor);
-            while let Some(entry) = line.at(index) {
+        for (at, (list, cursor)) in self.tracker.messages.lists.iter().zip(&mut group.cursors).enumerate() {
+            let mut index = list.index(*cursor);
+            while let Some(entry) = list.at(index) {
                 if entry.wanted & bit != 0 {
                     *cursor = entry.position.max(*cursor);
                     return Some((at, *cursor));
@@ -121,13 +121,13 @@ impl<T: Content> Dispatcher<'_, T> {
     /// Checks whether a message can be delivered to a group now. Ends a message that has expired, was refused by its
     /// store, or has been delivered too often. Puts a scheduled message aside until its time.
     fn look(&mut self, position: u64, attempts: Attempts) -> Look<T> {
-        let Some((line, _)) = self.tracker.messages.find(position) else { return Look::Not };
-        self.look_in(line, position, attempts)
+        let Some((list, _)) = self.tracker.messages.find(position) else { return Look::Not };
+        self.look_in(list, position, attempts)
     }
 
-    /// Same as [`look`](Self::look) for a message whose line is known.
-    fn look_in(&mut self, line: usize, position: u64, attempts: Attempts) -> Look<T> {
-        let Some(entry) = self.tracker.messages.lines.get(line).and_then(|line| line.get(position)) else {
+    /// Same as [`look`](Self::look) for a message whose list is known.
+    fn look_in(&mut self, list: usize, position: u64, attempts: Attempts) -> Look<T> {
+        let Some(entry) = self.tracker.messages.lists.get(list).and_then(|list| list.get(position)) else {
             return Look::Not;
         };
         if entry.wanted & (1 << self.slot) == 0 {
@@ -170,12 +170,12 @@ impl<T: Content> Dispatcher<'_, T> {
             let key = item.as_ref().and_then(T::key);
             if let Some(group) = self.group_mut() {
                 let key = key.filter(|_| group.keys.is_some());
-                group.waits.insert(due_ms, position, Waiting { attempts, key });
+                group.delays.insert(due_ms, position, Waiting { attempts, key });
             }
             return Look::Not;
         }
         let Some(item) = item else {
-            self.tracker.messages.ask_for(line, position);
+            self.tracker.messages.ask_for(list, position);
             return Look::Cold;
         };
         if let Some(group) = self.group_mut()
@@ -292,7 +292,7 @@ impl<T: Content> Dispatcher<'_, T> {
             if self.is_aside_full() {
                 return false;
             }
-            let ready = match self.next_in_line() {
+            let ready = match self.next_in_list() {
                 Some(Look::Ready(ready)) => ready,
                 Some(Look::Not) => continue,
                 Some(Look::Cold) | None => return false,
@@ -313,11 +313,11 @@ impl<T: Content> Dispatcher<'_, T> {
 
     /// Returns the next message that has never been dispatched. Moves the cursor past the message, unless the message
     /// has to be loaded first.
-    fn next_in_line(&mut self) -> Option<Look<T>> {
-        let (line, position) = self.next_fresh()?;
-        let look = self.look_in(line, position, Attempts::default());
+    fn next_in_list(&mut self) -> Option<Look<T>> {
+        let (list, position) = self.next_fresh()?;
+        let look = self.look_in(list, position, Attempts::default());
         if !matches!(look, Look::Cold) {
-            *self.group_mut()?.cursors.get_mut(line)? = position + 1;
+            *self.group_mut()?.cursors.get_mut(list)? = position + 1;
         }
         Some(look)
     }

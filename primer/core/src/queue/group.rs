@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::{Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, delays::Waits, keys::Keys};
+use super::{
+    Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, delays::Delays, keys::Keys,
+};
 
 /// Delivery guarantee of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -111,13 +113,13 @@ pub(super) const fn rank(priority: u8, position: u64) -> Rank {
 pub(super) struct ConsumerGroup {
     pub(super) name: Box<str>,
     pub(super) options: GroupOptions,
-    /// For each line, the position from which on nothing has been dispatched.
+    /// For each list, the position from which on nothing has been dispatched.
     pub(super) cursors: Vec<u64>,
     pub(super) pending: usize,
     /// Messages to deliver again, with their earlier deliveries.
     pub(super) returned: BTreeMap<Rank, Attempts>,
     /// Messages that are not ready before a certain time.
-    pub(super) waits: Waits,
+    pub(super) delays: Delays,
     /// Leases by position.
     pub(super) leases: HashMap<u64, Lease, FixedState>,
     /// No window has a deadline before this time.
@@ -139,14 +141,14 @@ pub(super) struct ConsumerGroup {
 }
 
 impl ConsumerGroup {
-    pub(super) fn new(name: &str, options: GroupOptions, lines: usize, first_lease: LeaseId) -> Self {
+    pub(super) fn new(name: &str, options: GroupOptions, lists: usize, first_lease: LeaseId) -> Self {
         Self {
             name: name.into(),
             options,
-            cursors: vec![0; lines],
+            cursors: vec![0; lists],
             pending: 0,
             returned: BTreeMap::new(),
-            waits: Waits::default(),
+            delays: Delays::default(),
             leases: HashMap::default(),
             soonest_ms: u64::MAX,
             first_lease,
@@ -277,7 +279,7 @@ impl ConsumerGroup {
     /// Removes a finished message from the lists of the group. Returns the key held by the message
     /// during a retry delay.
     pub(super) fn forget(&mut self, priority: u8, position: u64) -> Option<u64> {
-        if self.returned.is_empty() && self.waits.is_empty() && self.attempts_before.is_empty() {
+        if self.returned.is_empty() && self.delays.is_empty() && self.attempts_before.is_empty() {
             return None;
         }
         if !self.returned.is_empty() {
@@ -286,7 +288,7 @@ impl ConsumerGroup {
         if !self.attempts_before.is_empty() {
             self.attempts_before.remove(&position);
         }
-        let waiting = self.waits.remove(position)?;
+        let waiting = self.delays.remove(position)?;
         waiting.key.filter(|_| waiting.attempts.is_redelivery())
     }
 
@@ -326,13 +328,13 @@ impl ConsumerGroup {
     pub(super) fn refers_to(&self, priority: u8, position: u64) -> bool {
         self.leases.contains_key(&position)
             || self.returned.contains_key(&rank(priority, position))
-            || self.waits.contains(position)
+            || self.delays.contains(position)
             || self.attempts_before.contains_key(&position)
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let of_windows = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
-        of_windows.into_iter().chain(self.waits.next_deadline_ms()).min()
+        of_windows.into_iter().chain(self.delays.next_deadline_ms()).min()
     }
 }
 

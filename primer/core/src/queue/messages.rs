@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 use super::{
     Content, Occupancy, Position, Stub, Terms, Usage,
     groups::Groups,
-    priority_list::{Entry, Line, Slot},
+    priority_list::{Entry, PriorityList, Slot},
 };
 use crate::{
     backlog::{Span, Tolerance, span::Likeness},
@@ -21,7 +21,7 @@ use crate::{
 /// Place of an entry, valid until another entry is added or removed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct At {
-    pub(super) line: usize,
+    pub(super) list: usize,
     pub(super) index: usize,
 }
 
@@ -35,11 +35,11 @@ enum Parties {
 
 /// Messages of a queue.
 ///
-/// Invariants: positions ascend within a line; `len` and `bytes` cover the present entries.
+/// Invariants: positions ascend within a list; `len` and `bytes` cover the present entries.
 #[derive(Debug)]
 pub(super) struct Messages<T> {
-    /// Lines by priority, highest first.
-    pub(super) lines: Vec<Line<T>>,
+    /// Lists by priority, highest first.
+    pub(super) lists: Vec<PriorityList<T>>,
     /// Position of the next message.
     pub(super) next: u64,
     pub(super) len: usize,
@@ -65,7 +65,7 @@ pub(super) struct Messages<T> {
 impl<T: Content> Messages<T> {
     pub(super) const fn new() -> Self {
         Self {
-            lines: Vec::new(),
+            lists: Vec::new(),
             next: 0,
             len: 0,
             bytes: 0,
@@ -81,7 +81,7 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Adds an entry to its line. Returns the index of the line if the line is new.
+    /// Adds an entry to its list. Returns the index of the list if the list is new.
     pub(super) fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) -> Option<usize> {
         self.next = self.next.max(entry.positions().end);
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(entry.expires_at_ms);
@@ -97,18 +97,18 @@ impl<T: Content> Messages<T> {
             self.hot_bytes += entry.cost as usize;
         }
         let priority = priority.min(PRIORITY_MAX);
-        let found = self.lines.binary_search_by(|line| priority.cmp(&line.priority));
+        let found = self.lists.binary_search_by(|list| priority.cmp(&list.priority));
         let at = found.unwrap_or_else(|at| {
-            self.lines.insert(at, Line::new(priority));
+            self.lists.insert(at, PriorityList::new(priority));
             at
         });
-        self.lines[at].insert(entry);
+        self.lists[at].insert(entry);
         found.err()
     }
 
-    /// Removes an entry from its line and from all sums.
+    /// Removes an entry from its list and from all sums.
     pub(super) fn take(&mut self, at: At) -> Option<Entry<T>> {
-        let entry = self.lines.get_mut(at.line)?.take(at.index)?;
+        let entry = self.lists.get_mut(at.list)?.take(at.index)?;
         assert!(self.len >= entry.count.into(), "the queue removes only messages that it counts");
         self.len -= usize::from(entry.count);
         self.bytes -= u64::from(entry.cost);
@@ -128,7 +128,7 @@ impl<T: Content> Messages<T> {
 
     /// Removes all messages. Returns those that were in memory.
     pub(super) fn drain(&mut self) -> Vec<T> {
-        let entries = self.lines.drain(..).flat_map(|line| line.entries);
+        let entries = self.lists.drain(..).flat_map(|list| list.entries);
         let all =
             entries.filter_map(|entry| if let Slot::Hot(item) = entry.place { Some(item) } else { None }).collect();
         self.len = 0;
@@ -171,7 +171,7 @@ impl<T: Content> Messages<T> {
     }
 
     fn each_entry(&mut self, mut change: impl FnMut(&mut Entry<T>)) {
-        self.lines.iter_mut().flat_map(Line::iter_mut).filter(|entry| !entry.is_gone()).for_each(&mut change);
+        self.lists.iter_mut().flat_map(PriorityList::iter_mut).filter(|entry| !entry.is_gone()).for_each(&mut change);
     }
 
     /// Takes the messages of an entry out of the share of their user.
@@ -183,11 +183,11 @@ impl<T: Content> Messages<T> {
 
 /// Lookup by position.
 impl<T: Content> Messages<T> {
-    /// Returns the line and the entry of a message.
+    /// Returns the list and the entry of a message.
     pub(super) fn find(&self, position: u64) -> Option<(usize, &Entry<T>)> {
-        self.lines.iter().enumerate().find_map(|(line, entries)| {
+        self.lists.iter().enumerate().find_map(|(list, entries)| {
             let entry = entries.get(position).filter(|entry| !entry.is_gone())?;
-            Some((line, entry))
+            Some((list, entry))
         })
     }
 
@@ -199,21 +199,21 @@ impl<T: Content> Messages<T> {
 
     /// Divides the entry of a message `at` some positions, and returns the entry that has the message then.
     pub(super) fn isolate(&mut self, position: u64, at: impl IntoIterator<Item = u64>) -> Option<(At, &mut Entry<T>)> {
-        let (line, mut index) = self.lines.iter().enumerate().find_map(|(line, entries)| {
+        let (list, mut index) = self.lists.iter().enumerate().find_map(|(list, entries)| {
             let index = entries.index(position);
-            entries.at(index).filter(|entry| entry.position <= position && !entry.is_gone()).map(|_| (line, index))
+            entries.at(index).filter(|entry| entry.position <= position && !entry.is_gone()).map(|_| (list, index))
         })?;
-        let entries = &mut self.lines[line];
+        let entries = &mut self.lists[list];
         if entries.entries[index].count > 1 {
             entries.split(index, at);
             index = entries.index(position);
         }
-        Some((At { line, index }, &mut entries.entries[index]))
+        Some((At { list, index }, &mut entries.entries[index]))
     }
 
     /// Returns the first messages `within` a range that share an entry, with that entry.
     pub(super) fn first_within(&self, within: &Range<u64>) -> Option<(Range<u64>, &Entry<T>)> {
-        let firsts = self.lines.iter().filter_map(|line| line.first_from(within.start));
+        let firsts = self.lists.iter().filter_map(|list| list.first_from(within.start));
         let (first, entry) = firsts.min_by_key(|(first, _)| *first).filter(|(first, _)| *first < within.end)?;
         Some((first..entry.positions().end.min(within.end), entry))
     }
@@ -225,18 +225,18 @@ impl<T: Content> Messages<T> {
 
     /// Returns the positions of each entry for which `is` returns true.
     pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Range<u64>> {
-        let all = self.lines.iter().flat_map(Line::iter);
+        let all = self.lists.iter().flat_map(PriorityList::iter);
         all.filter(|entry| !entry.is_gone() && is(entry)).map(Entry::positions).collect()
     }
 
     /// Returns a position below which the queue has no message, now or later.
     pub(super) fn floor(&self) -> Position {
-        Position(self.lines.iter().filter_map(Line::first).min().unwrap_or(self.next))
+        Position(self.lists.iter().filter_map(PriorityList::first).min().unwrap_or(self.next))
     }
 
     /// Returns the oldest message, if it is in memory.
     pub(super) fn first_item(&self) -> Option<&T> {
-        let firsts = self.lines.iter().filter_map(|line| line.at(0));
+        let firsts = self.lists.iter().filter_map(|list| list.at(0));
         match &firsts.min_by_key(|entry| entry.position)?.place {
             Slot::Hot(item) => Some(item),
             _ => None,
@@ -245,7 +245,7 @@ impl<T: Content> Messages<T> {
 
     /// Returns the spans of the messages that the store has.
     pub(super) fn spans(&self) -> impl Iterator<Item = Span> {
-        self.lines.iter().flat_map(Line::iter).filter_map(Entry::span)
+        self.lists.iter().flat_map(PriorityList::iter).filter_map(Entry::span)
     }
 }
 
@@ -305,7 +305,7 @@ impl<T: Content> Messages<T> {
         let mut expired = Vec::new();
         let mut seen = 0;
         let mut soonest_ms = u64::MAX;
-        for entry in self.lines.iter().flat_map(Line::iter).filter(|entry| !entry.is_gone()) {
+        for entry in self.lists.iter().flat_map(PriorityList::iter).filter(|entry| !entry.is_gone()) {
             seen += 1;
             if now_ms > entry.expires_at_ms {
                 expired.push(entry.positions());
@@ -351,12 +351,12 @@ impl<T: Content> Messages<T> {
 /// Memory: its release while no consumer is ready, and the loading of stored messages.
 impl<T: Content> Messages<T> {
     /// Requests the content of a stored message and of the stored messages behind it.
-    pub(super) fn ask_for(&mut self, line: usize, position: u64) {
+    pub(super) fn ask_for(&mut self, list: usize, position: u64) {
         if !self.to_load.is_empty() {
             return; // one read at a time
         }
-        let Some(line) = self.lines.get(line) else { return };
-        let behind = (line.index(position)..).map_while(|index| line.at(index)).filter(|entry| !entry.is_gone());
+        let Some(list) = self.lists.get(list) else { return };
+        let behind = (list.index(position)..).map_while(|index| list.at(index)).filter(|entry| !entry.is_gone());
         let stubs = behind.map_while(Entry::cold_span).flat_map(|span| {
             let Range { start, end } = span.positions();
             span.part(start.max(position)..end).stubs()
@@ -387,7 +387,7 @@ impl<T: Content> Messages<T> {
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
             self.hot += 1;
             self.hot_bytes += cost;
-            self.lines[at.line].hot += 1;
+            self.lists[at.list].hot += 1;
         }
     }
 
@@ -411,11 +411,11 @@ impl<T: Content> Messages<T> {
         let mut surplus = self.hot.saturating_sub(hot_max);
         let mut hot = self.hot;
         let mut hot_bytes = self.hot_bytes;
-        for line in self.lines.iter_mut().rev() {
-            // The count ends the loop early in a long line with few messages in memory.
-            let mut unseen = line.hot;
+        for list in self.lists.iter_mut().rev() {
+            // The count ends the loop early in a long list with few messages in memory.
+            let mut unseen = list.hot;
             let mut chilled = 0;
-            for entry in line.entries.iter_mut().rev() {
+            for entry in list.entries.iter_mut().rev() {
                 if surplus == 0 || unseen == 0 {
                     break;
                 }
@@ -429,7 +429,7 @@ impl<T: Content> Messages<T> {
                     hot_bytes -= entry.cost as usize;
                 }
             }
-            line.hot -= chilled;
+            list.hot -= chilled;
             hot -= chilled;
         }
         self.hot = hot;
@@ -439,12 +439,12 @@ impl<T: Content> Messages<T> {
 
     /// Releases memory that an idle queue does not need.
     pub(super) fn shrink(&mut self) {
-        self.lines.iter_mut().for_each(Line::shrink);
+        self.lists.iter_mut().for_each(PriorityList::shrink);
     }
 
     /// Returns the bytes of memory that the messages take.
     pub(super) fn memory(&self) -> usize {
-        self.hot_bytes + self.lines.iter().map(Line::memory).sum::<usize>() + self.due.len() * DELAY_BYTES
+        self.hot_bytes + self.lists.iter().map(PriorityList::memory).sum::<usize>() + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
@@ -460,7 +460,7 @@ impl<T: Content> Messages<T> {
 
     /// Returns the number of entries that folding has left. Newer ones are still to be folded.
     fn stored_entries(&self) -> usize {
-        self.lines.iter().map(|line| line.folded).sum()
+        self.lists.iter().map(|list| list.folded).sum()
     }
 
     /// Returns the number of messages that may stay in so many bytes of memory.
@@ -470,29 +470,29 @@ impl<T: Content> Messages<T> {
     }
 }
 
-/// Folding: stored neighbours in a line become one entry, so that the memory of a queue does not grow with its backlog.
+/// Folding: stored neighbours in a list become one entry, so that the memory of a queue does not grow with its backlog.
 ///
 /// Invariant: a message that a group or the schedule refers to by its position has an entry of its own.
 impl<T: Content> Messages<T> {
-    /// Folds the lines whose stored entries have grown by a quarter of the line. Cheap enough for each turn.
+    /// Folds the lists whose stored entries have grown by a quarter of the list. Cheap enough for each turn.
     pub(super) fn fold(&mut self, groups: &Groups) {
-        for at in 0..self.lines.len() {
-            let line = &mut self.lines[at];
-            let stored = line.entries.len() - line.hot - line.gaps;
-            line.folded = line.folded.min(stored);
-            if stored - line.folded <= line.entries.len() / 4 {
+        for at in 0..self.lists.len() {
+            let list = &mut self.lists[at];
+            let stored = list.entries.len() - list.hot - list.gaps;
+            list.folded = list.folded.min(stored);
+            if stored - list.folded <= list.entries.len() / 4 {
                 continue;
             }
-            self.fold_line(at, Parties::Same, groups);
-            if self.lines[at].folded > UNMIXED_ENTRIES_MAX {
-                self.fold_line(at, Parties::Mixed, groups);
+            self.fold_list(at, Parties::Same, groups);
+            if self.lists[at].folded > UNMIXED_ENTRIES_MAX {
+                self.fold_list(at, Parties::Mixed, groups);
             }
         }
     }
 
-    fn fold_line(&mut self, at: usize, parties: Parties, groups: &Groups) {
-        let priority = self.lines[at].priority;
-        let mut entries = std::mem::take(&mut self.lines[at].entries);
+    fn fold_list(&mut self, at: usize, parties: Parties, groups: &Groups) {
+        let priority = self.lists[at].priority;
+        let mut entries = std::mem::take(&mut self.lists[at].entries);
         // Each entry goes from the front to the back, or into the entry that went before it.
         let mut open: Option<Entry<T>> = None;
         for _ in 0..entries.len() {
@@ -502,10 +502,10 @@ impl<T: Content> Messages<T> {
             }
         }
         entries.extend(open);
-        let line = &mut self.lines[at];
-        line.folded = entries.len() - line.hot;
-        line.entries = entries;
-        line.gaps = 0;
+        let list = &mut self.lists[at];
+        list.folded = entries.len() - list.hot;
+        list.entries = entries;
+        list.gaps = 0;
     }
 
     /// Adds the next entry to an entry. Returns false if the two have to stay apart.

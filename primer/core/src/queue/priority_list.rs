@@ -9,7 +9,7 @@ use crate::{
     shares::PartyId,
 };
 
-/// Number of gaps kept in a line, in addition to one gap per message.
+/// Number of gaps kept in a list, in addition to one gap per message.
 pub(super) const GAPS_MAX: usize = 64;
 
 /// Place of a message.
@@ -23,7 +23,7 @@ pub(super) enum Slot<T> {
     Gone,
 }
 
-/// Messages at consecutive positions of a line. Only stored messages share an entry.
+/// Messages at consecutive positions of a list. Only stored messages share an entry.
 #[derive(Debug)]
 pub(super) struct Entry<T> {
     /// First position.
@@ -87,7 +87,7 @@ impl<T: Content> Entry<T> {
 
 /// Messages of one priority. Invariant: the first entry is not a gap.
 #[derive(Debug)]
-pub(super) struct Line<T> {
+pub(super) struct PriorityList<T> {
     pub(super) priority: u8,
     pub(super) entries: VecDeque<Entry<T>>,
     pub(super) gaps: usize,
@@ -97,7 +97,7 @@ pub(super) struct Line<T> {
     pub(super) folded: usize,
 }
 
-impl<T> Line<T> {
+impl<T> PriorityList<T> {
     pub(super) const fn new(priority: u8) -> Self {
         Self { priority, entries: VecDeque::new(), gaps: 0, hot: 0, folded: 0 }
     }
@@ -193,7 +193,7 @@ impl<T> Line<T> {
     /// Counts a new gap. Removes the gaps at the front, and all gaps if there are too many.
     fn note_gap(&mut self) {
         self.gaps += 1;
-        assert!(self.gaps <= self.entries.len(), "each gap is an entry of the line");
+        assert!(self.gaps <= self.entries.len(), "each gap is an entry of the list");
         while self.gaps > 0 && matches!(self.entries.front(), Some(Entry { place: Slot::Gone, .. })) {
             self.entries.pop_front();
             self.gaps -= 1;

@@ -86,10 +86,10 @@ impl<T: Content> Tracker<T> {
             }
             return;
         }
-        let Some((line, _)) = self.messages.find(position).filter(|_| self.messages.wants(slot, position)) else {
+        let Some((list, _)) = self.messages.find(position).filter(|_| self.messages.wants(slot, position)) else {
             return;
         };
-        let priority = self.messages.lines.get(line).map_or(0, |line| line.priority);
+        let priority = self.messages.lists.get(list).map_or(0, |list| list.priority);
         if let Some(group) = self.groups.get_mut(slot) {
             group.returned.insert(rank(priority, position), attempts);
         }
@@ -103,10 +103,10 @@ impl<T: Content> Tracker<T> {
             .any(|(slot, group)| group.leases.contains_key(&position) && self.messages.wants(slot, position))
     }
 
-    /// Adds an entry, and gives each group a cursor for a new line.
+    /// Adds an entry, and gives each group a cursor for a new list.
     fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) {
-        if let Some(line) = self.messages.add(priority, due_ms, entry) {
-            self.groups.iter_mut().for_each(|group| group.cursors.insert(line, 0));
+        if let Some(list) = self.messages.add(priority, due_ms, entry) {
+            self.groups.iter_mut().for_each(|group| group.cursors.insert(list, 0));
         }
     }
 }
@@ -127,7 +127,7 @@ impl<T: Content> Tracker<T> {
             Fate::Dead(_) if !is_last => entry.left(position),
             _ => None,
         };
-        let key = self.let_go(slot, at.line, position);
+        let key = self.let_go(slot, at.list, position);
         match fate {
             Fate::Dead(_) => self.counts.dead += 1,
             Fate::Acked => self.record_ack(slot),
@@ -152,7 +152,7 @@ impl<T: Content> Tracker<T> {
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
         let wanted = std::mem::take(&mut entry.wanted);
         for slot in self.groups.slots().filter(|slot| wanted & (1 << slot) != 0) {
-            let key = self.let_go(slot, at.line, position);
+            let key = self.let_go(slot, at.list, position);
             if let Some(keys) = self.groups.keys_mut(slot) {
                 keys.note_ended();
             }
@@ -228,8 +228,8 @@ impl<T: Content> Tracker<T> {
     }
 
     /// Removes a message from the lists of a group. Returns the key held by the message during a retry delay.
-    fn let_go(&mut self, slot: usize, line: usize, position: u64) -> Option<u64> {
-        let priority = self.messages.lines.get(line)?.priority;
+    fn let_go(&mut self, slot: usize, list: usize, position: u64) -> Option<u64> {
+        let priority = self.messages.lists.get(list)?.priority;
         let group = self.groups.get_mut(slot)?;
         group.pending -= 1;
         group.forget(priority, position)
@@ -287,9 +287,9 @@ impl<T: Content> Tracker<T> {
     /// Ends the oldest messages of the lowest priority, of one party or of all. `excess` returns how many messages
     /// of a given cost still have to go.
     pub(super) fn trim(&mut self, fate: Fate, party: Option<PartyId>, excess: impl Fn(&Messages<T>, u64) -> u64) {
-        for line in (0..self.messages.lines.len()).rev() {
+        for list in (0..self.messages.lists.len()).rev() {
             let mut after = 0;
-            while let Some(entry) = self.next_trimmable(line, after, party) {
+            while let Some(entry) = self.next_trimmable(list, after, party) {
                 let each = u64::from(entry.cost).div_ceil(entry.count.into()).max(1);
                 let count = excess(&self.messages, each).min(entry.count.into());
                 if count == 0 {
@@ -301,10 +301,10 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Returns the first entry of a line, at or after a position, that is not leased, of one party or of any.
-    fn next_trimmable(&self, line: usize, after: u64, party: Option<PartyId>) -> Option<&Entry<T>> {
-        let line = self.messages.lines.get(line)?;
-        let mut behind = line.entries.range(line.index(after)..).filter(|entry| !entry.is_gone());
+    /// Returns the first entry of a list, at or after a position, that is not leased, of one party or of any.
+    fn next_trimmable(&self, list: usize, after: u64, party: Option<PartyId>) -> Option<&Entry<T>> {
+        let list = self.messages.lists.get(list)?;
+        let mut behind = list.entries.range(list.index(after)..).filter(|entry| !entry.is_gone());
         behind.find(|entry| party.is_none_or(|party| entry.party == party) && !self.is_leased(entry.position))
     }
 }

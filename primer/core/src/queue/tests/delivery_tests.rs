@@ -20,7 +20,7 @@ fn a_higher_priority_goes_first_and_each_keeps_its_order() {
         push_at(&mut queue, 0, priority, None, letter(id as u64)).unwrap();
     }
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 4, 5, 0, 3, 2]);
-    assert_eq!(queue.tracker.messages.lines.len(), 3, "a priority above the highest has a line of its own");
+    assert_eq!(queue.tracker.messages.lists.len(), 3, "a priority above the highest has a list of its own");
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn work_off(
             one.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
         queue.chill_above(1 << 20);
-        entries_max = entries_max.max(queue.tracker.messages.lines[0].entries.len());
+        entries_max = entries_max.max(queue.tracker.messages.lists[0].entries.len());
     }
     (ids, entries_max)
 }
@@ -117,7 +117,7 @@ fn no_message_of_a_span_is_delivered_after_its_own_deadline_or_dropped_before_it
 fn the_messages_of_many_users_fold_and_a_flood_stays_in_the_share_of_its_user() {
     let of_many = |id| Letter { party: PartyId::named(id % 9), ..reading(id) };
     let mut queue = backlog(TERMS, of_many);
-    assert!(queue.tracker.messages.lines[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
+    assert!(queue.tracker.messages.lists[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
     for id in BACKLOG..6 * BACKLOG {
         push(&mut queue, Letter { party: PartyId::named("flood"), ..reading(id) });
         queue.chill_above(1 << 20);

@@ -8,14 +8,14 @@ use crate::queue::{group::ConsumerGroup, priority_list::GAPS_MAX};
 /// Panics if the queue violates an invariant.
 pub(super) fn check(queue: &Queue<Letter>) {
     check_sums(queue);
-    for line in &queue.tracker.messages.lines {
-        assert!(line.entries.iter().is_sorted_by_key(|entry| entry.position), "positions do not ascend");
-        let gaps = line.entries.iter().filter(|entry| entry.is_gone()).count();
-        assert_eq!(line.gaps, gaps);
-        let hot = line.entries.iter().filter(|entry| matches!(entry.place, Slot::Hot(_))).count();
-        assert_eq!(line.hot, hot);
-        assert!(line.entries.front().is_none_or(|entry| !entry.is_gone()), "a gap stands at the front");
-        assert!(gaps <= GAPS_MAX + line.entries.len() - gaps, "gaps are not swept");
+    for list in &queue.tracker.messages.lists {
+        assert!(list.entries.iter().is_sorted_by_key(|entry| entry.position), "positions do not ascend");
+        let gaps = list.entries.iter().filter(|entry| entry.is_gone()).count();
+        assert_eq!(list.gaps, gaps);
+        let hot = list.entries.iter().filter(|entry| matches!(entry.place, Slot::Hot(_))).count();
+        assert_eq!(list.hot, hot);
+        assert!(list.entries.front().is_none_or(|entry| !entry.is_gone()), "a gap stands at the front");
+        assert!(gaps <= GAPS_MAX + list.entries.len() - gaps, "gaps are not swept");
     }
     for (slot, group) in queue.tracker.groups.by_slot() {
         check_places(queue, slot, group);
@@ -30,7 +30,7 @@ fn check_sums(queue: &Queue<Letter>) {
     let mut bytes = 0;
     let mut hot = 0;
     let mut hot_bytes = 0;
-    for entry in queue.tracker.messages.lines.iter().flat_map(|line| &line.entries).filter(|entry| !entry.is_gone()) {
+    for entry in queue.tracker.messages.lists.iter().flat_map(|list| &list.entries).filter(|entry| !entry.is_gone()) {
         len += usize::from(entry.count);
         bytes += u64::from(entry.cost);
         if let Slot::Hot(_) = entry.place {
@@ -58,11 +58,11 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         places.entry(position).or_default().push("leased");
     }
     for (rank, position) in group.returned.keys() {
-        let (line, _) = queue.tracker.messages.find(*position).expect("what is gone is to be delivered again");
-        assert_eq!(u8::MAX - rank, queue.tracker.messages.lines[line].priority);
+        let (list, _) = queue.tracker.messages.find(*position).expect("what is gone is to be delivered again");
+        assert_eq!(u8::MAX - rank, queue.tracker.messages.lists[list].priority);
         places.entry(*position).or_default().push("returned");
     }
-    for position in group.waits.positions() {
+    for position in group.delays.positions() {
         places.entry(position).or_default().push("waiting");
     }
     let keys = group.keys.iter().flat_map(|keys| keys.busy.values());
@@ -70,8 +70,8 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         places.entry(*position).or_default().push("aside");
     }
     let mut pending = 0;
-    for (line, cursor) in queue.tracker.messages.lines.iter().zip(&group.cursors) {
-        for entry in line.entries.iter().filter(|entry| entry.wanted & (1 << slot) != 0) {
+    for (list, cursor) in queue.tracker.messages.lists.iter().zip(&group.cursors) {
+        for entry in list.entries.iter().filter(|entry| entry.wanted & (1 << slot) != 0) {
             for position in entry.positions() {
                 pending += 1;
                 let mut at = places.remove(&position).unwrap_or_default();
@@ -122,7 +122,7 @@ fn check_keys(group: &ConsumerGroup) {
     assert!(keys.orphans.is_empty() || group.consumers.iter().all(|consumer| !consumer.can_own()), "a key is stuck");
     keys.orphans.iter().for_each(|key| *turns.entry(*key).or_default() += 1);
     let leased = group.leases.values().filter_map(|lease| lease.key);
-    for key in leased.chain(group.waits.keys_held()) {
+    for key in leased.chain(group.delays.keys_held()) {
         *turns.entry(key).or_default() += 1;
     }
     assert!(turns.values().all(|turns| *turns == 1), "a key has two turns: {turns:?}");

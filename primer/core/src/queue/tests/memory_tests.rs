@@ -1,7 +1,7 @@
 //! Memory use of a queue.
 
 use super::*;
-use crate::queue::priority_list::Line;
+use crate::queue::priority_list::PriorityList;
 
 /// A message that is never finished costs one entry, regardless of the messages behind it.
 #[test]
@@ -17,8 +17,8 @@ fn a_long_lease_pins_one_entry() {
     }
     check(&queue);
     assert!(
-        queue.tracker.messages.lines[0].entries.len() < 100
-            && queue.tracker.messages.lines[0].entries.capacity() < 1_024
+        queue.tracker.messages.lists[0].entries.len() < 100
+            && queue.tracker.messages.lists[0].entries.capacity() < 1_024
     );
     assert_eq!((queue.len(), queue.floor()), (1, long[0].position));
 }
@@ -28,9 +28,9 @@ fn a_burst_gives_its_memory_back() {
     let (mut queue, _, _) = served(TERMS, 1_000);
     push_all(&mut queue, 0..20_000);
     assert_eq!(drain(&mut queue, 0).len(), 20_000);
-    assert!(queue.tracker.messages.lines[0].entries.capacity() <= 1_024);
+    assert!(queue.tracker.messages.lists[0].entries.capacity() <= 1_024);
     queue.give_back_memory();
-    assert_eq!((queue.tracker.messages.lines[0].entries.capacity(), queue.memory()), (0, 0));
+    assert_eq!((queue.tracker.messages.lists[0].entries.capacity(), queue.memory()), (0, 0));
 }
 
 /// Size of an idle queue with a group and a consumer, after a busy time. There can be a million such queues. The sizes
@@ -44,15 +44,15 @@ fn an_idle_queue_is_small() {
     let group = queue.tracker.groups.get(0).unwrap();
     assert!(
         group.returned.is_empty()
-            && group.waits.is_empty()
+            && group.delays.is_empty()
             && queue.tracker.messages.due.is_empty()
             && queue.dedupe.is_none()
     );
-    let lines = queue.tracker.messages.lines.capacity() * size_of::<Line<Letter>>();
-    let lists = group.consumers.capacity() * size_of::<group::Consumer>()
+    let lists = queue.tracker.messages.lists.capacity() * size_of::<PriorityList<Letter>>();
+    let of_group = group.consumers.capacity() * size_of::<group::Consumer>()
         + group.ring.capacity() * size_of::<ConsumerId>()
         + group.cursors.capacity() * size_of::<u64>()
         + group.leases.allocation_size();
-    let bytes = (size_of::<Queue<Letter>>(), size_of::<ConsumerGroup>(), lines, lists);
+    let bytes = (size_of::<Queue<Letter>>(), size_of::<ConsumerGroup>(), lists, of_group);
     assert!(bytes.0 <= 384 && bytes.1 <= 384 && bytes.2 <= 256 && bytes.3 <= 256, "{bytes:?}");
 }

@@ -214,7 +214,7 @@ impl Pair {
                         .groups
                         .get(usize::from(crew.id.0))
                         .into_iter()
-                        .flat_map(|group| group.waits.keys_held()),
+                        .flat_map(|group| group.delays.keys_held()),
                 )
                 .collect();
             if !is_any && !its().all(is_free) {
