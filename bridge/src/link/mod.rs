@@ -585,18 +585,23 @@ impl Link<'_> {
         if is_two_way && self.context.expects_echoes() {
             *self.context.bridge.echoes.lock().renew(now_ms, hash((&*topic, message.payload())), 0) += 1;
         }
-        let (rate, rate_bytes) = rates(&self.context.plan, &self.context.terms);
-        let held = self.memory.pace.spend(now, rate, rate_bytes, len);
-        let mut counters = self.context.bridge.counters.lock();
-        counters.sent += 1;
-        counters.held_s += held.as_secs_f64();
-        self.times.message = now;
+        self.record_sent(now, len);
         self.properties = own_properties;
         let Some((id, _)) = identified else { return Ok(None) };
         if qos == QoS::ExactlyOnce {
             self.exchanges.set(Way::Out, id, key);
         }
         Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
+    }
+
+    /// Counts a publish of `len` bytes, and charges it to the rate limits.
+    fn record_sent(&mut self, now: Instant, len: usize) {
+        let (rate, rate_bytes) = rates(&self.context.plan, &self.context.terms);
+        let held = self.memory.pace.spend(now, rate, rate_bytes, len);
+        let mut counters = self.context.bridge.counters.lock();
+        counters.sent += 1;
+        counters.held_s += held.as_secs_f64();
+        self.times.message = now;
     }
 
     fn has_to_wait(&mut self, now: Instant, qos: QoS, history: History, is_retained_both_ways: bool) -> bool {

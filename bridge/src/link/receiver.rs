@@ -4,10 +4,7 @@
 use primer_broker::bridging::{Entering, Inlet, Repeat};
 use primer_mqtt::{
     Violation,
-    codec::{
-        self, Decoded, Rules,
-        packet::{Packet, PacketId},
-    },
+    codec::{self, Decoded, Rules, packet::PacketId},
     session::{PublishToken, ServerOptions, Session, Step},
 };
 use tokio::time::Instant;
