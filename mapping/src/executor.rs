@@ -1,5 +1,5 @@
-//! Execution of one call of a rule. A context keeps the scope, Rhai's function cache and the state for native functions
-//! from call to call. A rule has as many contexts as it has had concurrent calls.
+//! Execution of the calls of a rule. A context keeps the scope, Rhai's function cache and the state for native
+//! functions from call to call. A rule has as many contexts as it has had concurrent calls.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

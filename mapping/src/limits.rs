@@ -2,8 +2,8 @@
 //!
 //! The work of a call is bounded by time and by memory. Rhai limits the size of each value that an operation produces,
 //! to a share of the memory. This crate measures the variables of all functions on the call stack while the call runs
-//! (`memory_usage`), and adds up what its own functions produce: payloads, JSON, CBOR and outputs. Functions of the program
-//! must limit their own allocations.
+//! (`memory_usage`), and adds up what its own functions produce: payloads, JSON, CBOR and outputs. Functions of the
+//! program must limit their own allocations.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `primer demo`: a small plant of real brokers and MQTT clients, with a ledger of what they lose.
 //!
-//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `scenario` leads through
-//! a run. The demo uses the broker only as a user can: by files, commands and MQTT.
+//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `scenario` leads
+//! through a run. The demo uses the broker only as a user can: by files, commands and MQTT.
 
 mod cleanup;
 mod clients;

@@ -858,9 +858,9 @@ impl<T: Content> Queue<T> {
         self.tracker.counts.lost += messages;
     }
 
-    /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and releases the memory of the stored messages behind them.
-    /// Leased messages are released as well, and loaded again if they are returned. Of large messages, about
-    /// [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) stay.
+    /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and releases the
+    /// memory of the stored messages behind them. Leased messages are released as well, and loaded again if they are
+    /// returned. Of large messages, about [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) stay.
     pub fn chill(&mut self) {
         self.tracker.messages.chill(&self.tracker.groups);
     }

@@ -111,7 +111,7 @@ impl Terms {
     }
 }
 
-/// Token for the opening of a session. [`Session::accept`] requires the token in a [`Committed`].
+/// Token for the opening of a session. [`accept`](super::Session::accept) requires the token in a `Committed`.
 #[derive(Debug)]
 pub struct Opening {
     /// True if the client resumes an earlier session.
