@@ -84,8 +84,7 @@ impl Inlet {
     pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = Entering<'a>>) -> [u64; 3] {
         let hub = &*self.hub;
         let mut repeats = [0; 3];
-        let mut batch = Batch::of_task(hub);
-        batch.by = Some(Arc::clone(&self.identity));
+        let mut batch = Batch::of_read(hub, Arc::clone(&self.identity), &[]);
         let session = &self.session;
         let identity = &self.identity;
         let bridge = Some(self.remote);

@@ -13,7 +13,7 @@ use primer::{
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::{retained, sessions::copies};
+use super::{retained, sessions::holder};
 use crate::{
     hub::Hub,
     publish::{
@@ -26,8 +26,7 @@ use crate::{
 /// Delivers messages, and answers those that need an answer: at once, or when they are durable.
 pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let mut batch = Batch::of_task(hub);
-    batch.is_foreign = true;
+    let mut batch = Batch::of_other_node(hub);
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
     // These answers wait even for a disk that hangs, because no copy may be missing.
@@ -84,7 +83,7 @@ type Taken = delivery::Taken<Arc<Confirmation>>;
 /// Holds a message for the sessions that its sender has named.
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
-    let holding = copies::receive(hub, batch, &arrived.forwarded.message, addressees);
+    let holding = holder::receive(hub, batch, &arrived.forwarded.message, addressees);
     let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(hub, why).0);
     Taken::of_copy(answer, holding.awaits_store)
 }
@@ -106,7 +105,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     if is_retained {
         hub.replication.before_retained(recipients, topic);
     }
-    fanout::route(hub, batch, burst, Some(&first.audience), |index, places, delivered| {
+    fanout::route_foreign(hub, batch, burst, &first.audience, |index, places, delivered| {
         let taken = &mut taken[index];
         let mut result = Outcome::Pending;
         match delivered {

@@ -121,8 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Handles all complete packets. Returns their length in bytes.
     pub(super) fn work(&mut self, bytes: &[u8]) -> Result<usize, Ending> {
         let hub = Arc::clone(&self.hub);
-        let mut batch = Batch::of_read(&hub, bytes);
-        batch.by = Some(Arc::clone(&self.identity));
+        let mut batch = Batch::of_read(&hub, Arc::clone(&self.identity), bytes);
         let admission = self.admit_to_links(&mut batch, bytes.len());
         self.session.set_heard(batch.now_ms);
         self.has_heard = true;

@@ -93,9 +93,8 @@ impl Console {
             is_late: readiness::takes_no_publishes(&hub),
             bridge: None,
         };
-        let mut batch = Batch::begin(&self.hub);
+        let mut batch = Batch::begin_as(&self.hub, Arc::clone(&identity));
         let mut acks = Acks::default();
-        batch.by = Some(Arc::clone(&identity));
         pipeline::publish(
             &hub,
             &mut batch,

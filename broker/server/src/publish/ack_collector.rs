@@ -143,7 +143,9 @@ impl<'v> AckCollector<'v> {
     /// does not wait for the store.
     pub(crate) fn close(&mut self, hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
         let Some(first) = self.first else { return };
-        batch.awaits_earlier |= self.has_duplicate;
+        if self.has_duplicate {
+            batch.await_earlier_drafts();
+        }
         if !self.nodes.is_empty() {
             self.nodes.iter().for_each(|(_, ack)| self.acks.expect(*ack));
             batch.awaits_nodes(std::mem::take(&mut self.nodes));

@@ -7,15 +7,12 @@
 mod burst;
 mod frames;
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc, task::Waker};
+use std::{sync::Arc, task::Waker};
 
 use arc_swap::Guard;
 use primer::{
-    cluster::{
-        Cluster, Confirmation, Forwarded, LinkShare, NodeId, Reach, Receivers, UnderReplicated,
-        replica::{MessageId, bundles::Addressing, wire::Addressee},
-    },
-    frontend::{Along, SubscriberKey},
+    cluster::{Cluster, Confirmation, Forwarded, LinkShare, Reach, Receivers, UnderReplicated},
+    frontend::Along,
     journal::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
 };
 use primer_core::{
@@ -56,10 +53,7 @@ pub(crate) struct Batch<'b> {
     pub(crate) options: Guard<Arc<Options>>,
     pub(crate) wakers: Vec<Waker>,
     pub(crate) frames: Frames,
-    /// True if several subscribers get the current burst, so that encoded frames are worth keeping.
-    pub(crate) is_shared: bool,
-    /// Identity of the publisher, if a connection has read the batch.
-    pub(crate) by: Option<Arc<Identity>>,
+    sender: Sender,
     /// Share of the publisher in the links to other nodes.
     pub(crate) link_share: Option<Arc<LinkShare>>,
     /// Cause of the current burst, if it is retained.
@@ -68,7 +62,7 @@ pub(crate) struct Batch<'b> {
     may_step_aside: bool,
     deliveries: usize,
     /// True if the current burst may have several destinations, so that messages are worth keeping.
-    pub(crate) has_many: bool,
+    has_many: bool,
     run: Run<'b>,
     /// Messages of the current burst in memory of their own, as far as a destination needed them.
     own: Vec<Option<Message>>,
@@ -82,37 +76,28 @@ pub(crate) struct Batch<'b> {
     /// Acknowledgements that wait until the draft is durable.
     awaiting: Vec<PendingAck>,
     /// True if an answer also depends on earlier drafts, like the answer to a duplicate.
-    pub(crate) awaits_earlier: bool,
+    awaits_earlier: bool,
     /// Patience of the publisher.
     pub(crate) patience: Patience,
     /// Messages for other nodes; `None` if there are none, which is the usual case.
     elsewhere: Option<Box<Elsewhere>>,
     /// Numbers of the moves to revert if the draft does not become durable.
     pub(crate) moved: Vec<u64>,
-    /// True if the messages come from another node.
-    pub(crate) is_foreign: bool,
     /// True if rules have made the messages from publishes at QoS 0.
     pub(crate) is_from_qos_0: bool,
     /// Number of rules that have made the current burst.
     pub(crate) hops: u8,
     /// Way on which the current burst has come from other brokers.
     pub(crate) passage: Passage,
-    /// Bridges among the subscribers of the current burst, which get a marked copy.
-    pub(crate) marking: Option<Marking>,
-    /// Share groups that have got the current burst at this node, and that other nodes must not serve again.
-    pub(crate) served_groups: BTreeSet<String>,
-    /// Share groups that other nodes have to serve, because their members here had no room for the current burst.
-    pub(crate) full_groups: BTreeSet<String>,
-    /// Identifier of the message that a replica is adding to its queue.
-    pub(crate) message_id: Option<MessageId>,
 }
 
-/// Sessions of other brokers' bridges that the fan-out has left out.
+/// Origin of all messages of a batch.
 #[derive(Debug)]
-pub(crate) struct Marking {
-    /// True if all subscriptions that look like those of bridges count, and not only those that ask for marks.
-    pub(crate) is_for_all: bool,
-    pub(crate) subscribers: BTreeSet<SubscriberKey>,
+enum Sender {
+    /// The broker itself or the host program: wills, delayed messages, events.
+    Broker,
+    Client(Arc<Identity>),
+    OtherNode,
 }
 
 /// Acknowledgement with the confirmation that it waits for.
@@ -126,7 +111,6 @@ struct Elsewhere {
     acks: Vec<(u32, PendingAck)>,
     /// Confirmation until which the publisher is not read.
     pause: Option<Arc<Confirmation>>,
-    addressings: Vec<Addressing>,
 }
 
 /// A publication on its way to the store.
@@ -144,21 +128,36 @@ impl<'b> Batch<'b> {
         batch
     }
 
+    /// Like [`begin`](Self::begin), for the publishes of a client without a connection.
+    pub(crate) fn begin_as(hub: &'b Hub, client: Arc<Identity>) -> Self {
+        let mut batch = Self::of_read(hub, client, &[]);
+        batch.may_step_aside = false;
+        batch
+    }
+
     /// Begins a batch in one of the broker's own tasks.
     pub(crate) fn of_task(hub: &'b Hub) -> Self {
-        Self::of_read(hub, &[])
+        Self::new(hub, Sender::Broker, &[])
+    }
+
+    /// Begins a batch for the messages that another node has sent.
+    pub(crate) fn of_other_node(hub: &'b Hub) -> Self {
+        Self::new(hub, Sender::OtherNode, &[])
     }
 
     /// Begins a batch for the bytes that a connection has read.
-    pub(crate) fn of_read(hub: &'b Hub, bytes: &'b [u8]) -> Self {
+    pub(crate) fn of_read(hub: &'b Hub, client: Arc<Identity>, bytes: &'b [u8]) -> Self {
+        Self::new(hub, Sender::Client(client), bytes)
+    }
+
+    fn new(hub: &'b Hub, sender: Sender, bytes: &'b [u8]) -> Self {
         Self {
             now_ms: hub.plane.clock.now_ms(),
             options: hub.options.load(),
             wakers: Vec::new(),
             frames: Frames::default(),
-            is_shared: false,
             has_many: true,
-            by: None,
+            sender,
             link_share: None,
             retained_change: RetainedChange::Published,
             may_step_aside: true,
@@ -175,14 +174,9 @@ impl<'b> Batch<'b> {
             patience: Patience::Unknown,
             elsewhere: None,
             moved: Vec::new(),
-            is_foreign: false,
             is_from_qos_0: false,
             hops: 0,
             passage: Passage::default(),
-            marking: None,
-            served_groups: BTreeSet::new(),
-            full_groups: BTreeSet::new(),
-            message_id: None,
         }
     }
 
@@ -193,7 +187,15 @@ impl<'b> Batch<'b> {
 
     /// Returns false for wills, delayed messages and outputs of rules. No client would repeat such a message.
     pub(crate) const fn has_publisher(&self) -> bool {
-        self.by.is_some() || self.is_foreign
+        !matches!(self.sender, Sender::Broker)
+    }
+
+    /// Returns the identity of the publisher, if a client of this node has sent the batch.
+    pub(crate) fn client(&self) -> Option<&Identity> {
+        match &self.sender {
+            Sender::Client(identity) => Some(identity),
+            Sender::Broker | Sender::OtherNode => None,
+        }
     }
 
     /// Returns true if no acknowledgement stands for a burst, or for the publishes from which rules have made it.
@@ -205,8 +207,12 @@ impl<'b> Batch<'b> {
     pub(crate) fn next_burst(&mut self) {
         self.frames.clear();
         self.own.clear();
-        self.is_shared = false;
         self.has_many = true;
+    }
+
+    /// Notes the number of subscribers of the current burst. The messages for a single one are not kept for others.
+    pub(crate) const fn expect_subscribers(&mut self, count: usize) {
+        self.has_many = count > 1;
     }
 
     /// Counts deliveries that are about to be made. Returns true if they have to run beside the runtime's workers.
@@ -268,7 +274,7 @@ impl<'b> Batch<'b> {
         was_retained: bool,
     ) {
         schema::note(&mut self.note, options.qos, options.retain, options.ids, options.share.map(|share| &**share));
-        if let Some(message_id) = self.message_id {
+        if let Some(message_id) = options.message_id {
             schema::set_was_retained(&mut self.note, was_retained);
             schema::add_message_id(&mut self.note, message_id);
         }
@@ -296,12 +302,13 @@ impl<'b> Batch<'b> {
     /// Moves the current burst into the draft, once all destinations are known.
     pub(crate) fn store(&mut self, hub: &Hub, burst: Burst<'_, '_>) {
         let Some(journal) = hub.plane.journal() else { return };
+        let is_of_client = self.client().is_some();
         for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
                 // The batch has held the ticket, but is no destination: no change has to record the release.
                 let _ = Store::release(&ticket);
                 // Another node has acknowledged the message, or its publisher is gone.
-                if self.by.is_none() && one.qos != QoS::AtMostOnce {
+                if !is_of_client && one.qos != QoS::AtMostOnce {
                     self.draft.sync_soon();
                 }
                 let head = schema::content_head(one.topic, one.forward);
@@ -317,18 +324,9 @@ impl<'b> Batch<'b> {
         self.awaiting.push(ack);
     }
 
-    /// Names another node as a holder of consecutive publications of the current burst.
-    pub(crate) fn address(&mut self, indexes: Range<usize>, node: NodeId, addressee: Addressee) {
-        self.elsewhere.get_or_insert_default().addressings.push(Addressing { node, indexes, addressee });
-    }
-
-    /// Returns true if a publication of the current burst has holders at other nodes.
-    pub(crate) fn has_addressed(&self) -> bool {
-        self.elsewhere.as_ref().is_some_and(|elsewhere| !elsewhere.addressings.is_empty())
-    }
-
-    pub(crate) fn take_addressed(&mut self) -> Vec<Addressing> {
-        self.elsewhere.as_mut().map(|elsewhere| std::mem::take(&mut elsewhere.addressings)).unwrap_or_default()
+    /// Makes the commit of the draft cover all earlier drafts, because an answer depends on a message in one of them.
+    pub(crate) const fn await_earlier_drafts(&mut self) {
+        self.awaits_earlier = true;
     }
 
     /// Records the result of a publish to other nodes.

@@ -22,7 +22,8 @@ use crate::{
     publish::{
         ack_collector::{AckCollector, Acks},
         batch::{Batch, Burst, Publication},
-        enqueue, fanout,
+        enqueue,
+        fanout::{self, Marking},
         pipeline::{self, Arrival, Publisher},
     },
     session::{SessionState, SharedSession},
@@ -115,10 +116,10 @@ pub(crate) fn give_to_bridges(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
+    marking: Option<Marking>,
     collector: &mut AckCollector<'_>,
 ) {
     let outlets = hub.outlets.all();
-    let marking = batch.marking.take();
     let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, batch, burst, one)?))).collect();
     let exits = routes.len() as u32 + marking.as_ref().map_or(0, |marking| marking.subscribers.len() as u32);
     if exits == 0 {

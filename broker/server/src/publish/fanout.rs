@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use primer::{cluster::Audience, frontend::SubscriberKey};
+use primer::{
+    cluster::{Audience, replica::bundles::Addressing},
+    frontend::SubscriberKey,
+};
 use primer_core::trie::Subscribers;
 use primer_mqtt::codec::packet::QoS;
 
@@ -14,120 +17,86 @@ use crate::{
     loops::WANTS_MARKS,
     options::Overlap,
     publish::{
-        batch::{Batch, Burst, Marking},
-        bridged, share_groups,
+        batch::{Batch, Burst},
+        bridged,
+        share_groups::{self, ServedGroups},
     },
     session::{
-        Subscription,
-        delivery::{Delivered, DeliveryOptions},
+        SharedSession, Subscription,
+        delivery::{Delivered, DeliveryOptions, Source},
+        intake,
     },
 };
 
 type Node = Subscribers<SubscriberKey, Subscription>;
 
-/// Gives the burst, which the batch has [begun](Batch::next_burst), to every session that subscribes to its topic.
-///
-/// A message of another node goes only to its audience. Calls `answer` with the result of each publication at each
-/// session, and with the places in the audience of the share groups that the result is about.
-pub(crate) fn route(
+/// Work that the fan-out leaves for later destinations.
+#[derive(Debug, Default)]
+pub(super) struct Routed {
+    /// Bridges among the subscribers, which get a marked copy.
+    pub(super) marking: Option<Marking>,
+    pub(super) groups: ServedGroups,
+}
+
+/// Sessions of other brokers' bridges that the fan-out has left out.
+#[derive(Debug)]
+pub(crate) struct Marking {
+    /// True if all subscriptions that look like those of bridges count, and not only those that ask for marks.
+    is_for_all: bool,
+    pub(super) subscribers: BTreeSet<SubscriberKey>,
+}
+
+/// Gives a burst of this node, which the batch has [begun](Batch::next_burst), to every session that subscribes to its
+/// topic. Calls `answer` with the result of each publication at each session.
+pub(super) fn route(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    audience: Option<&Audience>,
+    mut answer: impl FnMut(usize, Delivered),
+) -> Routed {
+    let trie = hub.plane.routes.read();
+    let mut matching = Matching::default();
+    trie.matching(burst.first().topic, |node| matching.add(node));
+    if matching.is_empty() {
+        return Routed::default();
+    }
+    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    let is_heavy = fan_out.count_deliveries(&matching);
+    let groups = heavy::run(is_heavy, || {
+        fan_out.give_to_subscribers(&matching, &mut answer);
+        share_groups::give_own(&mut fan_out, matching.groups(), &mut answer)
+    });
+    drop(trie);
+    let marking = fan_out.marking.take();
+    fan_out.send_copies(answer);
+    Routed { marking, groups }
+}
+
+/// Like [`route`], for a burst of another node, which goes only to its audience. `answer` also gets the places in the
+/// audience of the share groups that a result is about.
+pub(crate) fn route_foreign(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    audience: &Audience,
     mut answer: impl FnMut(usize, &[usize], Delivered),
 ) {
     let trie = hub.plane.routes.read();
-    let mut first: Option<&Node> = None;
-    let mut others: Vec<&Node> = Vec::new(); // allocates only if filters overlap
-    trie.matching(burst.first().topic, |node| match first {
-        None => first = Some(node),
-        Some(_) => others.push(node),
-    });
-    let Some(first) = first else { return };
-    let nodes = std::iter::once(first).chain(others.iter().copied());
-    let destinations: usize = nodes.clone().map(Subscribers::destinations).sum();
-    batch.has_many = destinations > 1;
-    let is_heavy = batch.is_heavy_with(destinations * burst.len());
+    let mut matching = Matching::default();
+    trie.matching(burst.first().topic, |node| matching.add(node));
+    if matching.is_empty() {
+        return;
+    }
+    let mut fan_out = FanOut::new(hub, batch, burst, Source::OtherNode);
+    let is_heavy = fan_out.count_deliveries(&matching);
     heavy::run(is_heavy, || {
-        if audience.is_none_or(|audience| audience.has_subscribers) {
-            to_subscribers(hub, batch, burst, nodes.clone(), |index, delivered| answer(index, &[], delivered));
+        if audience.has_subscribers {
+            fan_out.give_to_subscribers(&matching, &mut |index, delivered| answer(index, &[], delivered));
         }
-        let groups = nodes.flat_map(Subscribers::groups).map(|(_, group)| group);
-        match audience {
-            None => groups.for_each(|group| share_groups::give_own(hub, batch, burst, group, &mut answer)),
-            Some(audience) => share_groups::give_foreign(hub, batch, burst, groups, audience, &mut answer),
-        }
+        share_groups::give_foreign(&mut fan_out, matching.groups(), audience, &mut answer);
     });
     drop(trie);
-    if batch.has_addressed() {
-        copies::send(hub, batch, burst, &mut |index, delivered| answer(index, &[], delivered));
-    }
-}
-
-fn to_subscribers<'n>(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    nodes: impl Iterator<Item = &'n Node> + Clone,
-    mut answer: impl FnMut(usize, Delivered),
-) {
-    let is_alone = nodes.clone().nth(1).is_none();
-    if is_alone || batch.options.overlap == Overlap::CopyEach {
-        for node in nodes {
-            to_each(hub, batch, burst, node, &mut answer);
-        }
-    } else {
-        to_each_once(hub, batch, burst, nodes, &mut answer);
-    }
-}
-
-fn to_each(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    node: &Node,
-    answer: &mut impl FnMut(usize, Delivered),
-) {
-    batch.is_shared = node.direct_len() > 1;
-    for (key, subscription) in node.direct() {
-        if subscription.options.no_local && is_left_out(hub, batch, burst, key, subscription) {
-            continue;
-        }
-        to_one(hub, batch, burst, 0..burst.len(), subscription, &mut *answer);
-    }
-}
-
-/// Returns true if a subscription with No Local is the publisher's own, or gets the marked copy of the burst instead.
-#[inline(never)]
-fn is_left_out(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    key: SubscriberKey,
-    subscription: &Subscription,
-) -> bool {
-    let is_for_all =
-        batch.marking.as_ref().map_or_else(|| hub.outlets.is_any() || batch.passage.is_marked, |one| one.is_for_all);
-    if !batch.is_foreign && gets_mark(batch, burst, key, subscription, is_for_all) {
-        hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
-        batch.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
-        return true;
-    }
-    burst.first().from == Some(key)
-}
-
-/// Returns true for the subscription of a bridge that has not brought the burst. No Local together with Retain As
-/// Published is the sign of a bridge.
-fn gets_mark(
-    batch: &Batch<'_>,
-    burst: Burst<'_, '_>,
-    key: SubscriberKey,
-    Subscription { options, id, .. }: &Subscription,
-    is_for_all: bool,
-) -> bool {
-    let asks = *id == Some(WANTS_MARKS);
-    let is_own = burst.first().from == Some(key) && !(asks && batch.passage.is_anew);
-    options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
+    fan_out.send_copies(|index, delivered| answer(index, &[], delivered));
 }
 
 /// Gives the marked copy of a burst to the sessions that [`route`] has left out, whatever options they have by now.
@@ -155,11 +124,10 @@ pub(crate) fn route_to_bridges(
         matches.iter().for_each(|(_, one)| bridged::hold_output(hub, &one.session, batch.now_ms));
     }
     let is_heavy = batch.is_heavy_with(0);
-    heavy::run(is_heavy, || to_sessions(hub, batch, burst, matches, &mut answer));
+    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    heavy::run(is_heavy, || fan_out.give_to_sessions(matches, &mut answer));
     drop(trie);
-    if batch.has_addressed() {
-        copies::send(hub, batch, burst, &mut answer);
-    }
+    fan_out.send_copies(answer);
 }
 
 /// Gives a burst to the matching subscriptions that `is_wanted` selects, and to no share group.
@@ -175,71 +143,190 @@ pub(crate) fn route_to_some(
     trie.matching(burst.first().topic, |node| matches.extend(node.direct().filter(|(_, one)| is_wanted(one))));
     // No publisher waits for the answers.
     let mut ignore = |_, _| ();
-    to_sessions(hub, batch, burst, matches, &mut ignore);
+    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    fan_out.give_to_sessions(matches, &mut ignore);
     drop(trie);
-    copies::send(hub, batch, burst, &mut ignore);
+    fan_out.send_copies(ignore);
     batch.store(hub, burst);
 }
 
-pub(super) fn to_one(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    which: impl ExactSizeIterator<Item = usize> + Clone,
-    subscription: &Subscription,
-    answer: impl FnMut(usize, Delivered),
-) {
-    let options = DeliveryOptions {
-        qos: subscription.options.qos,
-        retain: burst.first().retain && subscription.options.retain_as_published,
-        ids: subscription.id.as_slice(),
-        share: subscription.share.as_ref(),
-        is_direct: false,
-    };
-    subscription.session.deliver(hub, batch, &options, burst, which, answer);
+/// Nodes of the routing table whose filters match a topic. Allocates only if filters overlap.
+#[derive(Default)]
+struct Matching<'n> {
+    first: Option<&'n Node>,
+    others: Vec<&'n Node>,
 }
 
-/// Gives each session one copy, at the highest QoS of its matching subscriptions, with all their identifiers
-/// [MQTT-3.3.4-2].
-fn to_each_once<'n>(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    nodes: impl Iterator<Item = &'n Node>,
-    answer: &mut impl FnMut(usize, Delivered),
-) {
-    let all = nodes.flat_map(Subscribers::direct);
-    let mut matches: Vec<_> =
-        all.filter(|&(key, one)| !(one.options.no_local && is_left_out(hub, batch, burst, key, one))).collect();
-    if let Some(marking) = &batch.marking {
-        matches.retain(|(key, _)| !marking.subscribers.contains(key));
+impl<'n> Matching<'n> {
+    fn add(&mut self, node: &'n Node) {
+        match self.first {
+            None => self.first = Some(node),
+            Some(_) => self.others.push(node),
+        }
     }
-    to_sessions(hub, batch, burst, matches, answer);
+
+    const fn is_empty(&self) -> bool {
+        self.first.is_none()
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &'n Node> {
+        self.first.into_iter().chain(self.others.iter().copied())
+    }
+
+    fn groups(&self) -> impl Iterator<Item = &'n share_groups::ShareGroup> {
+        self.nodes().flat_map(Subscribers::groups).map(|(_, group)| group)
+    }
 }
 
-fn to_sessions(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    mut matches: Vec<(SubscriberKey, &Subscription)>,
-    answer: &mut impl FnMut(usize, Delivered),
-) {
-    let first = burst.first();
-    matches.sort_by_key(|(key, _)| *key);
-    batch.is_shared = matches.len() > 1;
-    let sessions = matches.chunk_by(|a, b| a.0 == b.0);
-    for same in sessions.flat_map(|all| all.chunks(if needs_copy_each(all) { 1 } else { all.len() })) {
-        let [(_, one), ..] = same else { continue };
-        let ids: Vec<u32> = same.iter().filter_map(|(_, subscription)| subscription.id).collect();
+/// One burst on its way to sessions. Ends with [`send_copies`](Self::send_copies), after the routing table is unlocked.
+pub(super) struct FanOut<'f, 'b> {
+    pub(super) hub: &'f Hub,
+    pub(super) batch: &'f mut Batch<'b>,
+    pub(super) burst: Burst<'f, 'f>,
+    source: Source,
+    /// True if several subscribers get the burst, so that its encoded frames are worth keeping.
+    shares_frames: bool,
+    marking: Option<Marking>,
+    /// Copies for the other holders of the replicated sessions so far.
+    copies: Vec<Addressing>,
+}
+
+impl<'f, 'b> FanOut<'f, 'b> {
+    pub(super) const fn new(hub: &'f Hub, batch: &'f mut Batch<'b>, burst: Burst<'f, 'f>, source: Source) -> Self {
+        Self { hub, batch, burst, source, shares_frames: false, marking: None, copies: Vec::new() }
+    }
+
+    /// Gives the publications that `which` selects to the session of one subscription.
+    pub(super) fn give_to_one(
+        &mut self,
+        which: impl ExactSizeIterator<Item = usize> + Clone,
+        subscription: &Subscription,
+        answer: impl FnMut(usize, Delivered),
+    ) {
         let options = DeliveryOptions {
-            qos: same.iter().map(|(_, s)| s.options.qos).max().unwrap_or(QoS::AtMostOnce),
-            retain: first.retain && same.iter().any(|(_, s)| s.options.retain_as_published),
-            ids: &ids,
-            share: None,
-            is_direct: false,
+            qos: subscription.options.qos,
+            retain: self.burst.first().retain && subscription.options.retain_as_published,
+            ids: subscription.id.as_slice(),
+            share: subscription.share.as_ref(),
+            source: self.source,
+            shares_frames: self.shares_frames,
+            message_id: None,
         };
-        one.session.deliver(hub, batch, &options, burst, 0..burst.len(), &mut *answer);
+        self.deliver(&subscription.session, &options, which, answer);
     }
+
+    /// Sends the collected copies to their holders. Calls `answer` with the confirmation that each has to wait for.
+    pub(super) fn send_copies(self, mut answer: impl FnMut(usize, Delivered)) {
+        if !self.copies.is_empty() {
+            copies::send(self.hub, self.batch, self.burst, self.copies, &mut answer);
+        }
+    }
+
+    /// Tells the batch the number of deliveries. Returns true if they have to run beside the runtime's workers.
+    fn count_deliveries(&mut self, matching: &Matching<'_>) -> bool {
+        let destinations: usize = matching.nodes().map(Subscribers::destinations).sum();
+        self.batch.expect_subscribers(destinations);
+        self.batch.is_heavy_with(destinations * self.burst.len())
+    }
+
+    fn give_to_subscribers(&mut self, matching: &Matching<'_>, answer: &mut impl FnMut(usize, Delivered)) {
+        if matching.others.is_empty() || self.batch.options.overlap == Overlap::CopyEach {
+            for node in matching.nodes() {
+                self.give_to_each(node, answer);
+            }
+        } else {
+            self.give_to_each_once(matching, answer);
+        }
+    }
+
+    fn give_to_each(&mut self, node: &Node, answer: &mut impl FnMut(usize, Delivered)) {
+        self.shares_frames = node.direct_len() > 1;
+        for (key, subscription) in node.direct() {
+            if subscription.options.no_local && self.leaves_out(key, subscription) {
+                continue;
+            }
+            self.give_to_one(0..self.burst.len(), subscription, &mut *answer);
+        }
+    }
+
+    /// Gives each session one copy, at the highest QoS of its matching subscriptions, with all their identifiers
+    /// [MQTT-3.3.4-2].
+    fn give_to_each_once(&mut self, matching: &Matching<'_>, answer: &mut impl FnMut(usize, Delivered)) {
+        let all = matching.nodes().flat_map(Subscribers::direct);
+        let mut matches: Vec<_> =
+            all.filter(|&(key, one)| !(one.options.no_local && self.leaves_out(key, one))).collect();
+        if let Some(marking) = &self.marking {
+            matches.retain(|(key, _)| !marking.subscribers.contains(key));
+        }
+        self.give_to_sessions(matches, answer);
+    }
+
+    fn give_to_sessions(
+        &mut self,
+        mut matches: Vec<(SubscriberKey, &Subscription)>,
+        answer: &mut impl FnMut(usize, Delivered),
+    ) {
+        let first = self.burst.first();
+        matches.sort_by_key(|(key, _)| *key);
+        self.shares_frames = matches.len() > 1;
+        let sessions = matches.chunk_by(|a, b| a.0 == b.0);
+        for same in sessions.flat_map(|all| all.chunks(if needs_copy_each(all) { 1 } else { all.len() })) {
+            let [(_, one), ..] = same else { continue };
+            let ids: Vec<u32> = same.iter().filter_map(|(_, subscription)| subscription.id).collect();
+            let options = DeliveryOptions {
+                qos: same.iter().map(|(_, s)| s.options.qos).max().unwrap_or(QoS::AtMostOnce),
+                retain: first.retain && same.iter().any(|(_, s)| s.options.retain_as_published),
+                ids: &ids,
+                share: None,
+                source: self.source,
+                shares_frames: self.shares_frames,
+                message_id: None,
+            };
+            self.deliver(&one.session, &options, 0..self.burst.len(), &mut *answer);
+        }
+    }
+
+    #[inline]
+    fn deliver(
+        &mut self,
+        session: &SharedSession,
+        options: &DeliveryOptions<'_>,
+        which: impl ExactSizeIterator<Item = usize> + Clone,
+        answer: impl FnMut(usize, Delivered),
+    ) {
+        if let Some(copies) = intake::deliver(self.hub, self.batch, session, options, self.burst, which, answer) {
+            self.copies.extend(copies);
+        }
+    }
+
+    /// Returns true if a subscription with No Local is the publisher's own, or gets the marked copy instead.
+    #[inline(never)]
+    fn leaves_out(&mut self, key: SubscriberKey, subscription: &Subscription) -> bool {
+        let is_for_all = match &self.marking {
+            Some(marking) => marking.is_for_all,
+            None => self.hub.outlets.is_any() || self.batch.passage.is_marked,
+        };
+        if self.source == Source::ThisNode && gets_mark(self.batch, self.burst, key, subscription, is_for_all) {
+            self.hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
+            self.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
+            return true;
+        }
+        self.burst.first().from == Some(key)
+    }
+}
+
+/// Returns true for the subscription of a bridge that has not brought the burst. No Local together with Retain As
+/// Published is the sign of a bridge.
+fn gets_mark(
+    batch: &Batch<'_>,
+    burst: Burst<'_, '_>,
+    key: SubscriberKey,
+    Subscription { options, id, .. }: &Subscription,
+    is_for_all: bool,
+) -> bool {
+    let asks = *id == Some(WANTS_MARKS);
+    let is_own = burst.first().from == Some(key) && !(asks && batch.passage.is_anew);
+    options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
 }
 
 /// Returns true if each of the matching subscriptions of a session gets a copy of its own [MQTT-3.3.4-5].

@@ -56,7 +56,7 @@ pub(crate) fn commit(
                     if message.is_none() {
                         let reason = Reason::DroppedByRule;
                         hub.plane.drops.add(reason, 1);
-                        if let Some(by) = &batch.by {
+                        if let Some(by) = batch.client() {
                             hub.note(&Event {
                                 topic: one.topic,
                                 ..Event::of(Kind::Drop, by, reason.name(), &reason.text())

@@ -2,10 +2,10 @@
 //!
 //! Only [`write_acks`] writes acknowledgements, for the outcomes that the notifier releases.
 
-use std::{borrow::Cow, mem::take, sync::Arc};
+use std::{borrow::Cow, sync::Arc};
 
 use primer::{
-    cluster::{Reach, last_values::Recipient},
+    cluster::{Cluster, Reach, last_values::Recipient},
     drops::reason_of,
     journal::{Change, QueueId},
 };
@@ -31,10 +31,13 @@ use crate::{
         batch::{Batch, Burst, Publication, expires_at_ms},
         bridged,
         delaying::{Delay, hold},
-        enqueue, fanout, ingress,
+        enqueue,
+        fanout::{self, Routed},
+        ingress,
         refusal::{code_of, note_refusal, tell_denied},
         requests::{is_v5, take_answers, take_commands},
         retaining, served,
+        share_groups::ServedGroups,
         targets::{target, undelayed},
     },
     schema,
@@ -283,7 +286,7 @@ pub(crate) fn publish_unacknowledged(
                 answers.into_iter().for_each(|answer| collector.count(0, answer));
             } else {
                 batch.next_burst();
-                give_to_all(hub, batch, Burst::one(publication), &mut collector, |one| !one.is_of_node);
+                give_to_all(hub, batch, Burst::one(publication), &mut collector, Wanted::BeyondNode);
             }
         }
     }
@@ -308,28 +311,21 @@ pub(crate) fn publish_text(hub: &Hub, batch: &mut Batch, topic: &str, payload: &
     publish_unacknowledged(hub, batch, &publication, Via::Destinations);
 }
 
-/// Kind of destination of a publish to a plain topic.
-struct Destination {
-    give: fn(&Hub, &mut Batch<'_>, Burst<'_, '_>, &mut AckCollector<'_>),
-    /// True for a destination that the node serves by itself when the host program publishes.
-    is_of_node: bool,
+/// Destinations that a publish to a plain topic has to reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    All,
+    /// All but queues, logs and the host program. The node serves those by itself when the program publishes.
+    BeyondNode,
 }
 
-/// Destinations of a publish to a plain topic after the retained store, in the order of delivery. Each answer counts
-/// for the acknowledgement.
-const DESTINATIONS: [Destination; 4] = [
-    Destination { give: give_to_subscribers, is_of_node: false },
-    Destination { give: give_to_queues, is_of_node: true },
-    Destination { give: give_to_program, is_of_node: true },
-    Destination { give: give_to_other_nodes, is_of_node: false },
-];
-
+/// Gives a burst to the destinations of a plain topic, one after another. Each answer counts for the acknowledgement.
 fn give_to_all(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
-    is_wanted: impl Fn(&Destination) -> bool,
+    wanted: Wanted,
 ) {
     let mut routed = burst;
     let unretained;
@@ -345,14 +341,18 @@ fn give_to_all(
         }
     }
     hub.topics.note(batch.now_ms, burst);
-    // The last destination is the cluster, which most brokers do not have.
-    let count = DESTINATIONS.len() - usize::from(hub.plane.node.cluster().is_none());
-    for destination in DESTINATIONS.iter().take(count).filter(|destination| is_wanted(destination)) {
-        (destination.give)(hub, batch, routed, collector);
+    let Routed { marking, groups } =
+        fanout::route(hub, batch, routed, |index, delivered| collector.count(index, delivered));
+    if wanted == Wanted::All {
+        give_to_queues_and_logs(hub, batch, routed, collector);
+        give_to_program(hub, batch, routed, collector);
+    }
+    if let Some(cluster) = hub.plane.node.cluster() {
+        give_to_other_nodes(hub, cluster, batch, routed, groups, collector);
     }
     batch.store(hub, burst);
-    if batch.marking.is_some() || hub.outlets.is_any() {
-        bridged::give_to_bridges(hub, batch, burst, collector);
+    if marking.is_some() || hub.outlets.is_any() {
+        bridged::give_to_bridges(hub, batch, burst, marking, collector);
     }
 }
 
@@ -361,7 +361,7 @@ fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collect
     // At QoS 0 nobody hears of a refusal, and only the full destination misses the message.
     let room = if collector.is_awaited() { room::check(hub, batch, burst) } else { Ok(()) };
     match room {
-        Ok(()) => give_to_all(hub, batch, burst, collector, |_| true),
+        Ok(()) => give_to_all(hub, batch, burst, collector, Wanted::All),
         Err(why) if burst.len() == 1 => collector.count(0, Delivered::Queued(Err(why))),
         Err(_) => {
             let base = collector.base;
@@ -375,12 +375,8 @@ fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collect
     }
 }
 
-fn give_to_subscribers(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    fanout::route(hub, batch, burst, None, |index, _, delivered| collector.count(index, delivered));
-}
-
 /// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
-fn give_to_queues(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+fn give_to_queues_and_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     enqueue::enqueue(hub, batch, burst, None, collector);
     if hub.plane.node.backend().has_bound_logs() {
         append::give_to_logs(hub, batch, burst, collector);
@@ -400,19 +396,23 @@ fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, colle
 }
 
 /// Gives a burst to the subscribers at other nodes. Most of `$SYS` describes this node alone.
-fn give_to_other_nodes(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    let has_full_groups = !batch.full_groups.is_empty();
-    let reach = Reach::All { served: take(&mut batch.served_groups), full: take(&mut batch.full_groups) };
+fn give_to_other_nodes(
+    hub: &Hub,
+    cluster: &Cluster,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    groups: ServedGroups,
+    collector: &mut AckCollector<'_>,
+) {
     if let Publication { retain: true, topic, payload, .. } = *burst.first() {
         // The local subscribers have the message by now, perhaps after a later one from another node.
         hub.replication.after_retained(&hub.plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
     }
-    let Some(cluster) = hub.plane.node.cluster().filter(|cluster| has_full_groups || cluster.has_routes()) else {
-        return;
-    };
-    if access::is_of_one_node(burst.first().topic) {
+    let has_receivers = !groups.full.is_empty() || cluster.has_routes();
+    if !has_receivers || access::is_of_one_node(burst.first().topic) {
         return;
     }
+    let reach = Reach::All { served: groups.served.into_iter().collect(), full: groups.full.into_iter().collect() };
     batch.send_to_nodes(cluster, burst, &reach, |index, delivered| collector.count(index, delivered));
 }
 
@@ -425,7 +425,7 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
         }
         Address::Topic => give_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {
-            give_to_queues(hub, batch, burst, collector);
+            give_to_queues_and_logs(hub, batch, burst, collector);
             batch.store(hub, burst);
         }
         Address::Log(_) => append::give_to_logs(hub, batch, burst, collector),

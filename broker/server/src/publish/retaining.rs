@@ -114,7 +114,7 @@ pub(crate) fn try_to_keep(
     // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
     let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = journal.is_some() && !publication.payload.is_empty();
-    let keeper = Keeper::of(hub, batch.by.as_deref()).filter(|_| !is_vital && !publication.payload.is_empty());
+    let keeper = Keeper::of(hub, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
     let cost = RetainedMessage::cost_of(&message);
     let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(hub, cost)) {
         Some(Ok(pool)) => pool,
@@ -169,6 +169,8 @@ pub(crate) fn try_to_keep(
     // has to outlive a restart, because another node may have a message.
     let may_be_unsaved = stamp.is_some() || journal.takes_writes().is_ok();
     let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && may_be_unsaved;
-    batch.awaits_earlier |= awaits_earlier;
+    if awaits_earlier {
+        batch.await_earlier_drafts();
+    }
     Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
 }

@@ -11,6 +11,7 @@ use super::batch::Batch;
 use crate::{
     hub::Hub,
     publish::batch::{Burst, Publication},
+    session::intake,
 };
 
 /// Checks that the whole burst fits. The refusal of a single message is counted.
@@ -28,7 +29,7 @@ pub(super) fn check(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>) -> Resul
         let is_own = subscription.options.no_local && first.from == Some(key);
         if subscription.options.qos != QoS::AtMostOnce && !is_own {
             let mut state = subscription.session.lock();
-            let room = state.check_room_for(hub, batch.now_ms, burst);
+            let room = intake::check_room_for(hub, &mut state, batch.now_ms, burst);
             room.inspect_err(|why| state.count_drops(hub, reason_of(*why), refusals))?;
         }
     }

@@ -43,7 +43,7 @@ pub(super) fn serve(
 fn handle(hub: &Hub, batch: &mut Batch<'_>, one: &Publication<'_>) -> Result<Option<Vec<u8>>, Delivered> {
     let Some(service) = hub.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
     // A batch of a connection can contain wills of other clients.
-    let by = batch.by.as_deref().filter(|by| one.publisher == Some(&by.client_id));
+    let by = batch.client().filter(|by| one.publisher == Some(&by.client_id));
     match heavy::run(batch.is_overdue(hub), || service.handle_publish(by, one.topic, one.payload)) {
         Handling::Pass(payload) => Ok(payload),
         Handling::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),

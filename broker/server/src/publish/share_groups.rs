@@ -16,20 +16,22 @@ use primer_core::trie;
 
 use crate::{
     access,
-    cluster::sessions::copies,
     hub::Hub,
     limits::SHARE_LOOKS_MAX,
     options::ShareStrategy,
     publish::{
         batch::{Batch, Burst},
-        fanout::to_one,
+        fanout::FanOut,
         share_dispatch,
     },
     schema::Share,
-    session::{Subscription, delivery::Delivered},
+    session::{
+        Subscription,
+        delivery::{Delivered, Source},
+    },
 };
 
-type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
+pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
 
 /// Result of a burst at a share group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,31 +44,41 @@ enum Dispatched {
     NoMember,
 }
 
-/// Gives a burst of this node to a share group. Notes in the batch whether other nodes have to serve the group.
-pub(super) fn give_own(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    group: &ShareGroup,
-    answer: &mut impl FnMut(usize, &[usize], Delivered),
-) {
-    let may_pass_on = !access::is_of_one_node(burst.first().topic);
-    let dispatched = give(hub, batch, burst, group, may_pass_on, |index, delivered| answer(index, &[], delivered));
-    let cluster = hub.plane.node.cluster();
-    let has_others = || cluster.is_some_and(|cluster| cluster.has_members(&name_of(group), burst.first().topic));
-    match dispatched {
-        Dispatched::Served => batch.served_groups.extend(cluster.map(|_| name_of(group))),
-        Dispatched::PassedOn => drop(batch.full_groups.insert(name_of(group))),
-        Dispatched::NoMember if has_others() => {}
-        Dispatched::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
+/// Share groups about which other nodes have to be told, by their whole names. Empty without a cluster.
+#[derive(Debug, Default)]
+pub(super) struct ServedGroups {
+    /// Groups that have got the burst at this node, and that other nodes must not serve again.
+    pub(super) served: Vec<String>,
+    /// Groups that other nodes have to serve, because their members here had no room.
+    pub(super) full: Vec<String>,
+}
+
+/// Gives a burst of this node to share groups.
+pub(super) fn give_own<'g>(
+    fan_out: &mut FanOut<'_, '_>,
+    groups: impl Iterator<Item = &'g ShareGroup>,
+    answer: &mut impl FnMut(usize, Delivered),
+) -> ServedGroups {
+    let FanOut { hub, burst, .. } = *fan_out;
+    let mut names = ServedGroups::default();
+    for group in groups {
+        let may_pass_on = !access::is_of_one_node(burst.first().topic);
+        let dispatched = give(fan_out, group, may_pass_on, &mut *answer);
+        let cluster = hub.plane.node.cluster();
+        let has_others = || cluster.is_some_and(|cluster| cluster.has_members(&name_of(group), burst.first().topic));
+        match dispatched {
+            Dispatched::Served => names.served.extend(cluster.map(|_| name_of(group))),
+            Dispatched::PassedOn => names.full.push(name_of(group)),
+            Dispatched::NoMember if has_others() => {}
+            Dispatched::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
+        }
     }
+    names
 }
 
 /// Gives a burst of another node to those of `groups` that are in its audience.
 pub(super) fn give_foreign<'g>(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
+    fan_out: &mut FanOut<'_, '_>,
     groups: impl Iterator<Item = &'g ShareGroup>,
     audience: &Audience,
     answer: &mut impl FnMut(usize, &[usize], Delivered),
@@ -74,6 +86,7 @@ pub(super) fn give_foreign<'g>(
     if audience.groups.is_empty() {
         return;
     }
+    let FanOut { hub, burst, .. } = *fan_out;
     let places: BTreeMap<&str, usize> = audience.groups.iter().map(|name| &**name).zip(0..).collect();
     let mut passed_on = BTreeSet::new();
     let mut passed_places = Vec::new();
@@ -81,7 +94,7 @@ pub(super) fn give_foreign<'g>(
         let name = name_of(group);
         let Some(&place) = places.get(&*name) else { continue };
         let answer = |index, delivered| answer(index, &[place], delivered);
-        match give(hub, batch, burst, group, !audience.is_final, answer) {
+        match give(fan_out, group, !audience.is_final, answer) {
             Dispatched::Served => {}
             Dispatched::PassedOn => {
                 passed_on.insert(name);
@@ -92,7 +105,7 @@ pub(super) fn give_foreign<'g>(
     }
     if let Some(cluster) = hub.plane.node.cluster().filter(|_| !passed_on.is_empty()) {
         let answer = |index, delivered| answer(index, &passed_places, delivered);
-        batch.send_to_nodes(cluster, burst, &Reach::Groups(passed_on), answer);
+        fan_out.batch.send_to_nodes(cluster, burst, &Reach::Groups(passed_on), answer);
     }
 }
 
@@ -101,14 +114,15 @@ pub(super) fn give_foreign<'g>(
 pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, share: &Share) -> Delivered {
     batch.next_burst();
     let trie = hub.plane.routes.read();
+    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
     let mut delivered = Delivered::Gone;
     trie.matching(burst.first().topic, |node| {
         if let Some(group) = node.group(&share.group).filter(|group| share_of(group) == Some(share)) {
-            give(hub, batch, burst, group, true, |_, answer| delivered = answer);
+            give(&mut fan_out, group, true, |_, answer| delivered = answer);
         }
     });
     drop(trie);
-    copies::send(hub, batch, burst, &mut |_, _nobody_waits| ());
+    fan_out.send_copies(|_, _nobody_waits| ());
     if let (Delivered::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
         batch.send_to_nodes(cluster, burst, &Reach::Groups([share.whole()].into()), |_, answer| delivered = answer);
     }
@@ -127,13 +141,12 @@ fn name_of(group: &ShareGroup) -> String {
 
 /// Gives a burst to the members of a share group at this node, unless it `may_pass_on` and they have no room.
 fn give(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
+    fan_out: &mut FanOut<'_, '_>,
     group: &ShareGroup,
     may_pass_on: bool,
     mut answer: impl FnMut(usize, Delivered),
 ) -> Dispatched {
+    let FanOut { hub, burst, .. } = *fan_out;
     let members = group.members();
     let counts = |member: &Subscription| member.session.lock().takes(hub, burst.first().topic);
     let has_room = |member: &Subscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
@@ -143,7 +156,7 @@ fn give(
     {
         return if members.values().any(counts) { Dispatched::PassedOn } else { Dispatched::NoMember };
     }
-    let strategy = batch.options.share;
+    let strategy = fan_out.batch.options.share;
     let start = match strategy {
         ShareStrategy::RoundRobin => group.next_start(burst.len()),
         // Any stable number works.
@@ -161,7 +174,7 @@ fn give(
     }
     let mut gone: Vec<usize> = Vec::new();
     for (member, which) in shares(&chosen) {
-        to_one(hub, batch, burst, which, member, |index, delivered| match delivered {
+        fan_out.give_to_one(which, member, |index, delivered| match delivered {
             Delivered::Gone => gone.push(index),
             delivered => answer(index, delivered),
         });
@@ -171,7 +184,7 @@ fn give(
     for index in gone {
         let mut delivered = Delivered::Gone;
         for member in members.values() {
-            to_one(hub, batch, burst, std::iter::once(index), member, |_, answer| delivered = answer);
+            fan_out.give_to_one(std::iter::once(index), member, |_, answer| delivered = answer);
             if !matches!(delivered, Delivered::Gone) {
                 break;
             }

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use primer::journal::{Ticket, Whereabouts};
+use primer::{
+    cluster::replica::MessageId,
+    journal::{Ticket, Whereabouts},
+};
 use primer_core::{
     backlog::Item,
     commit::{Accepted, Refused},
@@ -23,8 +26,22 @@ pub(crate) struct DeliveryOptions<'s> {
     pub(crate) retain: bool,
     pub(crate) ids: &'s [u32],
     pub(crate) share: Option<&'s Arc<Share>>,
-    /// True for an answer to this client alone, which needs neither a subscription nor a permission to read.
-    pub(crate) is_direct: bool,
+    pub(crate) source: Source,
+    /// True if several subscribers get the burst, so that its encoded frames are worth keeping.
+    pub(crate) shares_frames: bool,
+    /// Identifier of the message in a replicated session, which is stored with the message.
+    pub(crate) message_id: Option<MessageId>,
+}
+
+/// Way on which a message reaches a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A publish at this node.
+    ThisNode,
+    /// A publish that another node has forwarded.
+    OtherNode,
+    /// An answer to this client alone, which needs neither a subscription nor a permission to read.
+    Direct,
 }
 
 /// Result of the delivery of a message to a session.

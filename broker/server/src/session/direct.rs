@@ -9,7 +9,11 @@ use primer_mqtt::codec::packet::QoS;
 use crate::{
     hub::Hub,
     publish::batch::{Batch, Burst, Publication},
-    session::{SharedSession, delivery::DeliveryOptions},
+    session::{
+        SharedSession,
+        delivery::{DeliveryOptions, Source},
+        intake,
+    },
 };
 
 /// Time that the broker waits for a client that does not read.
@@ -82,8 +86,18 @@ impl Direct {
         };
         let mut batch = Batch::begin(&self.hub);
         batch.next_burst();
-        let options = DeliveryOptions { qos: QoS::AtMostOnce, retain: false, ids: &[], share: None, is_direct: true };
-        self.session.deliver(&self.hub, &mut batch, &options, Burst::one(&publication), 0..1, |_, _| ());
+        let options = DeliveryOptions {
+            qos: QoS::AtMostOnce,
+            retain: false,
+            ids: &[],
+            share: None,
+            source: Source::Direct,
+            shares_frames: false,
+            message_id: None,
+        };
+        // A direct message has no copies for other nodes.
+        let _ =
+            intake::deliver(&self.hub, &mut batch, &self.session, &options, Burst::one(&publication), 0..1, |_, _| ());
         batch.finish(&self.hub);
     }
 }

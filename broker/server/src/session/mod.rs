@@ -12,6 +12,7 @@ pub(crate) mod feed;
 mod filters;
 pub(crate) mod handover;
 pub(crate) mod held_suback;
+pub(crate) mod intake;
 pub(crate) mod keep_alive;
 mod lease;
 pub(crate) mod log_feed;

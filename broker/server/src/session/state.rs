@@ -6,7 +6,7 @@
 //! If the session has a waker, its connection is asleep, and the output is empty or the socket is full. Without a
 //! waker, the connection is running or about to run.
 //!
-//! `intake` has the delivery to a session, `pump` the sending to the client, and `rights` the client's
+//! `pump` has the sending to the client, and `rights` the client's
 //! permissions to read.
 //!
 //! Lock order: the routing table before a session. Two sessions are never locked together.
@@ -14,11 +14,9 @@
 mod ages;
 pub(crate) mod announcing;
 pub(crate) mod consuming;
-pub(crate) mod copy_intake;
 pub(crate) mod durable;
 mod exchanges;
 pub(crate) mod form;
-mod intake;
 mod orphans;
 mod pump;
 pub(crate) mod replay;
@@ -56,14 +54,13 @@ use crate::{
     access::Identity,
     hub::Hub,
     inspect::traffic::{Ages, Traffic, Visit},
-    limits::{PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
+    limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     loops::Claim,
-    publish::batch::{Batch, Burst},
     schema::{self, Share},
     session::{
         attachment::{Attachment, Connected, Contenders, Stage},
         buffers::{self, KEPT_BYTES_MAX},
-        delivery::{Delivered, DeliveryOptions, Queued},
+        delivery::Queued,
         filters::Filters,
         keep_alive,
         lease::Leaving,
@@ -99,7 +96,7 @@ pub(crate) struct SharedSession {
 /// State of a session that its lock protects.
 #[derive(Debug)]
 pub(crate) struct SessionState {
-    client_id: Arc<str>,
+    pub(crate) client_id: Arc<str>,
     pub(crate) machine: Session,
     pub(crate) queue: Backlog<Queued>,
     /// Encoded packets that the connection has not taken yet.
@@ -230,42 +227,6 @@ impl SharedSession {
             }
             changed.await;
         }
-    }
-
-    /// Delivers publications of a burst to this session, into the connection's buffer or the queue. `which` selects the
-    /// publications in ascending order. Calls `answer` with the result for each of them.
-    pub(crate) fn deliver(
-        &self,
-        hub: &Hub,
-        batch: &mut Batch<'_>,
-        options: &DeliveryOptions<'_>,
-        burst: Burst<'_, '_>,
-        which: impl ExactSizeIterator<Item = usize> + Clone,
-        mut answer: impl FnMut(usize, Delivered),
-    ) {
-        let mut guard = self.lock();
-        guard.stay_awake();
-        let state = &mut *guard;
-        let is_subscriber = if options.is_direct { !state.has_ended() } else { state.takes(hub, burst.first().topic) };
-        if !is_subscriber {
-            drop(guard);
-            which.for_each(|index| answer(index, Delivered::Gone)); // as if the client had not subscribed
-            return;
-        }
-        state.ensure_buffer();
-        let qos = options.qos.min(burst.first().qos);
-        // While QoS 0 messages are queued, new ones wait behind the queued ones.
-        let waits = batch.options.queue_qos0 && (!state.is_connected() || state.queue.has_ready());
-        if state.replica.is_some() && state.deliver_to_holders(hub, batch, options, burst, which.clone(), &mut answer) {
-            // the holders have the messages
-        } else if qos == QoS::AtMostOnce && !waits {
-            state.send_now(hub, batch, options, burst, which.clone());
-            which.for_each(|index| answer(index, Delivered::Live));
-        } else {
-            state.enqueue(hub, batch, &DeliveryOptions { qos, ..*options }, burst, which, &mut answer);
-        }
-        self.note_room(state);
-        state.touch(hub, &mut batch.wakers);
     }
 }
 
@@ -404,6 +365,30 @@ impl SessionState {
         self.count_dropped(hub);
         self.account(hub);
         before.saturating_sub(self.charge.bytes())
+    }
+
+    /// Returns true if the client keeps causing answers without reading them.
+    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
+        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+    }
+
+    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
+    /// ones would drop messages.
+    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
+        let bounds = &hub.queue_bounds.load();
+        Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
+    }
+
+    /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
+    /// connected clients.
+    pub(crate) fn must_make_way(&self, hub: &Hub) -> bool {
+        let budget = &hub.plane.budget;
+        match self.queue.memory() - self.queue.leased_bytes() {
+            0 => false,
+            1..=PUMP_BYTES_MAX if self.is_connected() => self.membership.is_greedy(budget),
+            1..=PUMP_BYTES_MAX => self.membership.is_nearly_greedy(budget),
+            bytes => !self.queue.is_compact(budget.limit()) && self.membership.is_crowded_by(budget, bytes),
+        }
     }
 
     /// Returns the number of bytes on their way to the client.

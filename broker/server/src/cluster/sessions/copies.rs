@@ -1,9 +1,13 @@
-//! Messages for replicated sessions, on their way from the publisher's node to the holders.
+//! Messages for replicated sessions at the publisher's node, in the order of the steps:
 //!
-//! A follower gets the messages of a burst in *bundles*, each with one frame and one answer.
+//! 1. [`address`], under the lock of each session: numbers the messages, chooses their holders, and holds the copy of
+//!    the local node. The fan-out collects the returned copies for the other holders.
+//! 2. [`send`], after the fan-out: sends each holder its copies in *bundles*, each with one frame and one answer.
+//!    [`holder`] has the steps at the other end.
+//! 3. [`settle`], when a holder has answered: releases the acknowledgement. If the holder falls silent or has no room,
+//!    the local node first [holds the message instead](stand_in), and offers it until the holders have it.
 //!
-//! The publisher waits for all holders. If a holder falls silent or has no room, the publisher's node holds the message
-//! instead, and offers it until the holders have it. [`intake`](primer::cluster::replica::intake) makes the decisions.
+//! [`primer::cluster::replica::intake`] makes the decisions.
 
 use std::{
     ops::Range,
@@ -14,12 +18,11 @@ use std::{
 use primer::{
     cluster::{
         Confirmation, NodeId, Receivers, UnderReplicated,
-        last_values::Recipient,
         replica::{
             MessageId, Purpose, Report, Supply,
-            bundles::{self, Piece},
-            intake::{Holding, Reaction},
-            wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
+            bundles::{self, Addressing, Bundles, Piece},
+            intake::Reaction,
+            wire::{Addressee, Addressees, Notice, SessionReport},
         },
     },
     drops::{Reason, reason_of},
@@ -32,24 +35,151 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
+use super::holder::{self, Held};
 use crate::{
-    cluster::retained,
+    access,
     hub::Hub,
     limits::BUNDLE_BYTES_MAX,
-    publish::batch::{Batch, Burst, Publication},
-    schema::{self, Ids},
+    publish::batch::{Batch, Burst},
+    schema,
     session::{
-        delivery::{Delivered, DeliveryOptions},
-        state::{copy_intake::Held, durable::ids_of},
+        SessionState,
+        delivery::{Delivered, DeliveryOptions, Source},
     },
 };
 
-/// Sends the publications of a burst to the holders that the sessions have [named](Batch::address).
+/// Delivers publications to a replicated session, and returns the copies for other nodes. Returns `None`, and does
+/// nothing, if the publications are for this node alone.
 #[cold]
-pub(crate) fn send(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, answer: &mut dyn FnMut(usize, Delivered)) {
-    let addressings = batch.take_addressed();
+#[inline(never)]
+pub(crate) fn address(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    burst: Burst<'_, '_>,
+    which: impl Iterator<Item = usize>,
+    answer: &mut impl FnMut(usize, Delivered),
+) -> Option<Vec<Addressing>> {
+    let first = burst.first();
+    let is_leader = state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader());
+    let options = DeliveryOptions { qos: options.qos.min(first.qos), ..*options };
+    let queues_qos0 = batch.options.queue_qos0;
+    let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
+    let is_addressed = is_kept(first.qos) && options.source != Source::Direct && !access::is_of_one_node(first.topic);
+    // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
+    let is_foreign = options.source == Source::OtherNode;
+    let is_elsewhere = if is_addressed { is_foreign && options.share.is_none() } else { !is_leader };
+    if is_elsewhere {
+        which.for_each(|index| answer(index, Delivered::Gone));
+        return Some(Vec::new());
+    }
+    if !is_addressed || is_leader && !is_kept(options.qos) {
+        return None;
+    }
+    state.place(hub);
+    let mut note = Vec::new();
+    schema::note(&mut note, options.qos, options.retain, options.ids, options.share.map(|share| &**share));
+    schema::set_was_retained(&mut note, first.retain);
+    let (epoch, placement) = state.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
+    let addressee =
+        Addressee { client_id: state.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
+    let mut copies = Vec::new();
+    let mut bundles = Bundles::default();
+    for index in which {
+        if is_kept(options.qos) {
+            let delivered = number(hub, batch, state, burst, index, options, &mut bundles);
+            let is_under_replicated = state
+                .replica
+                .as_ref()
+                .is_some_and(|one| one.messages.holders().len() < batch.options.cluster.node.redundancy.copies);
+            if is_under_replicated
+                && !matches!(delivered, Delivered::Queued(Err(_)))
+                && first.qos != QoS::AtMostOnce
+                && batch.short(first.topic) == UnderReplicated::Wait
+            {
+                answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
+            }
+            answer(index, delivered);
+        } else if let Some(replica) = &state.replica {
+            if replica.ownership.is_connected() {
+                let node = replica.ownership.leader();
+                copies.push(Addressing { node, indexes: index..index + 1, addressee: addressee.clone() });
+            } else {
+                state.count_drops(hub, Reason::Offline, 1);
+            }
+            answer(index, Delivered::Live);
+        }
+    }
+    copies.extend(bundles.into_addressings(&addressee));
+    Some(copies)
+}
+
+/// Numbers a message, holds a copy if the local node is a holder, and adds it to the bundles of the other holders.
+fn number(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    burst: Burst<'_, '_>,
+    index: usize,
+    options: DeliveryOptions<'_>,
+    bundles: &mut Bundles,
+) -> Delivered {
+    let (Some(replica), Some(cluster)) = (&mut state.replica, hub.plane.node.cluster()) else {
+        return Delivered::Gone;
+    };
+    let own = cluster.node();
+    let short = batch.short(burst.first().topic);
+    let mut message = match replica.messages.address(&hub.replication.view(), short) {
+        Ok(message) => message,
+        Err(why) => {
+            state.count_drops(hub, Reason::TooFewCopies, 1);
+            return Delivered::Queued(Err(why));
+        }
+    };
+    let message_id = message.message_id;
+    let may_be_cut_off = || {
+        !replica.ownership.is_served_in(&hub.replication.view())
+            && hub.replication.membership().may_miss_clients(batch.now_ms)
+    };
+    let mut delivered = Delivered::Live;
+    if message.holders.contains(&own) {
+        // The own messages of a node have no backlog.
+        let supply = Supply::Published { is_merging: false };
+        let is_first = message.first == Some(own);
+        delivered = holder::hold(hub, batch, state, &Held { burst, index, options, message_id, supply, is_first });
+    } else if may_be_cut_off() {
+        // The next cut may leave this node with the client and without the holders. Its new messages would then
+        // overtake this one. The acknowledgement does not depend on the spare copy.
+        holder::hold(
+            hub,
+            batch,
+            state,
+            &Held { burst, index, options, message_id, supply: Supply::Spare, is_first: false },
+        );
+    }
+    if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut state.replica) {
+        if replica.messages.handle_own_refusal(own, &mut message) {
+            return delivered;
+        }
+        delivered = Delivered::Live;
+    }
+    hub.count_under_replicated(u64::from(message.counts_as_under_replicated()));
+    bundles.add(own, index, &message);
+    delivered
+}
+
+/// Sends the copies of a burst that [`address`] has returned for all of its sessions.
+#[cold]
+pub(crate) fn send(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    copies: Vec<Addressing>,
+    answer: &mut dyn FnMut(usize, Delivered),
+) {
     let Some(hub) = hub.me() else { return };
-    for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(addressings) {
+    for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(copies) {
         // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
         let may_refuse =
             || all.iter().any(|one| one.is_first) || batch.short(burst.first().topic) == UnderReplicated::Reject;
@@ -103,24 +233,38 @@ fn send_bundle(
     let settled = Arc::clone(&confirmation);
     sent.then(move |answer| {
         let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
-        if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
-            let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
-            hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
-        }
-        match reaction {
-            Reaction::Confirm => settled.confirm(Ok(())),
-            Reaction::Withdraw(why) => {
-                withdraw(&hub, node, &addressees);
-                settled.confirm(Err(why));
-            }
-            Reaction::Reject => {
-                hub.plane.drops.add(Reason::TooFewCopies, 1);
-                settled.confirm(Err(Refused::TooFewCopies));
-            }
-            Reaction::StandIn => stand_in(&hub, &message, addressees, short, settled),
-        }
+        settle(&hub, reaction, SentBundle { node, message, addressees, short }, settled);
     });
     confirmation
+}
+
+/// Message or bundle that a holder has to answer.
+struct SentBundle {
+    node: NodeId,
+    message: Message,
+    addressees: Addressees,
+    short: UnderReplicated,
+}
+
+/// Answers the publishers of a bundle, after the holder has answered or has fallen silent.
+fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<Confirmation>) {
+    let SentBundle { node, message, addressees, short } = bundle;
+    if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
+        let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
+        hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
+    }
+    match reaction {
+        Reaction::Confirm => settled.confirm(Ok(())),
+        Reaction::Withdraw(why) => {
+            withdraw(hub, node, &addressees);
+            settled.confirm(Err(why));
+        }
+        Reaction::Reject => {
+            hub.plane.drops.add(Reason::TooFewCopies, 1);
+            settled.confirm(Err(Refused::TooFewCopies));
+        }
+        Reaction::StandIn => stand_in(hub, &message, addressees, short, settled),
+    }
 }
 
 /// Lets the first holder end a refused message at the followers, which have accepted it.
@@ -147,7 +291,7 @@ fn stand_in(
 ) {
     addressees.all.retain(Addressee::needs_copy);
     let mut batch = Batch::begin(hub);
-    let holding = hold_all(hub, &mut batch, message, &addressees, Supply::Spare);
+    let holding = holder::hold_all(hub, &mut batch, message, &addressees, Supply::Spare);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if holding.awaits_copies(short) {
@@ -183,118 +327,5 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
     let waker = Waker::from(Arc::new(Stored(Arc::clone(hub), commit, settled)));
     if !hub.plane.journal().is_some_and(|journal| journal.store().wake_when(commit, &waker)) {
         waker.wake();
-    }
-}
-
-/// Holds a message of another node for the sessions that the node has named.
-pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
-    let Ok(addressees) = Addressees::decode(addressees) else {
-        return Holding { is_partial: true, ..Holding::default() };
-    };
-    let is_repair = addressees.is_repair;
-    let is_merging = hub.replication.membership().is_merging(batch.now_ms);
-    let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
-    let mut holding = hold_all(hub, batch, message, &addressees, supply);
-    holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
-    holding
-}
-
-/// Holds a message, or a bundle, for each addressed session.
-fn hold_all(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &Addressees, supply: Supply) -> Holding {
-    let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
-    // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
-    let bytes_max = if was_retained { 0 } else { 2 * BUNDLE_BYTES_MAX };
-    let Some(more) = addressees.read_more_payloads(bytes_max) else {
-        return Holding { is_partial: true, ..Holding::default() };
-    };
-    let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
-    let further = more.into_iter().map(|payload| Publication { payload, ..first });
-    let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
-    let burst = Burst::new(&publications).expect("a bundle has a first message");
-    batch.next_burst();
-    let is_unqueued_value = was_retained && addressees.all.iter().any(|one| !one.needs_copy());
-    if is_unqueued_value {
-        hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
-    }
-    let mut intake = BundleIntake { hub, burst, supply, holding: Holding::default() };
-    addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
-    if is_unqueued_value {
-        retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], first.topic, first.payload);
-    }
-    batch.store(hub, burst);
-    intake.holding
-}
-
-/// Bundle of messages at a holder, with the result so far.
-struct BundleIntake<'r> {
-    hub: &'r Hub,
-    burst: Burst<'r, 'r>,
-    supply: Supply,
-    holding: Holding,
-}
-
-impl BundleIntake<'_> {
-    /// Holds the messages for one session.
-    ///
-    /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
-    /// be the one that lacks the latest row, so the sender keeps the messages.
-    fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
-        let Self { hub, burst, supply, ref mut holding } = *self;
-        let stands_in = supply == Supply::Spare;
-        let topic = burst.first().topic;
-        let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
-            holding.is_partial |= one.needs_copy();
-            return;
-        };
-        if schema::has_many_ids(&one.note) {
-            note.ids = Ids::from_slice(&ids_of(hub, &session, topic));
-        }
-        let ids = note.ids.as_slice();
-        let share = note.share.as_ref();
-        let options = DeliveryOptions { qos: note.qos, retain: note.retain, ids, share, is_direct: false };
-        let message_id_of =
-            |index: usize| MessageId { writer: one.writer, number: one.number.saturating_add(index as u64) };
-        // The sender may not know yet that the disk has failed, and will hold the message itself.
-        let may_decide = || stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
-        let is_first = one.is_first && may_decide();
-        let mut state = session.lock();
-        state.place(hub);
-        let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
-            holding.is_partial |= one.needs_copy();
-            return;
-        };
-        holding.known +=
-            (0..burst.len()).filter(|index| replica.messages.has_seen(message_id_of(*index))).count() as u64;
-        if stands_in {
-            replica.messages.offer(batch.now_ms);
-        } else if one.needs_copy() && supply.is_new() {
-            replica.messages.check_placement(batch.now_ms, one.placement);
-        }
-        // A message for the last process of this node is stale, and must not be parked between new messages.
-        let is_stale = supply.is_new()
-            && one.placement != replica.messages.placement()
-            && hub.replication.membership().is_starting(batch.now_ms);
-        let supply = if is_stale { Supply::Stale } else { supply };
-        state.ensure_buffer();
-        if one.needs_copy() {
-            let needs_sync = is_first || hub.options.load().cluster.syncs_copies(topic);
-            for index in 0..burst.len() {
-                match state.hold(
-                    hub,
-                    batch,
-                    &Held { burst, index, options, message_id: message_id_of(index), supply, is_first },
-                ) {
-                    Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
-                    Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
-                    Delivered::Stored => holding.awaits_store |= needs_sync,
-                    _ => {}
-                }
-            }
-        } else if !state.is_restricted || state.may_read(hub, topic) {
-            state.send_now(hub, batch, &options, burst, 0..burst.len());
-        }
-        state.schedule(hub);
-        session.note_room(&state);
-        state.touch(hub, &mut batch.wakers);
     }
 }

@@ -120,7 +120,7 @@ impl<'s> SessionGuard<'s> {
     }
 
     /// Leaves it to a later lock to let the session hibernate, because the next use is likely to come soon.
-    pub(super) const fn stay_awake(&mut self) {
+    pub(crate) const fn stay_awake(&mut self) {
         self.may_hibernate = false;
     }
 

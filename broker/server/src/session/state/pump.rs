@@ -55,7 +55,7 @@ impl SessionState {
     }
 
     /// Returns the number of further messages that may be in flight.
-    pub(super) fn credit(&self, hub: &Hub) -> usize {
+    pub(crate) fn credit(&self, hub: &Hub) -> usize {
         // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
         // window that acknowledges nothing would take the memory of all others.
         let in_flight = self.queue.leased_bytes();
@@ -274,7 +274,7 @@ impl SessionState {
 
     /// Does the same for at least one message. `topic` is empty if unknown.
     #[cold]
-    pub(super) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
+    pub(crate) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
         hub.plane.drops.add(reason, count);
         hub.session_drops.add(&self.client_id, reason, count);
         self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));

@@ -183,6 +183,15 @@ impl SessionState {
         reports.into_iter().map(|(node, report)| (node, self.encode(hub, &report))).collect()
     }
 
+    pub(crate) fn disk_health(&self, hub: &Hub) -> DiskHealth {
+        let Some(journal) = hub.plane.journal().filter(|_| self.durable.is_some()) else { return DiskHealth::Sound };
+        match journal.takes_writes() {
+            Err(why) => DiskHealth::Refusing(why),
+            Ok(()) if journal.is_hung() => DiskHealth::Hung,
+            Ok(()) => DiskHealth::Sound,
+        }
+    }
+
     /// Adds the done messages to the commit of a PUBREC. A later leader that knows the exchange without its message
     /// waits until a node has the message, or says that it is done. The disk must always allow one of the two.
     pub(super) fn store_done_now(&mut self) {
@@ -273,7 +282,7 @@ impl SessionState {
     }
 
     /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
-    pub(super) fn store_spares(&mut self, hub: &Hub) {
+    pub(crate) fn store_spares(&mut self, hub: &Hub) {
         let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
         let Some(spares) = self.replica.as_mut().and_then(|one| one.messages.take_unstored_spares()) else { return };
         let value = spares.to_le_bytes().into();
