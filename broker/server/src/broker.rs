@@ -404,7 +404,7 @@ impl Broker {
     /// still connected.
     async fn hear_all(&self, end: Instant) {
         let mut unheard = self.hub.registry.all();
-        unheard.iter().for_each(|session| session.lock().wake());
+        unheard.iter().for_each(|session| session.lock().attachment.wake());
         while Instant::now() < end {
             unheard.retain(|session| {
                 let state = session.lock();
@@ -429,7 +429,7 @@ impl Broker {
                     if state.is_connected() {
                         state.attachment.request_close(ReasonCode::SERVER_SHUTTING_DOWN);
                         if state.must_close(&self.hub).is_some() {
-                            state.wake();
+                            state.attachment.wake();
                         }
                     }
                 }

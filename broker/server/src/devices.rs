@@ -20,7 +20,7 @@ use crate::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    session::{direct::Direct, end},
+    session::{authorization, direct::Direct, end},
 };
 
 /// Handle of a broker for its [`DeviceService`]. Cheap to clone.
@@ -95,7 +95,7 @@ impl DeviceHost {
     /// Disconnects a client that [may not stay](DeviceService::may_stay).
     pub fn check_again(&self, client_id: &str) {
         self.0.note_access_change();
-        self.0.registry.get(client_id).inspect(|session| session.lock().access_changed(&self.0));
+        self.0.registry.get(client_id).inspect(|session| authorization::access_changed(&self.0, &mut session.lock()));
     }
 
     /// Disconnects a client without its will, and ends its session with all messages, if the session is at
@@ -111,11 +111,11 @@ impl DeviceHost {
             state.cancel_will(&self.0);
             if state.is_connected() {
                 state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-                state.wake();
+                state.attachment.wake();
             }
-            state.connection
+            state.connections.current()
         };
-        let is_over = session.until(|state| state.is_free() || state.connection != connection);
+        let is_over = session.until(|state| state.is_free() || state.connections.current() != connection);
         if tokio::time::timeout(PATIENCE, is_over).await.is_ok() && session.lock().is_free() {
             // The caller waits for the commit.
             let _ = end::end_session(&self.0, &session);

@@ -8,12 +8,15 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     accounts, bans,
-    cluster::{retained, sessions::rows::Rows},
+    cluster::{
+        retained,
+        sessions::{replicas, rows::Rows},
+    },
     hub::{Hub, Timer},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
-    session::{attachment::Connected, end, keep_alive, relief},
+    session::{attachment::Connected, end, keep_alive, relief, state::loading},
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
 
@@ -147,7 +150,7 @@ async fn handle_damage(hub: &Hub) {
     let Some(lost) = hub.plane.journal().and_then(|journal| journal.store().take_lost()) else { return };
     hub.plane.node.backend().lose(&lost);
     for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
-        sessions.iter().for_each(|session| session.lock().lose_all(hub, &lost));
+        sessions.iter().for_each(|session| loading::lose_all(hub, &mut session.lock(), &lost));
         tokio::task::yield_now().await;
     }
 }
@@ -182,10 +185,12 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 }
             }
             Some(Timer::GrantEnd(client_id)) => {
-                hub.registry.get(&client_id).inspect(|session| session.lock().watch_grant(hub));
+                hub.registry
+                    .get(&client_id)
+                    .inspect(|session| session.lock().attachment.watch_grant(hub, &session.client_id));
             }
             Some(Timer::PauseEnd(client_id)) => {
-                hub.registry.get(&client_id).inspect(|session| session.lock().wake());
+                hub.registry.get(&client_id).inspect(|session| session.lock().attachment.wake());
             }
             Some(Timer::Positions(client_id)) => {
                 if let Some((session, rows)) = hub.registry.get(&client_id).zip(Rows::lock(hub)) {
@@ -195,7 +200,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             Some(Timer::SessionEnd(client_id)) => {
                 let Some(session) = hub.registry.get(&client_id) else { continue };
                 let is_expired = session.lock().is_expired(batch.now_ms);
-                if is_expired && session.lock().outlives_expiry(hub, batch.now_ms) {
+                if is_expired && replicas::outlives_expiry(hub, &session.lock(), batch.now_ms) {
                     hub.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.
@@ -214,12 +219,12 @@ fn wake_silent(hub: &Hub, now_ms: u64) {
         let Some(note) = hub.keep_alives.lock().pop_due(now_ms) else { return };
         let Some(session) = hub.registry.at(note.place) else { continue };
         let mut state = session.lock();
-        if !state.is_connected() || state.connection != note.connection {
+        if !state.is_connected() || state.connections.current() != note.connection {
             continue; // the new connection has its own entry
         }
-        let mut due_ms = session.heard_at_ms() + u64::from(state.silence_ms_max());
-        if keep_alive::has_timed_out(session.heard_at_ms(), state.silence_ms_max(), now_ms) {
-            state.wake();
+        let mut due_ms = session.heard_at_ms() + u64::from(state.attachment.silence_ms_max());
+        if keep_alive::has_timed_out(session.heard_at_ms(), state.attachment.silence_ms_max(), now_ms) {
+            state.attachment.wake();
             due_ms = now_ms + RETRY_MS; // in case the connection cannot end yet
         }
         drop(state);
@@ -237,23 +242,23 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         let mut state = session.lock();
         let was_busy = state.attachment.connected_mut().is_some_and(Connected::forget_traffic);
         if was_busy {
-            state.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
+            state.attachment.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
         }
-        state.machine.give_back();
-        state.queue.give_back();
-        state.follow_bounds(hub);
+        state.active.machine.give_back();
+        state.active.queue.give_back();
+        state.active.follow_bounds(hub);
         state.durable.iter_mut().for_each(|durable| durable.give_back());
-        state.retire(hub);
-        state.mark_age(now_ms);
-        state.watch_grant(hub);
+        replicas::retire(hub, &mut state);
+        state.active.mark_age(now_ms);
+        state.attachment.watch_grant(hub, &session.client_id);
         // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges
         // late would keep that memory.
-        state.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
-        if state.queue.has_ready() {
+        state.active.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
+        if state.active.queue.has_ready() {
             if !state.is_connected() {
-                state.queue.chill();
+                state.active.queue.chill();
             }
-            state.queue.expire(now_ms);
+            state.active.queue.expire(now_ms);
             state.count_dropped(hub);
             if !state.is_connected() {
                 state.account(hub);

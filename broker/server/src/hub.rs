@@ -42,7 +42,7 @@ use crate::{
     pulls::Pulls,
     quotas::Quotas,
     session::{
-        Subscription,
+        Subscription, authorization,
         keep_alive::{KeepAliveCheck, KeepAlives},
         party::Parties,
         registry::Registry,
@@ -352,7 +352,7 @@ impl Hub {
     pub(crate) fn check_logins(&self) {
         self.note_access_change();
         for session in self.registry.all() {
-            session.lock().check_login(self);
+            authorization::check_login(self, &mut session.lock());
         }
     }
 
@@ -382,7 +382,7 @@ impl Hub {
         self.unread_bytes_max.fetch_max(unread_bytes_max(&self.options.load()), Ordering::Relaxed);
         self.reloads.fetch_add(1, Ordering::SeqCst);
         for session in self.registry.all().iter().filter(|session| session.is_online()) {
-            session.lock().wake();
+            session.lock().attachment.wake();
         }
     }
 

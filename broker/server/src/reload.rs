@@ -51,7 +51,7 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
     front.follow_options();
     hub.note_reload();
     hub.timers_changed.notify_one(); // for the interval of `$SYS`
-    Ok(hub.registry.all().iter().filter(|session| !session.lock().follow_bounds(hub)).count())
+    Ok(hub.registry.all().iter().filter(|session| !session.lock().active.follow_bounds(hub)).count())
 }
 
 /// Returns `wanted`, with the present values of everything that is fixed at the start.

@@ -7,12 +7,14 @@ use std::{
 };
 
 use primer::{
-    cluster::RunMap,
-    cluster::replica::{
-        MessageId, MessageIdSet,
-        exchanges::ExchangeReplica,
-        in_sending_order,
-        wire::{Exchanges, Message as _, Runs},
+    cluster::{
+        RunMap,
+        replica::{
+            MessageId, MessageIdSet,
+            exchanges::ExchangeReplica,
+            in_sending_order,
+            wire::{Exchanges, Message as _, Runs},
+        },
     },
     drops::Reason,
     frontend::{Clock, FoundQueues, Journal, RetainedMessage},
@@ -27,13 +29,12 @@ use primer_core::{
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
 use crate::{
-    cluster::retained,
+    cluster::{retained, sessions::replicas},
     hub::{Hub, Timer},
     publish::uncommitted::Due,
     schema::{self, Ids, ReplicaNote},
     session::{
-        SharedSession, StoredRest,
-        attachment::Stage,
+        SharedSession, StoredRest, authorization,
         delivery::{self, Queued},
         end, handover,
         state::durable::Durable,
@@ -241,41 +242,48 @@ impl Found {
         let mut guard = session.lock();
         let state = &mut *guard;
         let mut durable = Durable::new(queue, session);
-        state.stage = Stage::Established;
-        state.session_expiry_s = entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes);
+        state.lifetime.establish();
+        state
+            .lifetime
+            .set_expiry_s(entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes));
         // Without this entry, the client was connected when the process ended.
         let mut stored_gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
         // The end of a session counts at all nodes, so a wall clock that is ahead here must not bring it about.
         let off_ms = hub.plane.clock.doubtful_off_ms();
-        let may_end_early = off_ms > 0 && hub.replication.is_on() && state.session_expiry_s != SESSION_NEVER_EXPIRES;
+        let may_end_early = off_ms > 0 && hub.replication.is_on() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES;
         if let Some(gone_at) = stored_gone_at.as_mut().filter(|gone_at| may_end_early && **gone_at != 0) {
             *gone_at += off_ms;
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
         }
         let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
-        if stored_gone_at.is_none() && state.session_expiry_s != SESSION_NEVER_EXPIRES {
+        if stored_gone_at.is_none() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
             // Each further crash would otherwise begin the expiry anew.
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
             durable.submit(journal);
         }
-        let life_ms = u64::from(state.session_expiry_s) * 1000;
-        state.ends_at_ms = match state.session_expiry_s {
+        let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;
+        let ends_at_ms = match state.lifetime.expiry_s() {
             SESSION_NEVER_EXPIRES => u64::MAX,
             _ if stored_gone_at.is_none() => now_ms + life_ms,
             // The time of this process goes on from the last stamp, which can be a second older than the entry.
             _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
         };
-        state.will = known.entries.get(schema::WILL).and_then(Will::from_stored).map(Box::new);
+        state.lifetime.set_ends_at_ms(ends_at_ms);
+        state.will.set(known.entries.get(schema::WILL).and_then(Will::from_stored).map(Box::new));
         let lost_leases: Vec<u64> = known.leases.keys().copied().filter(|position| !messages.has(*position)).collect();
         Self::restore_messages(state, known, &mut messages);
         restore_exchanges(state, known);
         // Messages that were never written, or that are gone, are not in flight any more.
-        let floor = if state.queue.is_empty() { known.next_free() } else { state.queue.floor().0.max(known.floor()) };
+        let floor = if state.active.queue.is_empty() {
+            known.next_free()
+        } else {
+            state.active.queue.floor().0.max(known.floor())
+        };
         for position in &lost_leases {
             let at = Whereabouts::Nowhere;
             durable.change(Change::Gone { queue, position: *position, floor, at });
         }
-        state.queue.skip_to(Position(known.next_free()));
+        state.active.queue.skip_to(Position(known.next_free()));
         durable.note(journal);
         state.durable = Some(Box::new(durable));
         // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
@@ -283,19 +291,19 @@ impl Found {
             Self::restore_replica(hub, state, &messages, known, gone_at);
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
-        if !is_over && state.session_expiry_s != SESSION_NEVER_EXPIRES {
-            hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
+        if !is_over && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
+            hub.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
-        if let Some(will) = &state.will {
-            let delay_ms = u64::from(will.delay_s.min(state.session_expiry_s)) * 1000;
-            state.will_due_ms = hub.plane.clock.from_steady_ms(Some(gone_at + delay_ms));
-            hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&session.client_id)));
+        if let Some(will) = state.will.get() {
+            let delay_ms = u64::from(will.delay_s.min(state.lifetime.expiry_s())) * 1000;
+            let due_ms = hub.plane.clock.from_steady_ms(Some(gone_at + delay_ms));
+            state.will.schedule(hub, &session.client_id, due_ms);
         }
         drop(guard);
         restore_subscriptions(hub, session, known);
         let mut state = session.lock();
         if let Some(identity) = known.entries.get(schema::USER).and_then(schema::read_identity) {
-            state.was_read_by(hub, identity);
+            authorization::restore_reader(hub, &mut state, identity);
         }
         state.account(hub);
         is_over
@@ -313,13 +321,13 @@ impl Found {
             done.add(&MessageIdSet::from(&Runs::decode(value).unwrap_or_default()));
         }
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
-        state.replicate(hub, note, done, |position| messages.message_ids.get(position));
+        replicas::replicate(hub, state, note, done, |position| messages.message_ids.get(position));
         let Some(replica) = &mut state.replica else { return };
         let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
-        state.machine.set_last_packet_id(primer::system::random() as u16);
+        state.active.machine.set_last_packet_id(primer::system::random() as u16);
         let absent_ms = hub.plane.clock.stamp().steady_ms.saturating_sub(gone_at);
         replica.ownership.handle_disconnect(hub.plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
@@ -331,16 +339,16 @@ impl Found {
         for (stub, qos) in messages.leased.values() {
             let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
             let item = Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
-            state.queue.restore_leased(stub.position, item);
+            state.active.queue.restore_leased(stub.position, item);
         }
         let in_flight: Vec<u64> = messages.leased.keys().copied().collect();
         for position in in_sending_order(&in_flight, |position| messages.message_ids.get(position)) {
             let packet_id = known.leases.get(&position).and_then(|tag| packet_id(*tag));
             if let (Some(packet_id), Some((_, qos))) = (packet_id, messages.leased.get(&position)) {
-                state.machine.restore_in_flight(packet_id, *qos, Position(position));
+                state.active.machine.restore_in_flight(packet_id, *qos, Position(position));
             }
         }
-        state.queue.restore(std::mem::take(&mut messages.waiting));
+        state.active.queue.restore(std::mem::take(&mut messages.waiting));
     }
 }
 
@@ -361,13 +369,14 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     hub.plane.retained.hasten_expiry(&hub.plane.budget, missed_ms, is_restored);
     for session in hub.registry.all() {
         let mut state = session.lock();
-        state.queue.hasten_expiry(missed_ms, |sequence| journal.is_restored(sequence));
+        state.active.queue.hasten_expiry(missed_ms, |sequence| journal.is_restored(sequence));
         // A session that has at most its whole life left at the time 0 was left before the start. In a cluster, the
         // session's row has its end.
-        let life_ms = u64::from(state.session_expiry_s) * 1000;
-        if state.ends_at_ms <= life_ms && !state.is_connected() && state.replica.is_none() {
-            state.ends_at_ms = state.ends_at_ms.saturating_sub(missed_ms.max(0).cast_unsigned());
-            hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
+        let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;
+        if state.lifetime.ends_at_ms() <= life_ms && !state.is_connected() && state.replica.is_none() {
+            let ends_at_ms = state.lifetime.ends_at_ms().saturating_sub(missed_ms.max(0).cast_unsigned());
+            state.lifetime.set_ends_at_ms(ends_at_ms);
+            hub.arm(ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
     }
 }
@@ -399,7 +408,9 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
     for (key, value) in known.entries.iter() {
         let Some(packet_id) = schema::packet_id_of(key) else { continue };
         match key.first() {
-            Some(&schema::INBOUND) => state.machine.restore_received(packet_id, schema::ValueReader(value).u32()),
+            Some(&schema::INBOUND) => {
+                state.active.machine.restore_received(packet_id, schema::ValueReader(value).u32());
+            }
             Some(&schema::OUTBOUND) => {
                 let order = schema::ValueReader(value).u64().unwrap_or(0);
                 released.insert(order, packet_id);
@@ -408,7 +419,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
         }
     }
     for (order, packet_id) in released {
-        state.machine.restore_released(packet_id, order);
+        state.active.machine.restore_released(packet_id, order);
     }
 }
 

@@ -11,7 +11,7 @@ mod rights;
 use std::sync::Arc;
 
 pub(crate) use self::handler::serve;
-use crate::{access::Guard, heavy, hub::Hub};
+use crate::{access::Guard, heavy, hub::Hub, session::authorization};
 
 /// Topic of the commands.
 pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
@@ -63,7 +63,7 @@ fn apply(hub: &Hub, guard: &Guard) {
 pub(crate) fn check_sessions(hub: &Hub) {
     hub.note_access_change();
     for session in hub.registry.all() {
-        session.lock().access_changed(hub);
+        authorization::access_changed(hub, &mut session.lock());
     }
 }
 

@@ -112,7 +112,7 @@ impl Inlet {
     pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Poll<Outcome<PublishToken>> {
         loop {
             if let Some(outcome) = self.acks.release() {
-                self.session.lock().settle_mark(&outcome);
+                self.session.lock().active.settle_mark(&outcome);
                 return Poll::Ready(outcome);
             }
             if !self.take_answers(cx) {

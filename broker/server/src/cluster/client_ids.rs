@@ -18,10 +18,11 @@ use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
     access::{Identity, is_assigned},
+    cluster::sessions::replicas,
     hub::Hub,
     limits::MOVE_PATIENCE,
     schema,
-    session::SessionState,
+    session::{SessionState, authorization},
 };
 use primer_mqtt::session::Terms;
 
@@ -59,7 +60,7 @@ pub(super) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
     let newcomer = &schema::read_identity(question)?;
     let Some(session) = hub.registry.get(&newcomer.client_id) else { return Some(Vec::new()) };
     let mut state = session.lock();
-    let is_anothers = state.is_anothers(hub, newcomer);
+    let is_anothers = authorization::is_anothers(hub, &state, newcomer);
     if let Some(connected) = state.attachment.connected_mut() {
         connected.intruders = connected.intruders.saturating_add(is_anothers.into());
         connected.expects_successor |= !is_anothers;
@@ -101,11 +102,11 @@ pub(super) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connect
     let Some(session) = hub.registry.get(&client_id) else { return };
     let mut state = session.lock();
     let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);
-    let Some(identity) = state.identity().cloned().filter(|_| is_later) else { return };
+    let Some(identity) = state.attachment.identity().cloned().filter(|_| is_later) else { return };
     if defend(hub, &mut state, stamp) {
         return;
     }
-    state.yield_to_later(hub);
+    replicas::yield_to_later(hub, &mut state);
     drop(state);
     let here = identity.peer;
     let client_id = client_id.escape_debug();

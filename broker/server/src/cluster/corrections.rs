@@ -47,5 +47,5 @@ fn has_more_to_come(hub: &Hub, recipient: &Recipient) -> bool {
     let Some(session) = hub.registry.get(client_id) else { return false };
     let state = session.lock();
     let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_leader()) else { return false };
-    !state.is_connected() || state.queue.has_ready() || replica.messages.is_catching_up()
+    !state.is_connected() || state.active.queue.has_ready() || replica.messages.is_catching_up()
 }

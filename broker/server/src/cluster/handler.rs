@@ -118,7 +118,7 @@ fn only_here(hub: &Hub) -> usize {
 /// Returns true if any message waits in a queue or a session.
 fn has_messages(hub: &Hub) -> bool {
     hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
-        || hub.registry.all().iter().any(|session| !session.lock().queue.is_empty())
+        || hub.registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
 }
 
 async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {

@@ -12,7 +12,7 @@ use super::Connection;
 use crate::{
     limits::STORE_PATIENCE,
     publish::{batch::Batch, pipeline},
-    session::{SessionState, ending::Ending},
+    session::{SessionState, ending::Ending, replay},
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -47,15 +47,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         } else {
             Ok(())
         };
-        let could_replay = state.can_replay();
+        let could_replay = replay::can_advance(state);
         let released = match &mut state.durable {
-            Some(durable) => {
-                durable.waiting_for = None;
-                durable.release(journal, &mut state.outbox)
-            }
+            Some(durable) => durable.release(journal, &mut state.active.outbox),
             None => Ok(()),
         };
-        let can_resume_replay = !could_replay && state.can_replay();
+        let can_resume_replay = !could_replay && replay::can_advance(state);
         drop(guard);
         settled.map_err(|violation| self.violated(&violation))?;
         released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
@@ -102,10 +99,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return None;
         }
         let mine = self.activity.awaiting.first();
-        let durable = state.durable.as_ref();
-        let held = durable.and_then(|durable| durable.waits_for());
-        let waiting = durable.and_then(|durable| durable.waiting_for);
-        mine.into_iter().chain(held).chain(waiting).min()
+        let of_session = state.durable.as_ref().and_then(|durable| durable.first_awaited());
+        mine.into_iter().chain(of_session).min()
     }
 
     /// Waits for the store's answer to the last publishes of an ending connection. The next connection then finds a

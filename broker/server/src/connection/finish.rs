@@ -12,6 +12,7 @@ use tokio::{
 
 use super::Connection;
 use crate::{
+    cluster::sessions::replicas,
     front::linger::drain,
     limits::{LAST_WAIT, LINGER, LINGER_AT_STOP, READS_PER_TURN_MAX},
     session::{end, ending::Ending},
@@ -91,11 +92,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let mut guard = self.session.lock();
             let state = &mut *guard;
             if let Some((reason, why)) = &ending.tell {
-                state.machine.disconnect(*reason, why.as_deref(), &mut state.outbox);
+                let active = &mut *state.active;
+                active.machine.disconnect(*reason, why.as_deref(), &mut active.outbox);
             }
             self.activity.gate =
-                Confirmation::all(self.activity.gate.take().into_iter().chain(state.take_gate(&self.hub)));
-            std::mem::take(&mut state.outbox)
+                Confirmation::all(self.activity.gate.take().into_iter().chain(replicas::take_gate(&self.hub, state)));
+            std::mem::take(&mut state.active.outbox)
         };
         self.trace(&last);
         self.has_let_go = true;

@@ -40,16 +40,16 @@ use self::{
 };
 use crate::{
     access::Identity,
+    cluster::sessions::replicas,
     front::listener::origin::Counted,
     hub::Hub,
     limits::{PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, TURN_MS_MAX, WRITES_PER_FLUSH_MAX},
     loops::BrokerName,
     quotas::Permit,
     session::{
-        SharedSession, buffers, end,
+        SharedSession, buffers, consume, end,
         ending::{Ending, Farewell},
-        keep_alive,
-        state::replay,
+        keep_alive, replay,
     },
     sys::events,
 };
@@ -116,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let limiter = Limiter::of(&hub, permit);
         let (silence_ms_max, queue) = {
             let state = session.lock();
-            (state.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
+            (state.attachment.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
         };
         let bytes_max = if identity.is_provisioning() { PROVISION_BYTES_MAX } else { u32::MAX };
         let rules = Rules {
@@ -165,8 +165,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let wants_more = self.read_some(cx)?;
         self.check_silence(cx)?;
         let state = self.session.lock();
-        let may_pull = !state.replays.is_empty() || state.consuming.is_some();
-        let has_output = !state.outbox.is_empty() || state.may_pump();
+        let may_pull = !state.active.replays.is_empty() || state.consuming.is_some();
+        let has_output = !state.active.outbox.is_empty() || state.active.may_pump();
         drop(state);
         if may_pull && !self.activity.is_blocked {
             self.replay_retained();
@@ -210,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut state = self.session.lock();
         if state.consuming.is_some() {
             state.ensure_buffer();
-            state.consume(&self.hub, cx, self.hub.plane.clock.now_ms());
+            consume::advance(&self.hub, &mut state, cx, self.hub.plane.clock.now_ms());
         }
     }
 
@@ -236,14 +236,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.activity.writing.clear();
             self.activity.written = 0;
             let mut state = self.session.lock();
-            state.note_unwritten(0, false);
-            if state.outbox.is_empty() {
-                if !state.may_pump() {
+            state.attachment.note_unwritten(0, false);
+            if state.active.outbox.is_empty() {
+                if !state.active.may_pump() {
                     return;
                 }
                 let now_ms = self.hub.plane.clock.now_ms();
                 state.pump(&self.hub, now_ms);
-                if state.outbox.is_empty() {
+                if state.active.outbox.is_empty() {
                     return;
                 }
             }
@@ -251,12 +251,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return;
             }
             taken += 1;
-            std::mem::swap(&mut state.outbox, &mut self.activity.writing);
+            std::mem::swap(&mut state.active.outbox, &mut self.activity.writing);
             let bytes = self.activity.writing.len();
-            state.note_unwritten(bytes, false);
+            state.attachment.note_unwritten(bytes, false);
             state.attachment.note_traffic(bytes);
             state.traffic.bytes += bytes as u64;
-            self.activity.gate = state.take_gate(&self.hub);
+            self.activity.gate = replicas::take_gate(&self.hub, &mut state);
             drop(state);
             self.trace(&self.activity.writing);
         }
@@ -305,7 +305,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     fn note_blocked(&mut self) {
-        self.session.lock().note_unwritten(self.activity.writing.len() - self.activity.written, true);
+        self.session.lock().attachment.note_unwritten(self.activity.writing.len() - self.activity.written, true);
         self.activity.is_blocked = true;
     }
 
@@ -475,14 +475,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if !self.activity.is_blocked {
             // Checked after the flush, which may have made room for the next retained messages.
-            if !state.outbox.is_empty() || state.can_replay() || state.can_consume() {
+            if !state.active.outbox.is_empty() || replay::can_advance(&state) || consume::can_advance(&state) {
                 return false;
             }
             // Idle connections have no buffers.
-            buffers::give(std::mem::take(&mut state.outbox));
+            buffers::give(std::mem::take(&mut state.active.outbox));
             buffers::give(std::mem::take(&mut self.activity.writing));
         } else {
-            buffers::shrink(&mut state.outbox);
+            buffers::shrink(&mut state.active.outbox);
             buffers::shrink(&mut self.activity.writing);
         }
         state.account(&self.hub);

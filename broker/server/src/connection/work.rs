@@ -78,8 +78,8 @@ struct Parsed {
 
 /// Returns true if the store or a queue waits for further answers of the client, and the client gets no output now.
 fn awaits_answers(state: &SessionState) -> bool {
-    let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.machine.in_flight() > 0;
-    has_deliveries && state.outbox.is_empty()
+    let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.active.machine.in_flight() > 0;
+    has_deliveries && state.active.outbox.is_empty()
 }
 
 #[derive(Default)]
@@ -231,10 +231,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             match state.handle(&self.hub, packet) {
                 Ok(Step::Nothing) => {}
                 Ok(Step::Credit) => got_credit = true,
-                Ok(Step::Delivered { position, reason }) => {
-                    got_credit = true;
-                    state.end_delivery(&self.hub, position, reason);
-                }
                 Ok(step) => {
                     // What the client has sent after a SUBSCRIBE is handled after the SUBACK, which may wait for
                     // others.
@@ -349,7 +345,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn abandon(&self, steps: &[Step<'_>]) {
         for step in steps {
             if let Step::Publish { token: Some(token), .. } = step {
-                self.session.lock().machine.abandon(*token);
+                self.session.lock().active.machine.abandon(*token);
             }
         }
     }
@@ -362,7 +358,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
     fn authenticate_again(&mut self, outcome: &Outcome<'_>) -> Result<(), Ending> {
         let ended = |reason| Ending::told(reason, Some("re-authentication".to_owned()));
-        let method = self.session.lock().machine.authentication_method().unwrap_or_default().to_owned();
+        let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {
                 self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub, &method).map_err(ended)?));
@@ -383,8 +379,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         let mut state = self.session.lock();
-        let state = &mut *state;
-        state.machine.continue_authentication(reason, Some(&data), &mut state.outbox);
+        let active = &mut *state.active;
+        active.machine.continue_authentication(reason, Some(&data), &mut active.outbox);
         Ok(())
     }
 

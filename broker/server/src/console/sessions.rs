@@ -22,7 +22,7 @@ use crate::{
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
     schema::{self, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, end,
+        SessionState, SharedSession, consume, end,
         log_feed::{LogFeed, Selection},
         replays::Replay,
         stored_subscription, subscribe, subscription_rights,
@@ -136,7 +136,7 @@ impl Console {
         let all = client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect());
         for session in all.into_iter().filter(|session| self.info(session).leader.as_deref().unwrap_or(&own) == leader)
         {
-            let mut some = session.lock().subscriptions.after("");
+            let mut some = session.lock().subscriptions.filters().after("");
             while let Some(last) = some.last() {
                 for filter in &some {
                     if let Some(options) = stored_subscription::get(&self.hub, &session, filter)
@@ -145,7 +145,7 @@ impl Console {
                         visit(SubscriptionInfo { client: &session.client_id, filter, options });
                     }
                 }
-                some = session.lock().subscriptions.after(last);
+                some = session.lock().subscriptions.filters().after(last);
             }
         }
     }
@@ -185,11 +185,15 @@ impl Console {
         let connection = {
             let mut state = session.lock();
             state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-            state.wake();
-            state.connection
+            state.attachment.wake();
+            state.connections.current()
         };
         // A slow connection ends later by itself.
-        let _ = timeout(CLOSE_PATIENCE, session.until(|state| state.is_free() || state.connection != connection)).await;
+        let _ = timeout(
+            CLOSE_PATIENCE,
+            session.until(|state| state.is_free() || state.connections.current() != connection),
+        )
+        .await;
         if discards && session.lock().is_free() {
             // The caller waits for the commit.
             let _ = end::end_session(&self.hub, &session);
@@ -221,7 +225,7 @@ impl Console {
         {
             return Err(refused(&why));
         }
-        let options = options.map(|options| session.lock().machine.effective_options(options));
+        let options = options.map(|options| session.lock().active.machine.effective_options(options));
         // Without its group, a queue would keep nothing for a client that is away.
         if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.address_of(whole))
             && let Ok(queue) = hub.plane.node.queue(name)
@@ -244,7 +248,7 @@ impl Console {
             );
         }
         let value = options.map(|options| SubscriptionRecord::new(options, None, bookmark).to_bytes());
-        let is_new = !session.lock().subscriptions.contains(whole);
+        let is_new = !session.lock().subscriptions.filters().contains(whole);
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());
@@ -271,11 +275,11 @@ impl Console {
             && (options.retain_handling == RetainHandling::Always
                 || is_new && options.retain_handling == RetainHandling::IfNew)
         {
-            state.replays.add(Replay::new(whole, options.qos, None));
+            state.active.replays.add(Replay::new(whole, options.qos, None));
         }
         if state.is_connected() {
-            state.join_queues_anew(hub);
-            state.wake();
+            consume::join_anew(hub, &mut state);
+            state.attachment.wake();
         }
         Ok(())
     }
@@ -296,13 +300,15 @@ impl Console {
             Some("is shared, and cannot have No Local [MQTT-3.8.3-4]")
         } else if matches!(address, Some(FilterAddress::Invalid(_) | FilterAddress::Browse { .. })) {
             Some("names no topics and no queue")
-        } else if state.reader().is_some_and(|reader| reading(reader) == Reading::None) {
+        } else if state.rights.reader().is_some_and(|reader| reading(reader) == Reading::None) {
             Some("is denied to the client by the ACL")
         } else if state.durable.is_some() && hub.plane.journal().is_some_and(|one| one.takes_writes().is_err()) {
             Some("cannot be stored: the disk takes no writes")
         } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
             Some("names one queue too many for a session")
-        } else if state.subscriptions.len() >= SUBSCRIPTIONS_MAX || state.has_no_memory(hub) {
+        } else if state.subscriptions.filters().len() >= SUBSCRIPTIONS_MAX
+            || state.memory.is_exhausted(&hub.plane.budget)
+        {
             Some("does not fit into the memory of the session")
         } else {
             None
@@ -324,11 +330,11 @@ impl Console {
         let state = session.lock();
         let foreign = state.replica.as_ref().filter(|replica| !replica.ownership.is_leader() && !state.is_connected());
         let visit = state.visit.filter(|_| foreign.is_none());
-        let in_flight = state.machine.in_flight();
+        let in_flight = state.active.machine.in_flight();
         SessionInfo {
             number: session.key.0,
             id: Arc::clone(&session.client_id),
-            identity: state.reader().cloned(),
+            identity: state.rights.reader().cloned(),
             leader: foreign
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.leader())),
@@ -340,11 +346,11 @@ impl Console {
             level: visit.map(|visit| visit.level),
             keep_alive_s: visit.map(|visit| visit.keep_alive_s),
             clean_start: visit.is_some_and(|visit| visit.clean_start),
-            expiry_s: state.session_expiry_s,
-            subscriptions: state.subscriptions.len(),
-            waiting: state.queue.len().saturating_sub(in_flight),
+            expiry_s: state.lifetime.expiry_s(),
+            subscriptions: state.subscriptions.filters().len(),
+            waiting: state.active.queue.len().saturating_sub(in_flight),
             in_flight,
-            window: in_flight + state.machine.credit(),
+            window: in_flight + state.active.machine.credit(),
             received: state.traffic.received,
             sent: state.traffic.sent,
             dropped: state.traffic.dropped.get(),
@@ -354,14 +360,14 @@ impl Console {
 
 /// Returns the messages of a page in memory, the others as places in the store, and the position of the next page.
 fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<SessionMessage>, Vec<Want>, Option<u64>) {
-    let sent = state.queue.leased().map(|(position, _)| position).filter(|position| position.0 >= from);
+    let sent = state.active.queue.leased().map(|(position, _)| position).filter(|position| position.0 >= from);
     let mut positions: Box<dyn Iterator<Item = Position>> =
-        if is_sent { Box::new(sent) } else { Box::new(state.queue.ready_from(Position(from))) };
+        if is_sent { Box::new(sent) } else { Box::new(state.active.queue.ready_from(Position(from))) };
     let mut page = Vec::new();
     let mut wants = Vec::new();
     let mut bytes = 0;
     for Position(position) in positions.by_ref().take(LOOKS_MAX) {
-        let cost = match state.queue.peek(Position(position)) {
+        let cost = match state.active.queue.peek(Position(position)) {
             None => continue,
             Some(Left::Stub(stub)) => stub.cost,
             Some(Left::Item(item)) => {
@@ -369,7 +375,7 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
                 item.cost
             }
         };
-        let stored = state.stub_at(Position(position)).zip(state.durable.as_ref());
+        let stored = state.active.stub_at(Position(position)).zip(state.durable.as_ref());
         wants.extend(stored.map(|(stub, durable)| primer::journal::want(durable.queue, &stub)));
         bytes += cost as usize;
         if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {

@@ -39,7 +39,7 @@ use crate::{
     loops::VIA,
     quotas::Permit,
     session::{
-        SharedSession,
+        SharedSession, authorization,
         opening::{self, Entering, NotOpened},
         will::Will,
     },
@@ -112,7 +112,7 @@ pub(crate) async fn shake(
         Ok(session) => {
             // An update of all sessions or a ban in the meantime may have missed this connection.
             if hub.access_changes() != asked_at {
-                session.lock().access_changed(hub);
+                authorization::access_changed(hub, &mut session.lock());
             }
             Ok(admitted(request, session, identity, permit, buffer))
         }

@@ -145,15 +145,16 @@ pub(crate) fn send_clients_away(hub: &Hub) -> usize {
     let mut open = 0;
     for session in hub.registry.all() {
         let mut state = session.lock();
-        let is_device = state.identity().is_some_and(|identity| !is_command_line(identity, state.session_expiry_s));
+        let is_device =
+            state.attachment.identity().is_some_and(|identity| !is_command_line(identity, state.lifetime.expiry_s()));
         let awaits_answer = state.attachment.connected().is_some_and(|connected| connected.awaits_answer);
-        if !is_device || awaits_answer && state.session_expiry_s == 0 {
+        if !is_device || awaits_answer && state.lifetime.expiry_s() == 0 {
             continue;
         }
         open += 1;
         if state.attachment.close_reason().is_none() {
             state.attachment.force_close(ReasonCode::USE_ANOTHER_SERVER);
-            state.wake();
+            state.attachment.wake();
         }
     }
     open

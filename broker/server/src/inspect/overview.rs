@@ -212,19 +212,19 @@ fn client_row(
 ) -> (Option<ClientRow>, Traffic<u32>) {
     let state = session.lock();
     let traffic = state.traffic.snapshot();
-    let from = state.identity().map(|identity| identity.peer);
+    let from = state.attachment.identity().map(|identity| identity.peer);
     let row = || ClientRow {
         node: node.to_owned(),
         id: cut(&session.client_id).to_owned(),
-        user: state.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
+        user: state.rights.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
         from,
         in_rate: (traffic.received - before.received) as f64 / seconds,
         out_rate: f64::from(traffic.sent.wrapping_sub(before.sent)) / seconds,
         byte_rate: (traffic.bytes - before.bytes) as f64 / seconds,
         drop_rate: f64::from(traffic.dropped.wrapping_sub(before.dropped)) / seconds,
-        waiting: state.queue.len() as u64,
-        oldest_ms: state.oldest_ms(now_ms),
-        unacknowledged: state.machine.in_flight() as u64,
+        waiting: state.active.queue.len() as u64,
+        oldest_ms: state.active.oldest_ms(now_ms),
+        unacknowledged: state.active.machine.in_flight() as u64,
         heard_ms_ago: from.map(|_| now_ms.saturating_sub(session.heard_at_ms())),
     };
     (state.is_served_here().then(row), traffic)

@@ -213,7 +213,7 @@ impl Call for Disconnect {
         let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
         let Some(mut state) = state else { return Some(false) };
         state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-        state.wake();
+        state.attachment.wake();
         Some(true)
     }
 }

@@ -142,7 +142,7 @@ impl Inquiry<'_> {
                 }
                 self.publishers(topic)?;
             }
-            None => match session.lock().subscriptions.first(SHOWN_MAX) {
+            None => match session.lock().subscriptions.filters().first(SHOWN_MAX) {
                 none if none.is_empty() => self.add(Warning, "subscription", "has no subscription", "")?,
                 some => self.add(Fine, "subscription", format!("is subscribed to {}", list(some.into_iter())), "")?,
             },
@@ -177,7 +177,7 @@ impl Inquiry<'_> {
 
     /// Names a refused SUBSCRIBE, unless the client has a subscription. Many clients leave after such a refusal.
     fn refused_subscription(&mut self, session: Option<&SharedSession>) -> Option<()> {
-        let has_none = session.is_none_or(|session| session.lock().subscriptions.len() == 0);
+        let has_none = session.is_none_or(|session| session.lock().subscriptions.filters().len() == 0);
         let refusal = self.own().map(|one| &one.incident).find(|one| has_none && one.reason == CANNOT_SUBSCRIBE);
         let Some(Incident { topic, detail, .. }) = refusal else { return Some(()) };
         self.add(Fault, "subscription", format!("its SUBSCRIBE to {topic} was refused: {detail}"), "")
@@ -206,8 +206,8 @@ impl Inquiry<'_> {
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
         let state = session.lock();
-        let identity = state.identity().cloned();
-        let waiting = state.queue.len();
+        let identity = state.attachment.identity().cloned();
+        let waiting = state.active.queue.len();
         let elsewhere = state
             .replica
             .as_ref()
@@ -320,7 +320,7 @@ impl Inquiry<'_> {
                 ));
             }
         });
-        let filters = session.lock().subscriptions.first(LOOKS_MAX);
+        let filters = session.lock().subscriptions.filters().first(LOOKS_MAX);
         let Some(qos) =
             direct.iter().chain(shared.iter().map(|(options, ..)| options)).map(|options| options.qos as u8).max()
         else {
@@ -422,13 +422,13 @@ impl Inquiry<'_> {
 
     fn backlog(&mut self, session: &SharedSession) -> Option<()> {
         let state = session.lock();
-        let waiting = state.queue.len();
-        let in_flight = state.machine.in_flight();
-        let credit = state.machine.credit();
-        let is_full = state.queue.is_full();
-        let unread = state.is_blocked().then(|| state.backlog());
-        let oldest_ms = state.oldest_ms(self.now_ms);
-        let packet_bytes_max = state.machine.packet_bytes_max().unwrap_or(0);
+        let waiting = state.active.queue.len();
+        let in_flight = state.active.machine.in_flight();
+        let credit = state.active.machine.credit();
+        let is_full = state.active.queue.is_full();
+        let unread = state.attachment.is_blocked().then(|| state.backlog());
+        let oldest_ms = state.active.oldest_ms(self.now_ms);
+        let packet_bytes_max = state.active.machine.packet_bytes_max().unwrap_or(0);
         drop(state);
         let has_dropped =
             |reason: Reason| self.own().any(|one| self.is_recent(one) && one.incident.reason == reason.name());

@@ -8,7 +8,6 @@ use primer::{
     frontend::{Deferral, InTransit},
 };
 use primer_core::{
-    commit::Outcome,
     limits::PRIORITY_DEFAULT,
     message::{NEVER_MS, Parts},
 };
@@ -26,7 +25,7 @@ use crate::{
         fanout::{self, Marking},
         pipeline::{self, Arrival, Publisher},
     },
-    session::{SessionState, SharedSession},
+    session::SharedSession,
 };
 
 /// A client's numbers count only if the client may write any of these topics.
@@ -97,7 +96,7 @@ pub(crate) fn publish(
     batch.passage = Passage::default();
     batch.hops = 0;
     if !claims.is_empty() {
-        from.session.lock().marks.get_or_insert_default().extend(claims);
+        from.session.lock().active.add_marks(claims);
     }
     screened
 }
@@ -223,24 +222,9 @@ fn give_to_outbox(
 pub(super) fn hold_output(hub: &Hub, session: &SharedSession, now_ms: u64) {
     let left = Duration::from_millis(hub.loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
     let gate = Confirmation::of(1);
-    session.lock().add_gate([gate.clone()]);
+    session.lock().attachment.add_gate([gate.clone()]);
     primer::system::spawn(async move {
         tokio::time::sleep(left).await;
         gate.confirm(Ok(()));
     });
-}
-
-impl SessionState {
-    /// Remembers the number of a bridged message once the message is committed.
-    #[inline]
-    pub(crate) fn settle_mark(&mut self, outcome: &Outcome<PublishToken>) {
-        let Some(marks) = &mut self.marks else { return };
-        let (token, is_committed) = match outcome {
-            Outcome::Committed(proof) => (proof.token(), true),
-            Outcome::Refused { token, .. } => (token, false),
-        };
-        if let Some((_, claim)) = marks.pop_front_if(|(first, _)| first == token).filter(|_| is_committed) {
-            claim.confirm();
-        }
-    }
 }

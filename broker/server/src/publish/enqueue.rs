@@ -173,7 +173,7 @@ fn may_begin(hub: &Hub, publication: &Publication<'_>, queue: &Queue) -> bool {
         return true;
     }
     let publisher = publication.publisher.and_then(|client_id| hub.registry.get(client_id));
-    publisher.is_none_or(|session| session.lock().membership.begins(&hub.plane.node, &hub.plane.budget, queue))
+    publisher.is_none_or(|session| session.lock().memory.membership().begins(&hub.plane.node, &hub.plane.budget, queue))
 }
 
 /// Returns the topic that consumers are to see for a message, if the publisher has set a valid topic.

@@ -478,9 +478,10 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
     let before = acks.len();
     let mut result = Ok(());
     while let Some(outcome) = acks.release() {
-        state.settle_mark(&outcome);
+        let active = &mut *state.active;
+        active.settle_mark(&outcome);
         match outcome {
-            Outcome::Committed(proof) => state.machine.acknowledge(proof, &mut state.outbox),
+            Outcome::Committed(proof) => active.machine.acknowledge(proof, &mut active.outbox),
             Outcome::Refused { token, why } => {
                 if let Some(timer) = state.attachment.connected_mut().and_then(|connected| connected.ack_timer.as_mut())
                 {
@@ -489,7 +490,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }
-                let refused = state.machine.refuse(token, code_of(hub, why), &why.to_string(), &mut state.outbox);
+                let refused = active.machine.refuse(token, code_of(hub, why), &why.to_string(), &mut active.outbox);
                 result = result.and(refused);
             }
         }

@@ -12,7 +12,7 @@ use crate::{
         pipeline::Publisher,
         refusal::{note_refusal, tell_denied},
     },
-    session::{SharedSession, delivery::Delivered},
+    session::{SharedSession, consume, delivery::Delivered},
 };
 
 pub(super) fn take_commands(
@@ -40,7 +40,7 @@ pub(super) fn take_answers(
     collector: &mut AckCollector<'_>,
 ) {
     for index in 0..burst.len() {
-        let answered = from.session.lock().answer_delivery(token, burst.get(index).payload);
+        let answered = consume::answer(&mut from.session.lock(), token, burst.get(index).payload);
         let Err(why) = answered else {
             collector.count(index, Delivered::Live);
             continue;
@@ -57,5 +57,5 @@ pub(super) fn take_answers(
 }
 
 pub(super) fn is_v5(session: &SharedSession) -> bool {
-    session.lock().machine.version().is_some_and(Version::is_v5)
+    session.lock().active.machine.version().is_some_and(Version::is_v5)
 }

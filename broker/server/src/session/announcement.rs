@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use primer::cluster::Interest;
 
-use crate::access::Scope;
+use crate::{
+    access::Scope,
+    limits::{ROUTE_BYTES, ROUTE_COPIES},
+};
 
 /// Knowledge of the cluster about one subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,6 +15,19 @@ pub(crate) struct Announcement {
     pub(super) need: Need,
     /// Topics that the client may read, unless these are all topics of the filter.
     pub(super) scope: Option<Arc<Scope>>,
+}
+
+impl Announcement {
+    /// Returns the bytes charged for the routes of a filter.
+    pub(super) fn bytes(&self, whole: &str) -> usize {
+        let of_scope = self.scope.as_ref().map_or(0, |scope| ROUTE_COPIES * scope.bytes());
+        if self.need == Need::Nothing { 0 } else { route_cost(whole) + of_scope }
+    }
+}
+
+/// Returns the bytes charged for the route of a filter, without its scope.
+pub(super) const fn route_cost(whole: &str) -> usize {
+    ROUTE_BYTES + ROUTE_COPIES * whole.len()
 }
 
 /// Messages that a subscription needs from other nodes.

@@ -1,11 +1,16 @@
-//! States of a session: whether it has a connection, whether it has begun or ended, and which connections wait for it.
+//! Relation of a session to its connection, and the data that last as long as the connection.
 
-use std::{collections::BTreeSet, sync::Arc, task::Waker};
+use std::{sync::Arc, task::Waker};
 
 use primer::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 
-use crate::{access::Identity, inspect::traffic::AckTimer, limits::IDLE_BYTES_MAX};
+use crate::{
+    access::Identity,
+    hub::{Hub, Timer},
+    inspect::traffic::AckTimer,
+    limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
+};
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
 #[derive(Debug)]
@@ -14,7 +19,7 @@ pub(crate) enum Attachment {
     Free,
     /// A connection waits for the store, and then opens the session.
     Reserved,
-    Connected(Connected),
+    Connected(Box<Connected>),
     /// The connection has ended. The next one waits until the will and the end are published.
     Releasing {
         /// Reason for which the broker has ended the connection.
@@ -59,37 +64,6 @@ pub(crate) struct Connected {
     pub(crate) is_announced: bool,
 }
 
-/// Stage in the life of a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// The first connection has not opened the session yet.
-    New,
-    /// A connection has opened the session, also before a restart or at another node.
-    Established,
-    /// The session must not be used any more.
-    Ended,
-}
-
-/// Connections that compete for a session, each by its place in the order of arrival.
-#[derive(Debug, Default)]
-pub(crate) struct Contenders {
-    /// Place of the last connection that opened the session.
-    pub(crate) accepted: u64,
-    /// Place of that connection's CONNACK.
-    pub(crate) answered: u64,
-    pub(crate) waiting: BTreeSet<u64>,
-}
-
-impl Contenders {
-    /// Ends the wait of a connection.
-    pub(crate) fn leave(&mut self, accepted: u64) {
-        self.waiting.remove(&accepted);
-        if self.waiting.is_empty() {
-            self.waiting = BTreeSet::new(); // an emptied set keeps a node of 100 bytes
-        }
-    }
-}
-
 impl Attachment {
     pub(crate) const fn connected(&self) -> Option<&Connected> {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
@@ -97,6 +71,42 @@ impl Attachment {
 
     pub(crate) const fn connected_mut(&mut self) -> Option<&mut Connected> {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
+    }
+
+    /// Records the bytes that the connection has taken and not written, and whether its socket is full.
+    pub(crate) const fn note_unwritten(&mut self, bytes: usize, is_blocked: bool) {
+        if let Some(connected) = self.connected_mut() {
+            connected.unwritten = bytes;
+            connected.is_blocked = is_blocked;
+        }
+    }
+
+    /// Wakes the connection immediately.
+    pub(crate) fn wake(&mut self) {
+        if let Some(waker) = self.connected_mut().and_then(|connected| connected.waker.take()) {
+            waker.wake();
+        }
+    }
+
+    /// Makes all output that the connection has not taken yet wait for other nodes.
+    pub(crate) fn add_gate(&mut self, confirmations: impl IntoIterator<Item = Arc<Confirmation>>) {
+        if let Some(connected) = self.connected_mut() {
+            connected.gate = Confirmation::all(connected.gate.take().into_iter().chain(confirmations));
+        }
+    }
+
+    /// Disconnects a client with an expired grant, or sets the timer for the expiry. The expiry is a time of the wall
+    /// clock, so the housekeeper calls this again at each sweep.
+    pub(crate) fn watch_grant(&mut self, hub: &Hub, client_id: &Arc<str>) {
+        let Some(end_s) = self.grant_end_s().filter(|_| self.close_reason().is_none()) else { return };
+        let clock = &hub.plane.clock;
+        let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
+        if left_ms == 0 {
+            self.force_close(ReasonCode::NOT_AUTHORIZED);
+            self.wake();
+        } else if u128::from(left_ms) <= 2 * SWEEP_INTERVAL.as_millis() {
+            hub.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(client_id)));
+        }
     }
 
     /// Counts bytes that the connection has read or written.
@@ -110,13 +120,18 @@ impl Attachment {
     /// Returns true if the session is free, or its connection [is idle](Connected::is_idle).
     #[inline]
     pub(crate) const fn is_unused(&self) -> bool {
-        matches!(self, Self::Free | Self::Connected(Connected { is_idle: true, .. }))
+        match self {
+            Self::Free => true,
+            Self::Connected(connected) => connected.is_idle,
+            Self::Reserved | Self::Releasing { .. } => false,
+        }
     }
 
     /// Returns the reason for which the broker ends the connection, until the session is free again.
     pub(crate) const fn close_reason(&self) -> Option<ReasonCode> {
         match self {
-            Self::Connected(Connected { close, .. }) | Self::Releasing { close } => *close,
+            Self::Connected(connected) => connected.close,
+            Self::Releasing { close } => *close,
             Self::Free | Self::Reserved => None,
         }
     }
@@ -140,6 +155,30 @@ impl Attachment {
         if let Self::Connected(connected) = self {
             connected.close = Some(reason);
         }
+    }
+
+    /// Returns the identity of the connected client.
+    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+        self.connected().map(|connected| &connected.identity)
+    }
+
+    /// Returns true while the socket of the connection is full.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.connected().is_some_and(|connected| connected.is_blocked)
+    }
+
+    /// Returns the longest permitted silence of the client in milliseconds; 0 for no limit.
+    pub(crate) fn silence_ms_max(&self) -> u32 {
+        self.connected().map_or(0, |connected| connected.silence_ms_max)
+    }
+
+    /// Returns the bytes that the connection has taken and not written yet.
+    pub(crate) fn unwritten(&self) -> usize {
+        self.connected().map_or(0, |connected| connected.unwritten)
+    }
+
+    fn grant_end_s(&self) -> Option<u64> {
+        self.identity()?.grant.as_ref()?.expires_unix_s
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Direct {
 
 impl Direct {
     pub(crate) fn to(hub: &Arc<Hub>, session: &Arc<SharedSession>) -> Self {
-        let connection = session.lock().connection;
+        let connection = session.lock().connections.current();
         Self { hub: Arc::clone(hub), session: Arc::clone(session), connection }
     }
 
@@ -50,24 +50,23 @@ impl Direct {
     /// Returns true if there is room for more output now; `None` if the client is gone.
     fn room(&self) -> Option<bool> {
         let state = self.session.lock();
-        let is_held = state.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some());
-        let is_there = state.is_connected() && !state.has_ended() && state.connection == self.connection;
-        is_there.then(|| !is_held && state.backlog() < self.hub.options.load().outbox_bytes_max / 4)
+        let is_there = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
+        is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.options.load().outbox_bytes_max / 4)
     }
 
     /// Says whether the connection has to stay open for the answer to a command that may end it. A connection whose end
     /// is requested already cannot gain time with further commands.
     pub(crate) fn set_awaits_answer(&self, awaits: bool) {
         let mut state = self.session.lock();
-        let is_same = state.connection == self.connection;
+        let is_same = state.connections.current() == self.connection;
         let Some(connected) = state.attachment.connected_mut().filter(|_| is_same) else { return };
         connected.awaits_answer = awaits && connected.close.is_none();
-        state.wake();
+        state.attachment.wake();
     }
 
     /// Returns the length in bytes of the largest packet that the client accepts.
     pub(crate) fn packet_bytes_max(&self) -> usize {
-        self.session.lock().machine.packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
+        self.session.lock().active.machine.packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
     }
 
     pub(crate) fn send(&self, topic: &str, forward: &[u8], payload: &[u8]) {

@@ -34,7 +34,7 @@ pub(crate) fn let_go(
     let state = &mut *guard;
     session.set_online(false);
     if let Some(seconds) = session_expiry_s {
-        state.session_expiry_s = seconds.min(hub.options.load().protocol.session_expiry_max_s);
+        state.lifetime.set_expiry_s(seconds.min(hub.options.load().protocol.session_expiry_max_s));
     }
     let leaving = match farewell {
         _ if hub.is_stopping() => Leaving::Dismissed,
@@ -43,15 +43,15 @@ pub(crate) fn let_go(
     };
     state.detach(hub, now_ms, leaving);
     session.note_room(state);
-    let expiry_s = state.session_expiry_s;
+    let expiry_s = state.lifetime.expiry_s();
     let mut due = None;
     if farewell == Farewell::Clean {
-        state.will = None;
-    } else if state.will.as_ref().is_some_and(|will| will.delay_s == 0 || expiry_s == 0) {
+        state.will.set(None);
+    } else if state.will.get().is_some_and(|will| will.delay_s == 0 || expiry_s == 0) {
         due = state.will.take();
-    } else if let Some(will) = &state.will {
-        state.will_due_ms = now_ms + u64::from(will.delay_s.min(expiry_s)) * 1000;
-        hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&session.client_id)));
+    } else if let Some(will) = state.will.get() {
+        let due_ms = now_ms + u64::from(will.delay_s.min(expiry_s)) * 1000;
+        state.will.schedule(hub, &session.client_id, due_ms);
     }
     let queue = state.durable.as_ref().map(|durable| durable.queue);
     let is_over = farewell == Farewell::Clean || due.is_some();
@@ -61,7 +61,7 @@ pub(crate) fn let_go(
     if due.is_some() {
         // If the session ends as well, its end and the will are one commit.
         if expiry_s == 0 {
-            session.lock().will = due;
+            session.lock().will.set(due);
         } else {
             let store = queue.map_or(StoredWill::Nothing, StoredWill::Will);
             Due::new(Arc::clone(&session.client_id), due, store).publish(hub, &mut batch);
@@ -87,7 +87,7 @@ pub(crate) fn let_go(
 pub(crate) fn end_session(hub: &Hub, session: &Arc<SharedSession>) -> Option<CommitId> {
     let is_heavy = {
         let state = session.lock();
-        state.queue.len() > DELIVERIES_PER_TURN_MAX || state.subscriptions.len() > FILTERS_PER_TURN_MAX
+        state.active.queue.len() > DELIVERIES_PER_TURN_MAX || state.subscriptions.filters().len() > FILTERS_PER_TURN_MAX
     };
     heavy::run(is_heavy, || end_in(hub, session, Batch::of_task(hub)))
 }
@@ -106,7 +106,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         }
         let queue = state.durable.as_ref().map(|durable| durable.queue);
         let ended = state.end(hub);
-        (queue, ended, state.subscriptions.take(), state.will.take(), state.will_queue.take())
+        (queue, ended, state.subscriptions.take(), state.will.take(), state.will.take_queue())
     };
     let rest = stored.and_then(|stored| handover::end(hub, &mut batch.draft, stored));
     unregister(hub, session, subscriptions);
@@ -142,9 +142,9 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     }
     // The node that has ended the session has counted the messages that it knew of.
     if state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.is_in_step()) {
-        hub.plane.drops.add(Reason::SessionEnded, state.queue.len() as u64);
+        hub.plane.drops.add(Reason::SessionEnded, state.active.queue.len() as u64);
     }
-    state.will = None;
+    state.will.set(None);
     let (_, stored) = state.end(hub);
     let subscriptions = state.subscriptions.take();
     drop(state);
@@ -178,7 +178,8 @@ pub(crate) fn publish_will_if_due(
 ) {
     let due = {
         let mut state = session.lock();
-        if state.is_connected() || !is_due(state.will_due_ms) { None } else { state.take_will() }
+        let queue = state.durable.as_ref().map(|durable| durable.queue);
+        if state.is_connected() || !is_due(state.will.due_ms()) { None } else { state.will.take_due(queue) }
     };
     if let Some((will, store)) = due {
         Due::new(Arc::clone(&session.client_id), Some(will), store).publish(hub, batch);

@@ -22,8 +22,8 @@ impl HeldSuback {
     pub(crate) fn release(self, state: &mut SessionState) {
         match (&mut state.durable, self.commit) {
             (Some(durable), Some(commit)) => durable.hold(commit, self.packet),
-            _ => state.outbox.extend_from_slice(&self.packet),
+            _ => state.active.outbox.extend_from_slice(&self.packet),
         }
-        self.replays.into_iter().for_each(|replay| state.replays.add(replay));
+        self.replays.into_iter().for_each(|replay| state.active.replays.add(replay));
     }
 }

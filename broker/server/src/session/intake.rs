@@ -62,7 +62,7 @@ pub(crate) fn deliver(
     if copies.is_none() {
         let qos = options.qos.min(burst.first().qos);
         // While QoS 0 messages are queued, new ones wait behind the queued ones.
-        let waits = batch.options.queue_qos0 && (!state.is_connected() || state.queue.has_ready());
+        let waits = batch.options.queue_qos0 && (!state.is_connected() || state.active.queue.has_ready());
         if qos == QoS::AtMostOnce && !waits {
             send_now(hub, batch, state, options, burst, which.clone());
             which.for_each(|index| answer(index, Delivered::Live));
@@ -95,10 +95,10 @@ pub(crate) fn send_now(
     let all = which.len() == burst.len();
     if all && options.shares_frames && options.ids.is_empty() && options.retain == burst.first().shared_retain {
         let frame_bytes_max = batch.frames.frame_bytes_max(burst);
-        if let Some(version) = state.machine.takes_plain(frame_bytes_max)
+        if let Some(version) = state.active.machine.takes_plain(frame_bytes_max)
             && has_room_for(hub, batch, state, frame_bytes_max * burst.len())
         {
-            state.outbox.extend_from_slice(batch.frames.frames(version, burst));
+            state.active.outbox.extend_from_slice(batch.frames.frames(version, burst));
             let payload_bytes = batch.frames.payload_bytes();
             batch.count_sent(burst.len(), payload_bytes);
             return;
@@ -112,7 +112,8 @@ pub(crate) fn send_now(
 /// Returns true if the limits allow `bytes` more without a check of each message.
 fn has_room_for(hub: &Hub, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
     let bytes = state.backlog() + bytes;
-    bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !state.has_no_memory(hub))
+    bytes <= batch.options.outbox_bytes_max
+        && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&hub.plane.budget))
 }
 
 fn send_one_now(
@@ -122,7 +123,7 @@ fn send_one_now(
     options: &DeliveryOptions<'_>,
     publication: &Publication<'_>,
 ) {
-    if state.backlog() > PUMP_BYTES_MAX && state.has_no_memory(hub) {
+    if state.backlog() > PUMP_BYTES_MAX && state.memory.is_exhausted(&hub.plane.budget) {
         drop_unsent(hub, state, Reason::MemoryFull, publication);
         return;
     }
@@ -134,7 +135,7 @@ fn send_one_now(
         }
         return;
     }
-    match state.machine.send_at_most_once(&publication.as_delivery(QoS::AtMostOnce, options), &mut state.outbox) {
+    match state.active.send_at_most_once(&publication.as_delivery(QoS::AtMostOnce, options)) {
         Sent::Written => batch.count_sent(1, publication.payload.len()),
         Sent::TooLarge => drop_unsent(hub, state, Reason::TooLarge, publication),
         Sent::Offline => drop_unsent(hub, state, Reason::Offline, publication),
@@ -161,14 +162,14 @@ pub(crate) fn enqueue(
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
     let goes_at_all = credit > 0 && room > 0;
     // Messages that are sent immediately take no memory for long.
-    let is_greedy = !goes_at_all && state.membership.is_greedy(&hub.plane.budget);
+    let is_greedy = !goes_at_all && state.memory.membership().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
-    let rejects = state.queue.bounds().overflow == OverflowPolicy::Reject;
+    let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
     if state.must_make_way(hub) {
         make_way(state, which.clone().map(|index| burst.get(index).len()).sum());
         state.account(hub);
     }
-    let is_at_its_end = state.membership.is_at_its_end(&hub.plane.budget, burst.first().len());
+    let is_at_its_end = state.memory.membership().is_at_its_end(&hub.plane.budget, burst.first().len());
     if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
         state.count_drops(hub, Reason::MemoryFull, which.len() as u64);
         which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
@@ -186,7 +187,7 @@ pub(crate) fn enqueue(
             state.pump(hub, batch.now_ms); // messages that can be sent now are not trimmed
         }
         let cost = delivery::cost(publication.len(), &ids) as usize;
-        if keeps_dead && (is_greedy || !state.queue.fits(batch.now_ms, cost)) {
+        if keeps_dead && (is_greedy || !state.active.queue.fits(batch.now_ms, cost)) {
             let dead = dead_letter(hub, batch, burst, index, &state.client_id);
             if let Err(why) = &dead {
                 state.count_drops(hub, primer::drops::reason_of(*why), 1);
@@ -198,7 +199,7 @@ pub(crate) fn enqueue(
             let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
             let mut item = Queued::new(message, options.qos, options.retain, ids, share);
             item.was_retained = publication.retain;
-            Delivered::Queued(state.queue.push(batch.now_ms, item))
+            Delivered::Queued(state.active.queue.push(batch.now_ms, item))
         } else {
             let message = goes_at_once.then(|| batch.message(publication));
             let item = Queued { message, qos: options.qos, retain: options.retain, ids, share, ..Queued::blank() };
@@ -209,8 +210,8 @@ pub(crate) fn enqueue(
     if goes_at_all {
         state.pump(hub, batch.now_ms);
     } else {
-        if state.queue.ready_len() > READY_KEPT_MAX || !state.is_connected() {
-            state.queue.chill();
+        if state.active.queue.ready_len() > READY_KEPT_MAX || !state.is_connected() {
+            state.active.queue.chill();
         }
         state.count_dropped(hub);
     }
@@ -225,26 +226,30 @@ pub(crate) fn check_room_for(
 ) -> Result<(), Refused> {
     // The copy of a session whose client is at another node hears late of acknowledgements.
     let is_away = state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_connected());
-    let Bounds { messages_max, overflow, .. } = **state.queue.bounds();
+    let Bounds { messages_max, overflow, .. } = **state.active.queue.bounds();
     let decides = overflow == OverflowPolicy::Reject && (is_away || state.is_served_here());
     if !decides || !state.takes(hub, burst.first().topic) {
         return Ok(());
     }
     let cost = burst.iter().map(|one| delivery::cost(one.len(), &Ids::None) as usize).sum();
-    let fits = state.queue.fits(now_ms, cost) && state.queue.len() + burst.len() <= messages_max;
+    let fits = state.active.queue.fits(now_ms, cost) && state.active.queue.len() + burst.len() <= messages_max;
     state.count_dropped(hub);
     if !fits {
         return Err(Refused::QueueFull);
     }
-    if state.queue.has_ready() && state.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
+    if state.active.queue.has_ready() && state.memory.is_exhausted(&hub.plane.budget) {
+        Err(Refused::MemoryFull)
+    } else {
+        Ok(())
+    }
 }
 
 /// Drops the oldest messages, as at the high watermark of the queue. A queue in memory frees at least `bytes` if it
 /// can, so that large messages in place of small ones do not make it grow.
 fn make_way(state: &mut SessionState, bytes: usize) {
-    let goal = state.queue.memory().saturating_sub(bytes);
-    while state.queue.thin_out() > 0 {
-        if state.durable.is_some() || state.queue.memory() <= goal {
+    let goal = state.active.queue.memory().saturating_sub(bytes);
+    while state.active.queue.thin_out() > 0 {
+        if state.durable.is_some() || state.active.queue.memory() <= goal {
             break;
         }
     }
@@ -274,10 +279,10 @@ fn store(
     item.expires_at_ms = publication.expires_at_ms;
     let goes_at_once = item.message.is_some();
     let qos = item.qos;
-    match state.queue.push(batch.now_ms, item) {
+    match state.active.queue.push(batch.now_ms, item) {
         // The store gives the proof, and not the queue.
         Ok(_) => {
-            let position = state.queue.last_position().0;
+            let position = state.active.queue.last_position().0;
             // At QoS 2, the delivery itself waits for the store.
             if goes_at_once && qos != QoS::ExactlyOnce {
                 let wait = batch.options.data.as_ref().map(|data| data.store.delivery_wait).unwrap_or_default();
@@ -296,6 +301,6 @@ fn store(
 
 /// Returns true if the queue has to make room for a message of `cost` bytes.
 fn is_full(state: &SessionState, cost: usize) -> bool {
-    let Bounds { messages_max, bytes_max, .. } = **state.queue.bounds();
-    state.queue.len() >= messages_max || state.queue.bytes() + cost > bytes_max
+    let Bounds { messages_max, bytes_max, .. } = **state.active.queue.bounds();
+    state.active.queue.len() >= messages_max || state.active.queue.bytes() + cost > bytes_max
 }

@@ -2,8 +2,10 @@
 
 mod announcement;
 pub(crate) mod attachment;
+pub(crate) mod authorization;
 pub(crate) mod browse;
 pub(crate) mod buffers;
+pub(crate) mod consume;
 pub(crate) mod delivery;
 pub(crate) mod direct;
 pub(crate) mod end;
@@ -21,12 +23,17 @@ mod outgoing;
 pub(crate) mod party;
 pub(crate) mod registry;
 pub(crate) mod relief;
+pub(crate) mod replay;
 pub(crate) mod replays;
 pub(crate) mod replica;
+mod shared;
 pub(crate) mod state;
 pub(crate) mod stored_subscription;
 pub(crate) mod subscribe;
 pub(crate) mod subscription_rights;
 pub(crate) mod will;
 
-pub(crate) use self::state::{SessionState, SharedSession, StoredRest, Subscription};
+pub(crate) use self::{
+    shared::{SharedSession, Subscription},
+    state::{SessionState, StoredRest},
+};

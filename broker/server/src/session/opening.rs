@@ -26,6 +26,7 @@ use primer_mqtt::{
 
 use crate::{
     access::Identity,
+    cluster::sessions::replicas,
     front::arrival::Arrival,
     hub::{Hub, Timer},
     inspect::traffic::Visit,
@@ -33,10 +34,12 @@ use crate::{
     session::{
         SessionState, SharedSession,
         attachment::Attachment,
+        authorization, consume,
         delivery::Queued,
         end,
         keep_alive::KeepAliveCheck,
-        state::{durable::Durable, form::SessionGuard},
+        shared::SessionGuard,
+        state::{active::Active, durable::Durable},
         will::Will,
     },
 };
@@ -119,7 +122,7 @@ struct Claim<'c> {
 
 impl<'c> Claim<'c> {
     fn new(session: &'c SharedSession, accepted: u64) -> Self {
-        session.lock().contenders.waiting.insert(accepted);
+        session.lock().connections.add_waiting(accepted);
         session.changed.notify_waiters(); // older connections give up
         Self { session, accepted }
     }
@@ -127,7 +130,7 @@ impl<'c> Claim<'c> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.session.lock().contenders.leave(self.accepted);
+        self.session.lock().connections.remove_waiting(self.accepted);
         self.session.changed.notify_waiters();
     }
 }
@@ -147,7 +150,7 @@ impl Drop for Reserved<'_> {
         }
         let mut state = self.session.lock();
         state.attachment = Attachment::Free;
-        let is_nobodys = !state.is_established() && state.contenders.waiting.len() <= 1;
+        let is_nobodys = !state.is_established() && state.connections.waiting_len() <= 1;
         state.store_terms(self.hub, Some(0)); // in place of those of this connection
         drop(state);
         if is_nobodys {
@@ -177,7 +180,7 @@ impl Entering<'_> {
 
     /// Returns false if the session has ended before it could be opened.
     async fn open_this(&self, session: &Arc<SharedSession>, deadline: tokio::time::Instant) -> Result<bool, NotOpened> {
-        if session.lock().is_anothers(self.hub, self.identity) {
+        if authorization::is_anothers(self.hub, &session.lock(), self.identity) {
             return Err(ANOTHERS); // before connections that wait are affected
         }
         let _claim = Claim::new(session, self.arrival.accepted);
@@ -250,8 +253,8 @@ impl Entering<'_> {
     /// packets to handle.
     fn is_overtaken(&self, state: &SessionState) -> bool {
         let accepted = self.arrival.accepted;
-        let is_last = state.contenders.waiting.last().is_none_or(|last| *last <= accepted);
-        let is_before_holder = accepted < state.contenders.accepted && self.arrival.last() < state.contenders.answered;
+        let is_last = !state.connections.has_later_waiting(accepted);
+        let is_before_holder = state.connections.is_opened_by_newer(accepted, self.arrival.last());
         is_before_holder || !(is_last || self.has_more)
     }
 
@@ -262,7 +265,7 @@ impl Entering<'_> {
         let mut machine = Session::default();
         let mut packets = Vec::new();
         let is_present = state.is_established() && !terms.clean_start;
-        machine.accept(commit_opening(is_present, &state.queue), terms, self.limits, greeting, &mut packets);
+        machine.accept(commit_opening(is_present, &state.active.queue), terms, self.limits, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
         hub.counters.totals.taken_over.add(1);
         packets
@@ -270,7 +273,7 @@ impl Entering<'_> {
 
     /// Returns true if an earlier connection is still waiting, because its client has sent more than a CONNECT.
     fn is_after_others(&self, state: &SessionState) -> bool {
-        state.contenders.waiting.first().is_some_and(|first| *first < self.arrival.accepted)
+        state.connections.has_earlier_waiting(self.arrival.accepted)
     }
 
     fn try_open(&self, session: &Arc<SharedSession>) -> Attempt {
@@ -281,7 +284,7 @@ impl Entering<'_> {
         if state.has_ended() {
             return Attempt::Again;
         }
-        if state.is_anothers(hub, self.identity) {
+        if authorization::is_anothers(hub, state, self.identity) {
             return Attempt::Anothers;
         }
         if self.is_overtaken(state) {
@@ -292,14 +295,14 @@ impl Entering<'_> {
         }
         if state.is_connected() {
             state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
-            state.wake();
+            state.attachment.wake();
             return Attempt::Held;
         }
         if !state.is_free() {
             return Attempt::Held;
         }
         if state.is_established()
-            && (terms.clean_start || state.is_expired(now_ms) || state.is_planted(hub, self.identity))
+            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_planted(hub, self.identity))
         {
             drop(guard);
             return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
@@ -319,25 +322,25 @@ impl Entering<'_> {
         let Self { hub, identity, terms, will, greeting, arrival, .. } = *self;
         let now_ms = hub.plane.clock.now_ms();
         let state = &mut *guard;
-        state.contenders.accepted = arrival.accepted;
-        state.contenders.answered = arrival.answered();
-        let proof = commit_opening(state.is_established(), &state.queue);
-        let is_another = state.read_by(hub, identity);
+        state.connections.begin(arrival.accepted, arrival.answered());
+        let proof = commit_opening(state.is_established(), &state.active.queue);
+        state.memory.join(&hub.parties, identity);
+        let is_another = state.rights.set_reader(identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
-        state.ask_anew(hub, is_another);
-        if !state.machine.accept(proof, terms, self.limits, greeting, &mut state.outbox) {
+        authorization::check_subscriptions(hub, state, is_another);
+        let Active { machine, outbox, .. } = &mut *state.active;
+        if !machine.accept(proof, terms, self.limits, greeting, outbox) {
             state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
-        state.watch_grant(hub);
-        state.set_prefetch(self.prefetch);
-        state.join_queues(hub);
+        state.attachment.watch_grant(hub, &session.client_id);
+        consume::begin(hub, state, self.prefetch);
         state.pump(hub, now_ms);
         session.set_online(true);
         session.set_heard(now_ms);
         session.note_room(state);
-        let connection = state.connection;
-        let silence_ms_max = state.silence_ms_max();
+        let connection = state.connections.current();
+        let silence_ms_max = state.attachment.silence_ms_max();
         drop(guard);
         if silence_ms_max > 0 {
             let note = KeepAliveCheck { place: hub.registry.place(session), connection };
@@ -360,9 +363,9 @@ fn store_opening(
     will: Option<&Will>,
 ) -> Option<CommitId> {
     let journal = hub.plane.journal()?;
-    state.ensure_stored(hub);
+    replicas::ensure_stored(hub, state);
     if state.durable.is_none() && terms.session_expiry_s == 0 {
-        state.will_queue = will.map(|will| keep_will(journal, identity, will));
+        state.will.set_queue(will.map(|will| keep_will(journal, identity, will)));
         return None;
     }
     let mut is_new = false;
@@ -372,11 +375,11 @@ fn store_opening(
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();
-    let has_new_rights = state.reader().is_some_and(|reader| !reader.has_grant_of(identity));
+    let has_new_rights = state.rights.reader().is_some_and(|reader| !reader.has_grant_of(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
         || !is_established
-        || state.session_expiry_s != terms.session_expiry_s
+        || state.lifetime.expiry_s() != terms.session_expiry_s
         || has_new_rights
         || has_will
         || will.is_some()
@@ -413,12 +416,12 @@ fn keep_will(journal: &Journal, identity: &Identity, will: &Will) -> QueueId {
 /// failed disk does not refuse the client. A hung disk does not delay the client while another node has the will.
 pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     let mut state = session.lock();
-    if state.will_queue.is_none() || !state.will.as_ref().is_some_and(|will| will.is_at_least_once()) {
+    if !state.will.has_queue() || !state.will.get().is_some_and(Will::is_at_least_once) {
         return;
     }
     let Some(commit) = hub.plane.journal().and_then(Journal::sync_unless_never) else { return };
     let stored = Confirmation::of(1);
-    state.add_gate([Arc::clone(&stored)]);
+    state.attachment.add_gate([Arc::clone(&stored)]);
     let hub = Arc::clone(hub);
     primer::system::spawn(async move {
         if let Some(journal) = hub.plane.journal() {

@@ -38,7 +38,11 @@ pub(crate) async fn relieve(hub: &Hub) {
         }
         let bytes = {
             let state = session.lock();
-            if state.membership.number() == Some(Arc::as_ptr(&party) as usize) { state.charged() } else { 0 }
+            if state.memory.membership().number() == Some(Arc::as_ptr(&party) as usize) {
+                state.memory.charged()
+            } else {
+                0
+            }
         };
         if bytes > PUMP_BYTES_MAX {
             sessions.push((bytes, session));
@@ -73,18 +77,18 @@ impl Holder for OfSession {
     }
 
     fn bytes(&self) -> u64 {
-        self.session.lock().queue.bytes() as u64
+        self.session.lock().active.queue.bytes() as u64
     }
 
     fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
         let mut state = self.session.lock();
-        state.queue.chill();
-        state.queue.each_stored(show);
+        state.active.queue.chill();
+        state.active.queue.each_stored(show);
     }
 
     fn evict_below(&self, below: u64) {
         let mut state = self.session.lock();
-        state.queue.evict_below(below);
+        state.active.queue.evict_below(below);
         state.count_dropped(&self.hub); // also notifies the store
     }
 }
@@ -100,8 +104,8 @@ pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
         }
         let party = {
             let state = session.lock();
-            let has_some = state.durable.is_some() && !state.queue.is_empty();
-            has_some.then(|| state.membership.number().unwrap_or(Arc::as_ptr(&session) as usize))
+            let has_some = state.durable.is_some() && !state.active.queue.is_empty();
+            has_some.then(|| state.memory.membership().number().unwrap_or(Arc::as_ptr(&session) as usize))
         };
         if let Some(party) = party {
             sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, party }));

@@ -1,4 +1,4 @@
-//! Unfinished look-ups of retained messages in one session. `state::replay` carries them out.
+//! Unfinished look-ups of retained messages in one session. `replay` carries them out.
 
 use std::collections::BTreeMap;
 

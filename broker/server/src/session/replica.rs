@@ -1,15 +1,30 @@
 //! Data of a persistent session in a cluster. Every node has a replica of each such session.
 
-use std::mem::take;
+use std::{mem::take, sync::Arc};
 
-use primer::cluster::{
-    NodeId,
-    replica::{Replica, ReplicaStub, exchanges::ExchangeReplica, ownership::Ownership},
+use primer::{
+    cluster::{
+        NodeId,
+        replica::{
+            MessageId, MessageIdSet, Replica, ReplicaStub,
+            exchanges::ExchangeReplica,
+            ownership::Ownership,
+            wire::{Message as _, Runs},
+        },
+    },
+    journal::Change,
+};
+use primer_core::backlog::{Backlog, Position};
+use primer_mqtt::{
+    codec::packet::{PacketId, QoS},
+    session::Session,
 };
 
 use crate::{
-    limits::{MESSAGE_ID_BYTES, REPLICA_BYTES},
-    schema::ReplicaNote,
+    hub::Hub,
+    limits::{MESSAGE_ID_BYTES, REPLICA_BYTES, SWEEP_PAUSE_MS},
+    schema::{self, ReplicaNote},
+    session::{delivery::Queued, state::durable::Durable},
 };
 
 /// Part of a session that exists only in a cluster.
@@ -19,13 +34,13 @@ pub(crate) struct SessionReplica {
     pub(crate) note: ReplicaNote,
     pub(crate) ownership: Ownership,
     /// Number of the view and leader for which the holders were chosen.
-    pub(crate) placed: Option<(u64, NodeId)>,
+    placed: Option<(u64, NodeId)>,
     /// True from a change of the view to the next message, which must not overtake messages that are not offered yet.
-    pub(crate) may_lack: bool,
+    may_lack: bool,
     /// True while the session is in the list for the next turn.
-    pub(crate) is_scheduled: bool,
+    is_scheduled: bool,
     /// True once a former holder has offered its knowledge to the present holders, in order to forget it.
-    pub(crate) is_retiring: bool,
+    is_retiring: bool,
     pub(crate) exchanges: ExchangeReplica,
 }
 
@@ -41,12 +56,12 @@ pub(crate) struct SmallReplica {
 }
 
 impl SmallReplica {
-    pub(crate) fn expand(&mut self) -> Box<SessionReplica> {
+    pub(crate) fn expand(self) -> Box<SessionReplica> {
         Box::new(SessionReplica {
             placed: self.placed,
             may_lack: self.may_lack,
-            exchanges: self.exchanges.take().map(|exchanges| *exchanges).unwrap_or_default(),
-            ..SessionReplica::new(take(&mut self.messages).into(), self.note, self.ownership.clone())
+            exchanges: self.exchanges.map(|exchanges| *exchanges).unwrap_or_default(),
+            ..SessionReplica::new(self.messages.into(), self.note, self.ownership)
         })
     }
 }
@@ -63,6 +78,134 @@ impl SessionReplica {
             may_lack: false,
             exchanges: ExchangeReplica::default(),
         }
+    }
+
+    /// Chooses the holders anew if the view or the leader has changed. Returns false if nothing has changed.
+    pub(crate) fn place(&mut self, hub: &Hub, client_id: &str) -> bool {
+        let number = hub.replication.view_number();
+        if self.is_placed(number) {
+            return false;
+        }
+        let leader = self.ownership.leader();
+        let before = self.placed.replace((number, leader));
+        // A session that begins here, or moves here, gets its older messages by the move.
+        let has_just_come = self.ownership.is_leader() && before.is_none_or(|(_, former)| former != leader);
+        self.may_lack |= !has_just_come;
+        self.messages.place(&hub.replication.view(), client_id, leader);
+        if hub.options.load().cluster.may_wait_for_copies() {
+            self.messages.waive_grace_period();
+        }
+        self.is_retiring = false;
+        if self.exchanges.has_exactly_once() {
+            self.messages.offer(0); // a new follower lacks the exchanges, and so may a leader that has restarted
+        }
+        true
+    }
+
+    /// Makes the next [`place`](Self::place) choose the holders anew, whatever the view and the leader are.
+    pub(crate) const fn forget_placement(&mut self) {
+        self.placed = None;
+    }
+
+    /// Lists the session for the next turn if the replica has anything to do.
+    pub(crate) fn schedule(&mut self, hub: &Hub, client_id: &Arc<str>) {
+        if !self.is_scheduled && (!self.messages.is_idle() || self.messages.may_unblock()) {
+            self.is_scheduled = true;
+            hub.replication.schedule(client_id);
+        }
+    }
+
+    /// Notes that the session is taken from the list for its turn.
+    pub(crate) const fn begin_turn(&mut self) {
+        self.is_scheduled = false;
+    }
+
+    /// Prepares the replica for a new copy of a message.
+    pub(crate) fn expect_copy(&mut self, hub: &Hub, now_ms: u64, is_spare: bool) {
+        self.is_retiring = false;
+        // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
+        // catch-up parks new messages, which would otherwise overtake those.
+        let may_lack = !is_spare && take(&mut self.may_lack);
+        if may_lack && hub.replication.membership().is_merging(now_ms) {
+            self.messages.catch_up();
+        }
+    }
+
+    /// Takes a step toward a stub. The first call offers the done messages and the exchanges to the holders. The second
+    /// call, after their receipts, forgets them and returns true.
+    pub(crate) fn retire(&mut self) -> bool {
+        if !std::mem::replace(&mut self.is_retiring, true) {
+            self.messages.offer(0);
+            return false;
+        }
+        self.is_retiring = false;
+        self.messages = self.messages.take_stub().into();
+        self.exchanges = ExchangeReplica::default();
+        self.note.served_ms = 0;
+        true
+    }
+
+    /// Numbers a queued message for which no publisher waits. The followers get the message unless the client
+    /// acknowledges it soon.
+    pub(crate) fn number(&mut self, now_ms: u64, position: Position) -> MessageId {
+        let message_id = self.messages.next_message_id();
+        self.messages.insert(position.0, message_id);
+        self.messages.offer(now_ms + SWEEP_PAUSE_MS);
+        message_id
+    }
+
+    /// Returns the next message of the queue that the replica lets the client have.
+    pub(crate) fn next_to_send(&mut self, queue: &Backlog<Queued>, now_ms: u64) -> Option<Position> {
+        let first_from = |from| queue.ready_from(Position(from)).next().map(|position| position.0);
+        self.messages.next_to_send(now_ms, first_from).map(Position)
+    }
+
+    /// Records that a message is being sent. Returns the packet identifier if another node has sent the message before.
+    #[cold]
+    pub(crate) fn sends(&mut self, position: Position, qos: QoS) -> Option<PacketId> {
+        if qos == QoS::ExactlyOnce {
+            self.exchanges.handle_exactly_once();
+        }
+        if self.exchanges.resumed().len() == 0 {
+            return None;
+        }
+        packet_id(self.exchanges.take_resumed(self.messages.message_id_at(position.0)?)?)
+    }
+
+    /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
+    /// (decision 0051). Returns false if all identifiers of the local node are in use.
+    pub(crate) fn choose_id(&self, hub: &Hub, qos: QoS, machine: &mut Session) -> bool {
+        let is_resumed = |id: PacketId| self.exchanges.resumed().any(|one| one.packet_id == u32::from(id.get()));
+        qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
+            || machine.choose_packet_id(hub.replication.packet_ids(), is_resumed)
+    }
+
+    /// Adds the changed sets of done messages to the changes for the store. Without `must_write`, they wait for a write
+    /// that happens anyway.
+    pub(crate) fn store_done(&mut self, mut durable: Option<&mut Durable>, must_write: bool) {
+        for (writer, done) in self.messages.take_unstored() {
+            if let Some(durable) = &mut durable {
+                store_done(durable, writer, &done, must_write);
+            }
+        }
+    }
+
+    /// Adds the gaps in the messages to the changes for the store.
+    pub(crate) fn store_gaps(&mut self, durable: Option<&mut Durable>) {
+        if let (Some(durable), Some(missing)) = (durable, self.messages.take_unstored_gaps()) {
+            // Not worth a write of its own, because it matters only beside a later message that is written.
+            let value = Runs::from(missing).encode_to_vec().into();
+            durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
+        }
+    }
+
+    /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
+    pub(crate) fn store_spares(&mut self, hub: &Hub, durable: Option<&mut Durable>) {
+        let (Some(durable), Some(journal)) = (durable, hub.plane.journal()) else { return };
+        let Some(spares) = self.messages.take_unstored_spares() else { return };
+        let value = spares.to_le_bytes().into();
+        durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
+        durable.note(journal);
     }
 
     /// Takes the fields of a replica that knows no message.
@@ -114,4 +257,20 @@ impl SessionReplica {
     pub(crate) fn memory(&self) -> usize {
         REPLICA_BYTES + self.messages.entry_count() * MESSAGE_ID_BYTES
     }
+}
+
+/// Adds the done messages of one writer to the changes for the store.
+pub(crate) fn store_done(durable: &mut Durable, writer: u64, done: &MessageIdSet, must_write: bool) {
+    let queue = durable.queue;
+    let key = schema::done_key(writer);
+    if done.is_empty() {
+        return durable.remove(key);
+    }
+    let value = Runs::from(done).encode_to_vec().into();
+    durable.change(if must_write { Change::Put { queue, key, value } } else { Change::PutLater { queue, key, value } });
+}
+
+/// Converts a packet identifier that another node has sent.
+pub(crate) fn packet_id(number: u32) -> Option<PacketId> {
+    PacketId::new(u16::try_from(number).ok()?)
 }

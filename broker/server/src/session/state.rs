@@ -1,158 +1,941 @@
-//! State of a session that all connections share: the session machine, the queue and the pending output,
-//! under one lock.
+//! State of a session under its lock: a few parts, each with its own file, and the methods that change several of them.
 //!
-//! To deliver a message, a connection locks the session, appends the message, and takes the waker, which is called at
-//! the end of the batch. The session's own connection takes the output under the same lock and writes it to the socket.
-//! If the session has a waker, its connection is asleep, and the output is empty or the socket is full. Without a
-//! waker, the connection is running or about to run.
-//!
-//! `pump` has the sending to the client, and `rights` the client's
-//! permissions to read.
-//!
-//! Lock order: the routing table before a session. Two sessions are never locked together.
+//! The work that is done *with* a session is elsewhere, and calls into here: `opening` and `end`, `subscribe`, `intake`
+//! for new messages, `consume` for queues and logs, and `cluster::sessions` for replication.
 
-mod ages;
-pub(crate) mod announcing;
+pub(crate) mod active;
+mod connections;
 pub(crate) mod consuming;
 pub(crate) mod durable;
-mod exchanges;
-pub(crate) mod form;
-mod orphans;
-mod pump;
-pub(crate) mod replay;
-mod replicated;
+mod lifetime;
+pub(crate) mod loading;
+mod memory;
 mod rights;
-mod stub;
+pub(crate) mod subscriptions;
+mod will_slot;
 
-use std::{
-    collections::VecDeque,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
-    },
-    task::Waker,
-};
+use std::{sync::Arc, task::Waker};
 
-use parking_lot::Mutex;
 use primer::{
-    cluster::Stamp,
-    frontend::{Charge, SubscriberKey},
-    journal::{self, QueueId, Whereabouts},
+    cluster::{Stamp, last_values::Recipient, replica::intake::Dropped},
+    drops::Reason,
+    journal::{self, Change, CommitId, Whereabouts},
 };
 use primer_core::{
-    backlog::{Backlog, Item, Stubs},
+    backlog::{Backlog, Item, Left, Position, Stubs},
     message::Message,
 };
 use primer_mqtt::{
-    ReasonCode,
-    codec::packet::{PacketId, QoS, SubscribeOptions},
-    session::{PublishToken, SESSION_NEVER_EXPIRES, Session, Terms},
+    ReasonCode, Violation,
+    codec::packet::{Packet, PacketId, QoS},
+    session::{Sent, Session, Step, Terms},
 };
-use tokio::sync::Notify;
 
+use self::{
+    active::{Active, ActiveSlot},
+    connections::Connections,
+    consuming::Consuming,
+    durable::Durable,
+    lifetime::Lifetime,
+    memory::MemoryAccount,
+    rights::ReadRights,
+    subscriptions::{Subscriber, Subscriptions},
+    will_slot::WillSlot,
+};
 use crate::{
     access::Identity,
     hub::Hub,
-    inspect::traffic::{Ages, Traffic, Visit},
+    inspect::{
+        incidents::Event,
+        model::Kind,
+        traffic::{Traffic, Visit},
+    },
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
-    loops::Claim,
-    schema::{self, Share},
+    schema,
     session::{
-        attachment::{Attachment, Connected, Contenders, Stage},
-        buffers::{self, KEPT_BYTES_MAX},
+        attachment::{Attachment, Connected},
+        buffers,
         delivery::Queued,
-        filters::Filters,
         keep_alive,
-        lease::Leaving,
-        party::Membership,
-        replays::Replays,
+        lease::{Leaving, OpenLeases},
         replica::SessionReplica,
-        state::{
-            consuming::Consuming,
-            durable::Durable,
-            form::{Form, SessionGuard},
-        },
-        will::{StoredWill, Will},
+        will::Will,
     },
 };
-
-/// Session, shared by its connection and all connections that deliver to it.
-#[derive(Debug)]
-pub(crate) struct SharedSession {
-    pub(crate) key: SubscriberKey,
-    pub(crate) client_id: Arc<str>,
-    /// Notified when connections that wait for the session have to check its state again.
-    pub(crate) changed: Notify,
-    /// True while a client is connected. Can be read without the lock, and may be outdated then.
-    is_online: AtomicBool,
-    /// Number of messages that the session could send immediately at the last update: with QoS 0, and with QoS 1 and 2.
-    /// Share groups select members by these numbers, without the lock.
-    room: [AtomicU32; 2],
-    /// Time of the last input from the client, in the node's milliseconds.
-    heard_at_ms: AtomicU64,
-    state: Mutex<Form>,
-}
 
 /// State of a session that its lock protects.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     pub(crate) client_id: Arc<str>,
-    pub(crate) machine: Session,
-    pub(crate) queue: Backlog<Queued>,
-    /// Encoded packets that the connection has not taken yet.
-    pub(crate) outbox: Vec<u8>,
+    /// Queue, protocol machine and output. The only part that a hibernated session lacks.
+    pub(crate) active: ActiveSlot,
+    pub(crate) lifetime: Lifetime,
     pub(crate) attachment: Attachment,
-    pub(crate) stage: Stage,
-    pub(crate) contenders: Contenders,
-    /// Time in the cluster at which the client has last connected, at any node.
-    pub(crate) claim: Option<Box<Stamp>>,
-    /// Part of a persistent session in a cluster.
-    pub(crate) replica: Option<Box<SessionReplica>>,
-    /// Identity of the client that is connected or was connected last, also before a restart. `None` if there was none.
-    reader: Option<Arc<Identity>>,
-    /// True if the client may not read all messages of its subscriptions or of the queue. Each message is then checked.
-    pub(crate) is_restricted: bool,
-    /// Look-ups of retained messages that are not finished.
-    pub(crate) replays: Replays,
-    /// Packet identifier of the PUBREC that is being handled.
-    pub(crate) receiving: Option<PacketId>,
-    /// Subscriptions to queues; `None` if there are none.
+    pub(crate) connections: Connections,
+    pub(crate) rights: ReadRights,
+    pub(crate) subscriptions: Subscriptions,
+    /// Subscriptions to queues and logs; `None` if there are none.
     pub(crate) consuming: Option<Box<Consuming>>,
-    pub(crate) will: Option<Box<Will>>,
-    /// Queue in the store with the will, if the session ends with its connection.
-    pub(crate) will_queue: Option<QueueId>,
-    /// Time at which the will of a disconnected session is due.
-    pub(crate) will_due_ms: u64,
-    pub(crate) session_expiry_s: u32,
-    /// Time at which a disconnected session expires. Has no meaning while a client is connected.
-    pub(crate) ends_at_ms: u64,
+    pub(crate) will: WillSlot,
+    pub(crate) memory: MemoryAccount,
     /// Stored part of the session; `None` if the session does not outlive the process, or only in its rows.
     pub(crate) durable: Option<Box<Durable>>,
-    /// Filters as the client wrote them, including share prefixes.
-    pub(crate) subscriptions: Filters,
-    /// Bytes charged for the subscriptions.
-    pub(crate) subscription_bytes: usize,
-    /// Number of the current connection, so that references to earlier connections are recognized.
-    pub(crate) connection: u32,
-    charge: Charge,
-    pub(crate) membership: Membership,
+    /// Part of a persistent session in a cluster.
+    pub(crate) replica: Option<Box<SessionReplica>>,
+    /// Time in the cluster at which the client has last connected, at any node.
+    pub(crate) claim: Option<Box<Stamp>>,
     pub(crate) traffic: Traffic,
     pub(crate) visit: Option<Visit>,
-    /// Numbers of bridged messages whose publishes have no outcome yet, oldest first. The inlet of a bridge has some
-    /// too, without a connection.
-    #[expect(clippy::box_collection, reason = "most sessions have none")]
-    pub(crate) marks: Option<Box<VecDeque<(PublishToken, Claim)>>>,
-    /// Age of the queue; `None` if the last sweep has found no message.
-    ages: Option<Box<Ages>>,
 }
 
-/// Entry of a subscription in the routing table.
-#[derive(Debug)]
-pub(crate) struct Subscription {
-    pub(crate) session: Arc<SharedSession>,
-    pub(crate) options: SubscribeOptions,
-    pub(crate) id: Option<u32>,
-    pub(crate) share: Option<Arc<Share>>,
+impl SessionState {
+    pub(super) fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+        Self {
+            client_id,
+            active: ActiveSlot::new(queue),
+            lifetime: Lifetime::default(),
+            attachment: Attachment::Free,
+            connections: Connections::default(),
+            rights: ReadRights::default(),
+            subscriptions: Subscriptions::default(),
+            consuming: None,
+            will: WillSlot::default(),
+            memory: MemoryAccount::default(),
+            durable: None,
+            replica: None,
+            claim: None,
+            traffic: Traffic::default(),
+            visit: None,
+        }
+    }
+
+    // Beginning and end of connections, and the end of the session.
+
+    /// Starts a connection.
+    pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &Terms, will: Option<Box<Will>>) {
+        if let Some(durable) = &mut self.durable {
+            durable.attach();
+        }
+        let connected = Connected::new(identity, keep_alive::silence_ms_max(terms.keep_alive_s));
+        self.attachment = Attachment::Connected(Box::new(connected));
+        self.claim = None;
+        self.will.set(will);
+        self.lifetime.set_expiry_s(terms.session_expiry_s);
+        self.lifetime.establish();
+        self.active.outbox.clear();
+    }
+
+    /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
+    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
+        self.active.machine.detach();
+        self.active.follow_bounds(hub); // the client may have taken enough by now
+        self.active.forget_marks();
+        self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
+        self.forget_retained_will(hub);
+        self.leave_queues(hub, leaving);
+        self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
+        if let Some(replica) = &mut self.replica {
+            replica.ownership.handle_disconnect(now_ms, 0);
+            replica.messages.handle_disconnect();
+        }
+        self.announce_all(hub);
+        self.active.outbox = Vec::new();
+        self.lifetime.begin_absence(now_ms);
+        self.active.queue.for_each_leased(|item| match item.stub().filter(|_| item.is_durable()) {
+            Some((sequence, len)) => {
+                item.message = None;
+                item.at = Whereabouts::At { sequence, len };
+            }
+            None => item.message = item.message.as_ref().map(Message::compact),
+        });
+        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
+            self.active.queue.chill();
+            durable.detach();
+            let gone_at = journal.to_steady_ms(now_ms).unwrap_or(0);
+            durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
+            durable.put(schema::EXPIRY.into(), self.lifetime.expiry_s().to_le_bytes().into());
+            durable.note(journal);
+            durable.give_back();
+        }
+        self.account(hub);
+    }
+
+    /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
+    /// [`handover::end`](super::handover::end) removes from the store.
+    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
+        let mut rest = None;
+        self.lifetime.end();
+        self.announce_all(hub);
+        self.replica = None;
+        self.active.queue.report_all(false);
+        self.active.machine.clear();
+        self.active.replays.clear();
+        self.consuming = None;
+        let (stubs, newer) = self.active.queue.drain_stored();
+        let mut left: Vec<Queued> = self.active.queue.drain().collect();
+        if let Some(durable) = self.durable.take() {
+            left.extend(newer);
+            left.iter().for_each(|item| journal::release(&item.at));
+            let is_shared = self.subscriptions.filters().any(|filter| filter.starts_with("$share/"));
+            rest = Some(StoredRest { durable, stubs, is_shared, has_will: self.will.is_some() });
+        }
+        self.active.outbox = Vec::new();
+        self.memory.set(&hub.plane.budget, 0);
+        (left, rest)
+    }
+
+    /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
+    pub(crate) fn store_terms(&mut self, hub: &Hub, absent_ms: Option<u64>) {
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
+        let steady_ms = journal.to_steady_ms(hub.plane.clock.now_ms());
+        // A time of 0 would mark a session that has ended.
+        match absent_ms.zip(steady_ms).map(|(absent_ms, steady_ms)| steady_ms.saturating_sub(absent_ms).max(1)) {
+            Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
+            None => durable.remove(schema::GONE_AT.into()),
+        }
+        durable.put(schema::EXPIRY.into(), self.lifetime.expiry_s().to_le_bytes().into());
+        match self.will.get() {
+            Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
+            None => durable.remove(schema::WILL.into()),
+        }
+        match self.rights.reader() {
+            Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
+            None => durable.remove(schema::USER.into()),
+        }
+        durable.note(journal);
+    }
+
+    /// Drops the will of a connected client.
+    pub(crate) fn cancel_will(&mut self, hub: &Hub) {
+        self.forget_retained_will(hub);
+        self.will.set(None);
+    }
+
+    fn forget_retained_will(&self, hub: &Hub) {
+        if let Some(will) = self.will.get().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
+            hub.replication.forget_will(&self.client_id, will);
+        }
+    }
+
+    /// Leaves all queues and logs, and returns their messages for other consumers.
+    pub(crate) fn leave_queues(&mut self, hub: &Hub, leaving: Leaving) {
+        self.store_positions(hub);
+        if let Some(consuming) = &mut self.consuming {
+            consuming.leave(&mut self.active.queue, leaving);
+        }
+    }
+
+    /// Stores the positions in logs that acknowledgements have moved.
+    pub(super) fn store_positions(&mut self, hub: &Hub) {
+        if let Some(consuming) = &mut self.consuming {
+            consuming.store_positions(hub, &self.client_id, self.durable.as_deref_mut(), self.replica.is_some());
+        }
+    }
+
+    /// Updates the routes for all filters, after a change of the connection or of the client's rights.
+    pub(crate) fn announce_all(&mut self, hub: &Hub) {
+        if hub.plane.node.cluster().is_some() {
+            self.subscriptions.filters().all().iter().for_each(|whole| self.announce(hub, whole));
+        }
+    }
+
+    /// Updates the routes for one filter.
+    pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
+        if hub.plane.node.cluster().is_some() {
+            let subscriber = Subscriber {
+                has_ended: self.has_ended(),
+                is_replicated: self.replica.is_some(),
+                is_connected: self.is_connected(),
+                restricted: self.rights.restricted_reader(),
+            };
+            self.subscriptions.announce(hub, whole, subscriber);
+        }
+    }
+
+    // Sending: from the queue through the machine to the output.
+
+    /// Provides a buffer for output. A connection whose socket is full gets none, because it might hold the
+    /// buffer for long.
+    pub(crate) fn ensure_buffer(&mut self) {
+        if self.active.outbox.capacity() == 0
+            && self.attachment.connected().is_some_and(|connected| !connected.is_blocked)
+        {
+            self.active.outbox = buffers::take();
+        }
+    }
+
+    /// Accounts for new output. Moves the waker of a sleeping connection to `wakers`, so that the connection is woken
+    /// once, at the end of the batch.
+    pub(crate) fn touch(&mut self, hub: &Hub, wakers: &mut Vec<Waker>) {
+        // A connection with a full socket is woken by the socket.
+        let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
+        let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(hub) };
+        if let Some(waker) = connected.waker.take() {
+            self.account(hub);
+            wakers.push(waker);
+        } else if self.active.queue.memory() + self.active.outbox.len() > self.memory.charged() + UNACCOUNTED_BYTES_MAX
+        {
+            self.account(hub);
+        }
+    }
+
+    /// Moves messages from the queue to the buffer, as far as the client's window and the buffer allow.
+    pub(crate) fn pump(&mut self, hub: &Hub, now_ms: u64) {
+        let mut tally = Tally::default();
+        self.send_again(hub, now_ms, &mut tally);
+        self.send_ready(hub, now_ms, &mut tally);
+        hub.counters.publishes_sent.add(tally.messages);
+        self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages.iter().sum::<u64>() as u32);
+        hub.counters.totals.payload_sent_bytes.add(tally.bytes);
+        self.count_dropped(hub);
+    }
+
+    fn send_again(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
+        while self.backlog() < PUMP_BYTES_MAX
+            && let Some(resend) = self.active.machine.next_resend()
+        {
+            let Active { machine, queue, outbox, .. } = &mut *self.active;
+            let Some(item) = queue.get(resend.position) else {
+                machine.give_up(resend);
+                continue;
+            };
+            if !self.rights.may_send(hub, item) {
+                machine.give_up(resend);
+                self.withhold(hub, resend.position);
+                continue;
+            }
+            let Some(delivery) = item.as_delivery(now_ms) else {
+                machine.postpone(resend);
+                loading::load(hub, self, 1);
+                return;
+            };
+            let sent = machine.send_again(resend, &delivery, outbox);
+            tally.add(delivery.qos, delivery.payload);
+            if sent == Sent::TooLarge {
+                self.take_out(resend.position);
+                self.count_drops(hub, Reason::TooLarge, 1);
+            }
+        }
+    }
+
+    #[expect(clippy::too_many_lines, reason = "all steps borrow one message of the queue, which ties up the session")]
+    fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
+        if self.active.machine.has_resends() {
+            return; // retransmissions come first, and are being loaded
+        }
+        // Read before the messages are checked: a message that is not durable at its check is in this commit
+        // or a later one.
+        let next = hub.plane.journal().filter(|_| self.durable.is_some()).map(|journal| journal.store().next());
+        let mut held = Vec::new();
+        let mut holds = self.holds_packets();
+        while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(hub) > 0 {
+            let chosen = self.replica.is_some().then(|| self.next_in_memory(hub, now_ms));
+            let Active { machine, queue, outbox, .. } = &mut *self.active;
+            let leased = match chosen {
+                Some(position) => position.and_then(|position| queue.lease_at(position)),
+                None => queue.lease(now_ms),
+            };
+            let Some((position, item)) = leased else {
+                if self.durable.is_some() {
+                    self.load_next(hub);
+                }
+                break;
+            };
+            if item.is_withdrawn() {
+                queue.ack(position);
+                self.lose_withdrawn(hub);
+                continue;
+            }
+            if !self.rights.may_send(hub, item) {
+                self.withhold(hub, position);
+                continue;
+            }
+            // A QoS 2 message is sent only after the store has recorded its packet identifier. Otherwise a restarted
+            // broker might send the message again under another identifier. Later messages above QoS 0 do not overtake
+            // it, stored or not: the session machine has to see the order of the first transmission [MQTT-4.6.0-1].
+            let is_durable = item.is_durable();
+            let must_be_settled = is_durable && item.qos == QoS::ExactlyOnce;
+            let is_held = must_be_settled || (holds && item.qos != QoS::AtMostOnce);
+            let is_settled = item.is_settled();
+            let ticket = item.unwritten().cloned();
+            let Some(delivery) = item.as_delivery(now_ms).filter(|_| !must_be_settled || is_settled) else {
+                queue.unlease(position);
+                self.wait_for_store(hub, next.filter(|_| !is_settled));
+                break;
+            };
+            let at_most_once = item.qos == QoS::AtMostOnce;
+            let resumed = self.replica.as_mut().and_then(|replica| replica.sends(position, item.qos));
+            let resumed = resumed.filter(|id| machine.is_free(*id));
+            let replica = self.replica.as_ref();
+            let sent = match (item.qos, resumed) {
+                (QoS::AtMostOnce, _) => machine.send_at_most_once(&delivery, outbox),
+                (_, Some(id)) => {
+                    let out = if is_held { &mut held } else { outbox };
+                    machine.send_resumed(&delivery, position, id, is_held, out)
+                }
+                // Without a free identifier, the message waits for the end of an exchange.
+                _ if replica.is_some_and(|one| !one.choose_id(hub, item.qos, machine)) => Sent::Offline,
+                _ if is_held => machine.send_held(&delivery, position, &mut held),
+                _ => machine.send(&delivery, position, outbox),
+            };
+            match sent {
+                Sent::Written => {
+                    holds |= is_held;
+                    tally.add(delivery.qos, delivery.payload);
+                    if item.was_retained && replica.is_some() {
+                        note_last_value(hub, now_ms, &self.client_id, delivery.topic, delivery.payload);
+                    }
+                    if item.lease.is_some() {
+                        self.on_lease_sent(position);
+                    } else if let Some(replica) = &mut self.replica {
+                        replica.messages.handle_sent(position.0);
+                    }
+                }
+                Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
+                Sent::Offline => {
+                    queue.unlease(position);
+                    break;
+                }
+            }
+            if at_most_once || sent == Sent::TooLarge {
+                self.end_without_answer(position, sent);
+            } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
+                let tag = resumed.map_or(self.active.machine.last_packet_id(), PacketId::get);
+                durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
+            }
+        }
+        self.hold_packets(hub, held);
+    }
+
+    /// Returns the next message for the client if that message is in memory. Drops expired messages on the way.
+    #[inline(never)]
+    fn next_in_memory(&mut self, hub: &Hub, now_ms: u64) -> Option<Position> {
+        loop {
+            self.note_dropped(hub); // later messages must not wait for these
+            let position = self.replica.as_mut()?.next_to_send(&self.active.queue, now_ms)?;
+            match self.active.queue.peek(position) {
+                Some(Left::Item(item)) if now_ms > item.expires_at_ms => self.active.queue.expire_at(position),
+                Some(Left::Item(_)) => return Some(position),
+                Some(Left::Stub(_)) => return None,
+                None => self.lose(hub, position), // the store has refused the message
+            }
+        }
+    }
+
+    /// Prepares a message that cannot be sent yet: loads a message that is only in the store, or else waits
+    /// for its commit.
+    fn wait_for_store(&mut self, hub: &Hub, commit: Option<CommitId>) {
+        let Some(commit) = commit else {
+            self.active.queue.chill();
+            return self.load_next(hub);
+        };
+        if let Some(durable) = &mut self.durable {
+            durable.wait_for(commit);
+        }
+    }
+
+    /// Loads as many of the next messages as the client's window has room for.
+    fn load_next(&mut self, hub: &Hub) {
+        let credit = self.active.machine.credit();
+        loading::load(hub, self, credit);
+    }
+
+    /// Holds packets back until the changes of the session are durable.
+    pub(crate) fn hold_packets(&mut self, hub: &Hub, held: Vec<u8>) {
+        if !held.is_empty()
+            && let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal())
+        {
+            let commit = durable.submit(journal);
+            durable.hold(commit, held);
+        }
+    }
+
+    #[inline(never)]
+    fn on_lease_sent(&mut self, position: Position) {
+        let lease = self.active.queue.get_mut(position).and_then(|item| item.lease.as_mut());
+        if let Some((consuming, lease)) = self.consuming.as_mut().zip(lease) {
+            consuming.leases.on_sent(lease);
+        }
+    }
+
+    fn leases(&mut self) -> &mut OpenLeases {
+        &mut self.consuming.get_or_insert_default().leases
+    }
+
+    // Answers of the client, and other ways out of the queue.
+
+    /// Passes a packet to the session machine. Ends an acknowledged delivery, and returns [`Step::Credit`] for it.
+    ///
+    /// # Errors
+    /// Returns the violation that the machine has found.
+    #[inline]
+    pub(crate) fn handle<'a>(&mut self, hub: &Hub, packet: Packet<'a>) -> Result<Step<'a>, Violation> {
+        let is_exactly_once = matches!(packet, Packet::PubRec(_) | Packet::PubRel(_) | Packet::PubComp(_));
+        let pubrec = match &packet {
+            Packet::PubRec(ack) => Some(ack.packet_id),
+            _ => None,
+        };
+        if let Packet::PubComp(ack) = &packet
+            && let Some(consuming) = &mut self.consuming
+        {
+            consuming.leases.complete(ack.packet_id);
+        }
+        if is_exactly_once && self.durable.is_some() {
+            let has_credit = self.exactly_once(hub, packet, pubrec)?;
+            return Ok(if has_credit { Step::Credit } else { Step::Nothing });
+        }
+        let Active { machine, outbox, .. } = &mut *self.active;
+        let step = machine.handle(packet, outbox);
+        if let Ok(Step::Delivered { position, reason }) = step {
+            self.end_delivery(hub, position, reason, pubrec);
+            return Ok(Step::Credit);
+        }
+        step
+    }
+
+    /// Handles a packet of a QoS 2 exchange of a persistent session. Makes the change durable before the answer is
+    /// sent. Otherwise a restarted broker would not have a record of the answer, and could misinterpret the next
+    /// packets. Returns true if a place in the send window became free.
+    fn exactly_once(&mut self, hub: &Hub, packet: Packet<'_>, pubrec: Option<PacketId>) -> Result<bool, Violation> {
+        let (kind, packet_id) = match &packet {
+            Packet::PubRec(ack) | Packet::PubComp(ack) => (schema::OUTBOUND, ack.packet_id),
+            Packet::PubRel(ack) => (schema::INBOUND, ack.packet_id),
+            _ => return Ok(false),
+        };
+        let key = schema::by_packet_id(kind, packet_id);
+        let is_complete = matches!(packet, Packet::PubComp(_));
+        let mut answer = Vec::new();
+        let step = self.active.machine.handle(packet, &mut answer)?;
+        let delivered = match step {
+            Step::Delivered { position, reason } => {
+                self.end_delivery(hub, position, reason, pubrec);
+                // A later leader that knows the exchange without its message waits until a node has the message, or
+                // says that it is done. The disk must always allow one of the two.
+                if let Some(replica) = &mut self.replica {
+                    replica.store_done(self.durable.as_deref_mut(), true);
+                }
+                Some(reason)
+            }
+            _ => None,
+        };
+        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return Ok(false) };
+        if is_complete {
+            durable.remove(key);
+            durable.note(journal);
+            return Ok(matches!(step, Step::Credit));
+        }
+        if pubrec.is_none() {
+            durable.remove(key);
+        } else if delivered.is_some_and(|reason| !reason.is_error()) {
+            durable.put(key, self.active.machine.last_pubrec().to_le_bytes().into());
+        }
+        let commit = durable.submit(journal);
+        durable.hold(commit, answer);
+        Ok(delivered.is_some())
+    }
+
+    /// Ends the delivery of a message that the client has acknowledged or refused. `pubrec` is the packet identifier
+    /// if the answer is a PUBREC.
+    fn end_delivery(&mut self, hub: &Hub, position: Position, reason: ReasonCode, pubrec: Option<PacketId>) {
+        if let Some(durable) = &mut self.durable {
+            durable.promptness.on_finished(position.0, || hub.plane.clock.now_ms());
+        }
+        let item = self.take_out(position);
+        if let Some(lease) = item.and_then(|item| item.lease) {
+            match pubrec.filter(|_| !reason.is_error()) {
+                // The client's program gets the message only at PUBREL.
+                Some(packet_id) => self.leases().await_completion(packet_id, *lease),
+                None => self.leases().acknowledge_in_read(*lease, reason),
+            }
+        } else if reason.is_error() {
+            self.count_drops(hub, Reason::RejectedByConsumer, 1);
+        }
+    }
+
+    /// Ends a message that gets no acknowledgement, because it was sent at QoS 0 or is too large.
+    fn end_without_answer(&mut self, position: Position, sent: Sent) {
+        match self.take_out(position).and_then(|item| item.lease) {
+            Some(lease) if sent == Sent::Written => self.leases().acknowledge(*lease, ReasonCode::SUCCESS),
+            Some(lease) => lease.pass_on(),
+            None => {}
+        }
+    }
+
+    /// Removes a message that the client may not read from the queue, and counts it.
+    fn withhold(&mut self, hub: &Hub, position: Position) {
+        self.take_out(position);
+        self.count_drops(hub, Reason::NotReadable, 1);
+    }
+
+    /// Removes a message from the queue for good.
+    #[inline(always)]
+    fn take_out(&mut self, position: Position) -> Option<Queued> {
+        let item = self.active.queue.ack(position)?;
+        if let Some(replica) = &mut self.replica {
+            replica.messages.finish(position.0);
+        }
+        if self.durable.is_some() && item.lease.is_none() {
+            self.store_gone(position, item.at.clone());
+        }
+        Some(item)
+    }
+
+    /// Removes messages that the replica does not hold any more.
+    pub(crate) fn remove_all(&mut self, positions: &[u64]) {
+        for position in positions.iter().copied().map(Position) {
+            if let Some(left) = self.active.queue.remove(position) {
+                self.store_gone(position, durable::whereabouts(left));
+            }
+        }
+    }
+
+    /// Records that the local node alone has lost a message.
+    pub(crate) fn lose(&mut self, hub: &Hub, position: Position) {
+        self.replica.iter_mut().for_each(|replica| replica.messages.lose(hub.plane.clock.now_ms(), position.0));
+        self.schedule(hub);
+    }
+
+    /// Forgets the messages of failed commits, so that other nodes send them again.
+    #[cold]
+    pub(crate) fn lose_withdrawn(&mut self, hub: &Hub) {
+        let Some(replica) = &self.replica else { return };
+        let is_lost = |position: &Position| match self.active.queue.peek(*position) {
+            Some(Left::Item(item)) => item.is_withdrawn(),
+            Some(Left::Stub(_)) => false,
+            None => true,
+        };
+        let lost: Vec<Position> = replica.messages.messages().map(|(at, _)| Position(at)).filter(is_lost).collect();
+        for position in lost {
+            self.lose(hub, position);
+            let is_in_flight = self.active.queue.get(position).is_some();
+            if !is_in_flight {
+                self.remove_all(&[position.0]);
+            }
+        }
+    }
+
+    /// Accounts for the messages that the queue has dropped, and passes all changes to the store.
+    pub(crate) fn count_dropped(&mut self, hub: &Hub) {
+        self.note_dropped(hub);
+        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
+            durable.note(journal);
+        }
+    }
+
+    /// Accounts for the messages that the queue has dropped, and leaves the changes for the next draft.
+    #[inline]
+    fn note_dropped(&mut self, hub: &Hub) {
+        let dropped = self.active.queue.take_dropped();
+        self.count_drops(hub, Reason::Expired, dropped.expired);
+        self.count_drops(hub, Reason::QueueOverflow, dropped.overflow);
+        self.count_drops(hub, Reason::QueueFull, dropped.refused);
+        self.count_drops(hub, Reason::Evicted, dropped.evicted);
+        let damaged = self.durable.as_mut().map_or(0, |durable| durable.take_damaged());
+        self.count_drops(hub, Reason::Damaged, damaged);
+        if self.replica.is_some() {
+            self.note_left(hub, dropped.evicted > 0);
+        }
+        if self.durable.is_some() {
+            for (position, left) in self.active.queue.take_left() {
+                self.store_gone(position, durable::whereabouts(left));
+            }
+        }
+    }
+
+    /// Records the messages that the queue has dropped.
+    #[cold]
+    fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
+        for (position, left) in self.active.queue.take_left() {
+            let Some(replica) = &mut self.replica else { return };
+            let now_ms = hub.plane.clock.now_ms();
+            let (expires_at_ms, sequence) = match &left {
+                Left::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
+                Left::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
+            };
+            let at = durable::whereabouts(left);
+            let dropped = match now_ms > expires_at_ms {
+                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(hub, sequence) },
+                false if is_evicted => Dropped::Evicted,
+                false => Dropped::ByPolicy,
+            };
+            let is_under_replicated =
+                replica.messages.handle_drop(now_ms, &hub.replication.view(), position.0, dropped);
+            hub.count_under_replicated(u64::from(is_under_replicated));
+            self.store_gone(position, at);
+        }
+        self.schedule(hub);
+    }
+
+    /// Records for the store that a message has left the queue.
+    #[inline]
+    fn store_gone(&mut self, position: Position, at: Whereabouts) {
+        // A fetched message may still get a position before the first one of the queue.
+        let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
+        let floor = self.active.queue.floor().min(Position(reserved.unwrap_or(u64::MAX)));
+        if let Some(durable) = &mut self.durable {
+            durable.gone(position, floor, at);
+        }
+    }
+
+    /// Counts messages that this session has lost, for the node and for the session.
+    pub(crate) fn count_drops(&self, hub: &Hub, reason: Reason, messages: u64) {
+        if messages > 0 {
+            self.note_drops(hub, reason, messages, "");
+        }
+    }
+
+    /// Does the same for at least one message. `topic` is empty if unknown.
+    #[cold]
+    pub(crate) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
+        hub.plane.drops.add(reason, count);
+        hub.session_drops.add(&self.client_id, reason, count);
+        self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
+        let identity = self.attachment.identity().map(|identity| &**identity);
+        hub.note(&Event {
+            kind: Kind::Drop,
+            client: &self.client_id,
+            identity,
+            topic,
+            reason: reason.name(),
+            detail: &reason.text(),
+            count,
+        });
+    }
+
+    /// Lists a replicated session for the next turn if the replica has anything to do.
+    pub(crate) fn schedule(&mut self, hub: &Hub) {
+        if let Some(replica) = &mut self.replica {
+            replica.schedule(hub, &self.client_id);
+        }
+    }
+
+    /// Lets the next commit say which messages of a replicated session are spare copies.
+    pub(crate) fn store_spares(&mut self, hub: &Hub) {
+        if let Some(replica) = &mut self.replica {
+            replica.store_spares(hub, self.durable.as_deref_mut());
+        }
+    }
+
+    // Memory.
+
+    /// Updates the charges on the budgets of the node and of the session's party.
+    pub(crate) fn account(&mut self, hub: &Hub) {
+        let names = self.rights.reader().map_or(0, |reader| reader.bytes());
+        let fixed = SESSION_BYTES
+            + names
+            + self.attachment.connected().map_or(0, |connected| connected.alias_bytes)
+            + self.subscriptions.bytes()
+            + self.will.get().map_or(0, |will| will.bytes());
+        let held = self.durable.as_ref().map_or(0, |durable| durable.held_bytes());
+        let bytes = fixed
+            + self.active.memory()
+            + self.attachment.unwritten()
+            + held
+            + self.replica.as_ref().map_or(0, |one| one.memory());
+        self.memory.set(&hub.plane.budget, bytes);
+    }
+
+    /// Updates the charge if the topic aliases have changed.
+    pub(crate) fn account_aliases(&mut self, hub: &Hub) {
+        let bytes = self.active.machine.alias_bytes();
+        if let Some(connected) = self.attachment.connected_mut().filter(|connected| connected.alias_bytes != bytes) {
+            connected.alias_bytes = bytes;
+            self.account(hub);
+        }
+    }
+
+    /// Frees memory of a session whose party exceeds its share. Closes a connection that does not read, or else drops
+    /// the oldest queued messages. Returns the number of bytes that this frees.
+    pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
+        if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
+            tracing::warn!(
+                client = &*self.client_id,
+                "does not read, and its user or address has its share of the memory"
+            );
+            self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
+            hub.counters.totals.slow_closed.add(1);
+            self.attachment.wake();
+            return self.backlog();
+        }
+        let before = self.memory.charged();
+        if self.active.queue.is_compact(hub.plane.budget.limit()) {
+            self.active.queue.chill();
+        } else {
+            self.active.queue.thin_out();
+        }
+        self.count_dropped(hub);
+        self.account(hub);
+        before.saturating_sub(self.memory.charged())
+    }
+
+    /// Lets an [unused](Attachment::is_unused) session hibernate if nothing would be lost. A stub always hibernates.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn shrink(&mut self, may_hibernate: bool) {
+        if self.is_stub() {
+            return self.hibernate_as_stub();
+        }
+        let is_opening = !self.is_established() || self.connections.waiting_len() > 0;
+        if !may_hibernate || is_opening || !self.active.is_empty() {
+            return;
+        }
+        if self.is_connected() {
+            return self.active.hibernate(None); // the replica of a connected client stays whole
+        }
+        if self.will.is_some() || self.will.has_queue() {
+            return; // the session is needed again when its will is due
+        }
+        let Some(replica) = &mut self.replica else { return self.active.hibernate(None) };
+        if let Some(small) = replica.hibernate() {
+            self.replica = None;
+            self.active.hibernate(Some(small));
+        }
+    }
+
+    /// Hibernates, and forgets what is left of past connections at this node.
+    fn hibernate_as_stub(&mut self) {
+        self.connections.forget_last();
+        self.visit = None;
+        self.will = WillSlot::default();
+        self.active.machine = Session::default();
+        self.active.hibernate(self.replica.take().map(|mut replica| replica.take_stub()));
+    }
+
+    #[cold]
+    pub(super) fn leave_hibernation(&mut self) {
+        if let Some(small) = self.active.wake_up() {
+            self.replica = Some(small.expand());
+        }
+        self.active.queue.report_all(self.replica.is_some());
+    }
+
+    // Questions that take several parts to answer, or that are asked everywhere.
+
+    /// Returns true if no connection has the session, or is opening or releasing it.
+    pub(crate) const fn is_free(&self) -> bool {
+        matches!(self.attachment, Attachment::Free)
+    }
+
+    pub(crate) const fn is_connected(&self) -> bool {
+        self.attachment.connected().is_some()
+    }
+
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.lifetime.has_ended()
+    }
+
+    /// Returns true if a connection has opened the session, and the session has not ended.
+    pub(crate) const fn is_established(&self) -> bool {
+        self.lifetime.is_established()
+    }
+
+    /// Returns true if the session has expired.
+    pub(crate) const fn is_expired(&self, now_ms: u64) -> bool {
+        !self.is_connected() && self.lifetime.is_over(now_ms)
+    }
+
+    /// Returns true if the session counts as a subscriber for a topic that matches one of its filters.
+    pub(crate) fn takes(&self, hub: &Hub, topic: &str) -> bool {
+        !self.has_ended() && self.rights.may_read(hub, topic)
+    }
+
+    /// Returns the number of bytes on their way to the client.
+    pub(crate) fn backlog(&self) -> usize {
+        self.active.outbox.len()
+            + self.attachment.unwritten()
+            + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
+    }
+
+    /// Returns true if packets for the client wait for a commit.
+    pub(crate) fn holds_packets(&self) -> bool {
+        self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
+    }
+
+    /// Returns true if a queued message waits only for the client, or for the store.
+    pub(crate) fn has_next(&self) -> bool {
+        let waits_for_older = || self.replica.as_ref().is_some_and(|replica| replica.messages.is_blocked());
+        self.active.queue.has_ready() && !waits_for_older()
+    }
+
+    /// Returns the number of further messages that may be in flight.
+    pub(crate) fn credit(&self, hub: &Hub) -> usize {
+        // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
+        // window that acknowledges nothing would take the memory of all others.
+        let in_flight = self.active.queue.leased_bytes();
+        let lacks_memory = || {
+            self.memory.membership().is_crowded_by(&hub.plane.budget, in_flight)
+                || self.memory.is_exhausted(&hub.plane.budget)
+        };
+        let must_acknowledge =
+            in_flight >= self.active.queue.bounds().bytes_max || in_flight > PUMP_BYTES_MAX && lacks_memory();
+        if must_acknowledge { 0 } else { self.active.machine.credit() }
+    }
+
+    /// Returns true if the client has messages that it has not answered. If its group has messages ready as well, the
+    /// client has reached its prefetch.
+    pub(crate) fn owes_answer(&self) -> bool {
+        self.active.machine.in_flight() > 0 || self.consuming.as_ref().is_some_and(|all| all.leases.awaits_answer())
+    }
+
+    /// Returns true if the client keeps causing answers without reading them.
+    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
+        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+    }
+
+    /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
+    /// open until the client has taken all waiting messages, or until the time for that is up.
+    pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
+        let reason = self.attachment.close_reason()?;
+        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !hub.is_cutting();
+        let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
+        let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_at_work();
+        let stays = self.attachment.owes_answer() || drains && waits;
+        (!stays).then_some(reason)
+    }
+
+    /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
+    /// connected clients.
+    pub(crate) fn must_make_way(&self, hub: &Hub) -> bool {
+        let budget = &hub.plane.budget;
+        match self.active.queue.memory() - self.active.queue.leased_bytes() {
+            0 => false,
+            1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.membership().is_greedy(budget),
+            1..=PUMP_BYTES_MAX => self.memory.membership().is_nearly_greedy(budget),
+            bytes => {
+                !self.active.queue.is_compact(budget.limit()) && self.memory.membership().is_crowded_by(budget, bytes)
+            }
+        }
+    }
+
+    /// Returns true if the local node knows no more about the session than its rows say.
+    pub(crate) fn is_stub(&self) -> bool {
+        self.durable.is_none()
+            && self.is_unused()
+            && self.replica.as_ref().is_some_and(|one| one.messages.is_blank() && one.exchanges.is_blank())
+    }
+
+    /// Returns true for a replica that is neither the leader nor a holder, and has no message, connection or work.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.is_unused())
+            && self.is_established()
+            && self.is_free()
+            && self.connections.waiting_len() == 0
+            && self.active.queue.is_empty()
+            && self.will.get().is_none()
+            && self.lifetime.ends_at_ms() == u64::MAX
+            && self.active.machine.in_flight() == 0
+            && self.active.machine.received().next().is_none()
+    }
+
+    /// Returns false for the copy or the stub of a session that another node serves.
+    pub(crate) fn is_served_here(&self) -> bool {
+        self.is_connected() || self.replica.as_ref().is_none_or(|replica| replica.ownership.is_leader())
+    }
+
+    /// Returns true if the session outlives the process, in the store or in its rows.
+    pub(crate) fn is_durable(&self, hub: &Hub) -> bool {
+        self.durable.is_some() || self.replica.is_some() && hub.plane.journal().is_some()
+    }
 }
 
 /// Stored part of a session that has ended.
@@ -166,386 +949,30 @@ pub(crate) struct StoredRest {
     pub(crate) has_will: bool,
 }
 
-impl SharedSession {
-    pub(crate) fn new(key: SubscriberKey, client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
-        let state = Box::new(SessionState::new(Arc::clone(&client_id), queue));
-        Self {
-            key,
-            client_id,
-            changed: Notify::new(),
-            is_online: AtomicBool::new(false),
-            room: Default::default(),
-            heard_at_ms: AtomicU64::new(0),
-            state: Mutex::new(Form::Whole(state)),
-        }
-    }
+/// Number of sent messages and of their payload bytes.
+#[derive(Debug, Default)]
+struct Tally {
+    messages: [u64; 3],
+    bytes: u64,
+}
 
-    pub(crate) fn is_online(&self) -> bool {
-        self.is_online.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_online(&self, is_online: bool) {
-        self.is_online.store(is_online, Ordering::Relaxed);
-    }
-
-    /// Returns the number of messages that a share group may give to this session for immediate sending. The number may
-    /// be outdated, and some messages may then have to wait in the queue.
-    pub(crate) fn room(&self, qos: QoS) -> usize {
-        let [at_most_once, at_least_once] = &self.room;
-        let room = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
-        room.load(Ordering::Relaxed) as usize
-    }
-
-    /// Updates the numbers for [`Self::room`].
-    pub(crate) fn note_room(&self, state: &SessionState) {
-        let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
-        let credit = if state.has_next() { 0 } else { state.machine.credit() };
-        for (room, now) in self.room.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
-            room.store(now, Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn heard_at_ms(&self) -> u64 {
-        self.heard_at_ms.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_heard(&self, at_ms: u64) {
-        self.heard_at_ms.store(at_ms, Ordering::Relaxed);
-    }
-
-    #[inline]
-    pub(crate) fn lock(&self) -> SessionGuard<'_> {
-        SessionGuard::new(self.state.lock(), &self.client_id)
-    }
-
-    /// Waits until `is_so` returns true. The state is checked whenever `changed` is notified.
-    pub(crate) async fn until(&self, is_so: impl Fn(&SessionState) -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            if is_so(&self.lock()) {
-                return;
-            }
-            changed.await;
-        }
+impl Tally {
+    const fn add(&mut self, qos: QoS, payload: &[u8]) {
+        self.messages[qos as usize] += 1;
+        self.bytes += payload.len() as u64;
     }
 }
 
-impl SessionState {
-    fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
-        Self {
-            client_id,
-            machine: Session::default(),
-            queue,
-            outbox: Vec::new(),
-            attachment: Attachment::Free,
-            stage: Stage::New,
-            contenders: Contenders::default(),
-            claim: None,
-            replica: None,
-            reader: None,
-            is_restricted: false,
-            replays: Replays::default(),
-            receiving: None,
-            consuming: None,
-            will: None,
-            will_queue: None,
-            will_due_ms: 0,
-            session_expiry_s: 0,
-            ends_at_ms: 0,
-            durable: None,
-            subscriptions: Filters::default(),
-            subscription_bytes: 0,
-            connection: 0,
-            charge: Charge::default(),
-            membership: Membership::default(),
-            traffic: Traffic::default(),
-            visit: None,
-            marks: None,
-            ages: None,
-        }
-    }
+/// Records that a replicated session has sent a message that was published with the retain flag.
+#[cold]
+fn note_last_value(hub: &Hub, now_ms: u64, client_id: &str, topic: &str, payload: &[u8]) {
+    let session = &[Recipient::Session(client_id.into())];
+    hub.replication.before_retained(session, topic);
+    hub.replication.after_retained(&hub.plane.node, now_ms, session, topic, payload);
+}
 
-    /// Provides a buffer for output. A connection whose socket is full gets none, because it might hold the
-    /// buffer for long.
-    pub(crate) fn ensure_buffer(&mut self) {
-        if self.outbox.capacity() == 0 && self.attachment.connected().is_some_and(|connected| !connected.is_blocked) {
-            self.outbox = buffers::take();
-        }
-    }
-
-    /// Accounts for new output. Moves the waker of a sleeping connection to `wakers`, so that the connection is woken
-    /// once, at the end of the batch.
-    pub(crate) fn touch(&mut self, hub: &Hub, wakers: &mut Vec<Waker>) {
-        // A connection with a full socket is woken by the socket.
-        let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
-        let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(hub) };
-        if let Some(waker) = connected.waker.take() {
-            self.account(hub);
-            wakers.push(waker);
-        } else if self.queue.memory() + self.outbox.len() > self.charge.bytes() + UNACCOUNTED_BYTES_MAX {
-            self.account(hub);
-        }
-    }
-
-    /// Records the bytes that the connection has taken and not written, and whether its socket is full.
-    pub(crate) const fn note_unwritten(&mut self, bytes: usize, is_blocked: bool) {
-        if let Some(connected) = self.attachment.connected_mut() {
-            connected.unwritten = bytes;
-            connected.is_blocked = is_blocked;
-        }
-    }
-
-    /// Wakes the connection immediately.
-    pub(crate) fn wake(&mut self) {
-        if let Some(waker) = self.attachment.connected_mut().and_then(|connected| connected.waker.take()) {
-            waker.wake();
-        }
-    }
-
-    /// Updates the charges on the budgets of the node and of the session's party.
-    pub(crate) fn account(&mut self, hub: &Hub) {
-        let names = self.reader.as_ref().map_or(0, |reader| reader.bytes());
-        let fixed = SESSION_BYTES
-            + names
-            + self.attachment.connected().map_or(0, |connected| connected.alias_bytes)
-            + self.subscription_bytes
-            + self.will.as_ref().map_or(0, |will| will.bytes());
-        // Buffers of the usual size are passed on between connections, so that only the content is charged here.
-        let outbox = if self.outbox.capacity() > KEPT_BYTES_MAX { self.outbox.capacity() } else { self.outbox.len() };
-        let held = self.durable.as_ref().map_or(0, |durable| durable.held_bytes());
-        let bytes = fixed
-            + self.queue.memory()
-            + outbox
-            + self.unwritten()
-            + held
-            + self.replica.as_ref().map_or(0, |one| one.memory());
-        self.charge.set(&hub.plane.budget, bytes);
-        self.membership.set(bytes);
-    }
-
-    /// Updates the charge if the topic aliases have changed.
-    pub(crate) fn account_aliases(&mut self, hub: &Hub) {
-        let bytes = self.machine.alias_bytes();
-        if let Some(connected) = self.attachment.connected_mut().filter(|connected| connected.alias_bytes != bytes) {
-            connected.alias_bytes = bytes;
-            self.account(hub);
-        }
-    }
-
-    /// Returns the bytes charged to the node's budget for this session.
-    pub(crate) const fn charged(&self) -> usize {
-        self.charge.bytes()
-    }
-
-    /// Returns true if there is no memory for waiting messages: the node's budget is spent, or the session's party
-    /// exceeds its share.
-    pub(crate) fn has_no_memory(&self, hub: &Hub) -> bool {
-        hub.plane.budget.is_spent() || self.membership.is_greedy(&hub.plane.budget)
-    }
-
-    /// Frees memory of a session whose party exceeds its share. Closes a connection that does not read, or else drops
-    /// the oldest queued messages. Returns the number of bytes that this frees.
-    pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
-        if self.is_blocked() && self.attachment.close_reason().is_none() {
-            tracing::warn!(
-                client = &*self.client_id,
-                "does not read, and its user or address has its share of the memory"
-            );
-            self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
-            hub.counters.totals.slow_closed.add(1);
-            self.wake();
-            return self.backlog();
-        }
-        let before = self.charge.bytes();
-        if self.queue.is_compact(hub.plane.budget.limit()) {
-            self.queue.chill();
-        } else {
-            self.queue.thin_out();
-        }
-        self.count_dropped(hub);
-        self.account(hub);
-        before.saturating_sub(self.charge.bytes())
-    }
-
-    /// Returns true if the client keeps causing answers without reading them.
-    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
-        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
-    }
-
-    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
-    /// ones would drop messages.
-    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
-        let bounds = &hub.queue_bounds.load();
-        Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
-    }
-
-    /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
-    /// connected clients.
-    pub(crate) fn must_make_way(&self, hub: &Hub) -> bool {
-        let budget = &hub.plane.budget;
-        match self.queue.memory() - self.queue.leased_bytes() {
-            0 => false,
-            1..=PUMP_BYTES_MAX if self.is_connected() => self.membership.is_greedy(budget),
-            1..=PUMP_BYTES_MAX => self.membership.is_nearly_greedy(budget),
-            bytes => !self.queue.is_compact(budget.limit()) && self.membership.is_crowded_by(budget, bytes),
-        }
-    }
-
-    /// Returns the number of bytes on their way to the client.
-    pub(crate) fn backlog(&self) -> usize {
-        self.outbox.len() + self.unwritten() + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
-    }
-
-    /// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
-    pub(crate) fn has_room_for_retained(&self) -> bool {
-        let holds = self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
-            || self.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
-        // While the queue waits for older messages, each retained message may add to it.
-        let piles_up = self.queue.has_ready() && self.queue.memory() > PUMP_BYTES_MAX;
-        self.is_connected() && !holds && !piles_up && !self.has_next() && self.backlog() < PUMP_BYTES_MAX
-    }
-
-    /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
-    /// open until the client has taken all waiting messages, or until the time for that is up.
-    pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
-        let reason = self.attachment.close_reason()?;
-        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !hub.is_cutting();
-        let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
-        let waits = self.has_next() || self.backlog() > 0 || self.machine.in_flight() > 0 || is_at_work();
-        let stays = self.attachment.owes_answer() || drains && waits;
-        (!stays).then_some(reason)
-    }
-
-    /// Returns true if no connection has the session, or is opening or releasing it.
-    pub(crate) const fn is_free(&self) -> bool {
-        matches!(self.attachment, Attachment::Free)
-    }
-
-    pub(crate) const fn is_connected(&self) -> bool {
-        self.attachment.connected().is_some()
-    }
-
-    pub(crate) const fn has_ended(&self) -> bool {
-        matches!(self.stage, Stage::Ended)
-    }
-
-    /// Returns true if a connection has opened the session, and the session has not ended.
-    pub(crate) const fn is_established(&self) -> bool {
-        matches!(self.stage, Stage::Established)
-    }
-
-    /// Returns the identity of the connected client.
-    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
-        self.attachment.connected().map(|connected| &connected.identity)
-    }
-
-    /// Returns true while the socket of the connection is full.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.attachment.connected().is_some_and(|connected| connected.is_blocked)
-    }
-
-    /// Returns the longest permitted silence of the client in milliseconds; 0 for no limit.
-    pub(crate) fn silence_ms_max(&self) -> u32 {
-        self.attachment.connected().map_or(0, |connected| connected.silence_ms_max)
-    }
-
-    fn unwritten(&self) -> usize {
-        self.attachment.connected().map_or(0, |connected| connected.unwritten)
-    }
-
-    /// Starts a connection.
-    pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &Terms, will: Option<Box<Will>>) {
-        if let Some(durable) = &mut self.durable {
-            durable.attach();
-        }
-        self.attachment =
-            Attachment::Connected(Connected::new(identity, keep_alive::silence_ms_max(terms.keep_alive_s)));
-        self.claim = None;
-        self.will = will;
-        self.session_expiry_s = terms.session_expiry_s;
-        self.stage = Stage::Established;
-        self.connection = self.connection.wrapping_add(1);
-        self.outbox.clear();
-    }
-
-    /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
-    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
-        self.machine.detach();
-        self.follow_bounds(hub); // the client may have taken enough by now
-        self.marks = None;
-        self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
-        self.forget_retained_will(hub);
-        self.leave_queues(hub, leaving);
-        self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
-        if let Some(replica) = &mut self.replica {
-            replica.ownership.handle_disconnect(now_ms, 0);
-            replica.messages.handle_disconnect();
-        }
-        self.announce_all(hub);
-        self.outbox = Vec::new();
-        self.ends_at_ms = match self.session_expiry_s {
-            SESSION_NEVER_EXPIRES => u64::MAX,
-            seconds => now_ms + u64::from(seconds) * 1000,
-        };
-        self.queue.for_each_leased(|item| match item.stub().filter(|_| item.is_durable()) {
-            Some((sequence, len)) => {
-                item.message = None;
-                item.at = Whereabouts::At { sequence, len };
-            }
-            None => item.message = item.message.as_ref().map(Message::compact),
-        });
-        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
-            self.queue.chill();
-            durable.detach();
-            let gone_at = journal.to_steady_ms(now_ms).unwrap_or(0);
-            durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
-            durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
-            durable.note(journal);
-            durable.give_back();
-        }
-        self.account(hub);
-    }
-
-    /// Removes and returns the will, which is due, and its place in the store.
-    pub(crate) fn take_will(&mut self) -> Option<(Box<Will>, StoredWill)> {
-        let will = self.will.take()?;
-        let place = match (&self.durable, self.will_queue.take()) {
-            (Some(durable), _) => StoredWill::Will(durable.queue),
-            (None, Some(queue)) => StoredWill::Session(queue),
-            (None, None) => StoredWill::Nothing,
-        };
-        Some((will, place))
-    }
-
-    /// Returns true if the session has expired.
-    pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        !self.is_connected()
-            && self.is_established()
-            && self.session_expiry_s != SESSION_NEVER_EXPIRES
-            && now_ms >= self.ends_at_ms
-    }
-
-    /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
-    /// [`handover::end`](super::handover::end) removes from the store.
-    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
-        let mut rest = None;
-        self.stage = Stage::Ended;
-        self.announce_all(hub);
-        self.stop_replicating();
-        self.machine.clear();
-        self.replays.clear();
-        self.consuming = None;
-        let (stubs, newer) = self.queue.drain_stored();
-        let mut left: Vec<Queued> = self.queue.drain().collect();
-        if let Some(durable) = self.durable.take() {
-            left.extend(newer);
-            left.iter().for_each(|item| journal::release(&item.at));
-            let is_shared = self.subscriptions.any(|filter| filter.starts_with("$share/"));
-            rest = Some(StoredRest { durable, stubs, is_shared, has_will: self.will.is_some() });
-        }
-        self.outbox = Vec::new();
-        self.charge.set(&hub.plane.budget, 0);
-        self.membership.set(0);
-        (left, rest)
-    }
+/// Returns true if a message was stored before a pause of the node whose length is in doubt.
+fn is_from_before_long_pause(hub: &Hub, sequence: Option<u64>) -> bool {
+    let (Some(sequence), Some(journal)) = (sequence, hub.plane.journal()) else { return false };
+    journal.is_restored(sequence) && hub.plane.clock.doubtful_off_ms() > 0
 }

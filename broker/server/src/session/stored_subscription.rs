@@ -51,13 +51,8 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         }
         _ => {}
     }
-    if state.subscriptions.insert(whole) {
-        state.subscription_bytes += subscribe::cost(whole);
-    }
-    let reader = state.reader().filter(|reader| hub.decider.restricts(reader));
-    state.is_restricted |= reader.is_some_and(|reader| {
-        !subscription_rights::is_readable(&*hub.decider, hub.options.load().dialect, reader, whole)
-    });
+    state.subscriptions.insert(whole);
+    state.rights.check_filter(hub, whole);
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use primer::cluster::Confirmation;
 use primer_core::{
-    address::{Dialect, FilterAddress, PROVISION_RESPONSE, Start},
+    address::{FilterAddress, PROVISION_RESPONSE, Start},
     queue::name::DEAD,
     topic,
     trie::TrieError,
@@ -27,17 +27,16 @@ use crate::{
         incidents::{CANNOT_SUBSCRIBE, Event, MAY_NOT_SUBSCRIBE},
         model::Kind,
     },
-    limits::{
-        FILTERS_PER_LOCK_MAX, LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SHARE_NAME_BYTES_MAX, SUBSCRIPTION_BYTES,
-        SUBSCRIPTIONS_MAX,
-    },
+    limits::{FILTERS_PER_LOCK_MAX, SHARE_NAME_BYTES_MAX, SUBSCRIPTIONS_MAX},
     schema::{self, Share, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, Subscription, browse,
+        SessionState, SharedSession, Subscription,
+        announcement::route_cost,
+        authorization, browse, consume,
         feed::Unserved,
         held_suback::HeldSuback,
         replays::Replay,
-        state::{announcing::route_cost, consuming::NewFeed},
+        state::{active::Active, consuming::NewFeed, subscriptions::cost},
         subscription_rights::{is_routed, reading, split},
     },
 };
@@ -163,10 +162,10 @@ pub(crate) fn subscribe(
         packet.filters.iter().map(|(whole, options)| judge(hub, identity, whole, options)).collect();
     {
         let state = session.lock();
-        wanted.iter_mut().for_each(|one| one.options = state.machine.effective_options(one.options));
+        wanted.iter_mut().for_each(|one| one.options = state.active.machine.effective_options(one.options));
     }
     if wanted.iter().any(|one| one.reading == Reading::Some) {
-        session.lock().is_restricted = true; // before the first message arrives
+        session.lock().rights.restrict(); // before the first message arrives
     }
     wanted.iter_mut().for_each(|one| one.prepare_log(packet));
     refuse_new(hub, session, &mut wanted);
@@ -190,15 +189,16 @@ pub(crate) fn subscribe(
     let mut guard = session.lock();
     let state = &mut *guard;
     if hub.access_changes() != asked_at {
-        state.access_changed(hub); // a concurrent change of rights may have missed these subscriptions
+        authorization::access_changed(hub, state); // a concurrent change of rights may have missed these subscriptions
     }
     hub.counters.totals.packets_sent.add(1);
     let mut held = Vec::new();
     // A refusal must not wait for the last commit, which has failed.
     let journal = hub.plane.journal().filter(|journal| stored.len() > 0 || journal.takes_writes().is_ok());
     let is_held = state.durable.is_some() && journal.is_some() || confirmation.is_some();
-    let out = if is_held { &mut held } else { &mut state.outbox };
-    if !state.machine.answer_subscribe(packet.packet_id, &codes, why, out) {
+    let Active { machine, outbox, .. } = &mut *state.active;
+    let out = if is_held { &mut held } else { outbox };
+    if !machine.answer_subscribe(packet.packet_id, &codes, why, out) {
         state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
     let mut commit = None;
@@ -213,22 +213,32 @@ pub(crate) fn subscribe(
     }
     let mut suback =
         confirmation.map(|confirmation| HeldSuback { confirmation, commit, packet: held, replays: Vec::new() });
+    look_up_retained(state, &wanted, packet.subscription_id, suback.as_mut());
+    drop(guard);
+    begin_browsing(hub, session, &wanted);
+    suback
+}
+
+/// Begins the look-ups of retained messages, or leaves them to a SUBACK that has to wait.
+fn look_up_retained(
+    state: &mut SessionState,
+    wanted: &[Wanted<'_>],
+    id: Option<u32>,
+    mut suback: Option<&mut HeldSuback>,
+) {
     for one in wanted.iter().filter(|one| one.refused.is_none() && one.group.is_none() && one.address.is_none()) {
         let sends_retained = match one.options.retain_handling {
             RetainHandling::Always => true,
             RetainHandling::IfNew => one.is_new,
             RetainHandling::Never => false,
         };
-        state.replays.cancel(one.filter); // this subscription replaces the earlier one
-        let replay = sends_retained.then(|| Replay::new(one.filter, one.options.qos, packet.subscription_id));
+        state.active.replays.cancel(one.filter); // this subscription replaces the earlier one
+        let replay = sends_retained.then(|| Replay::new(one.filter, one.options.qos, id));
         match &mut suback {
             Some(suback) => suback.replays.extend(replay),
-            None => replay.into_iter().for_each(|replay| state.replays.add(replay)),
+            None => replay.into_iter().for_each(|replay| state.active.replays.add(replay)),
         }
     }
-    drop(guard);
-    begin_browsing(hub, session, &wanted);
-    suback
 }
 
 fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]) {
@@ -250,7 +260,7 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
     let state = session.lock();
     if let Some(durable) = &state.durable {
         let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(journal);
-        let is_stored = |whole: &str| are_filters_safe && state.subscriptions.contains(whole);
+        let is_stored = |whole: &str| are_filters_safe && state.subscriptions.filters().contains(whole);
         let is_new = |one: &&mut Wanted<'_>| !one.is_browse() && !is_stored(one.whole);
         let refuse = |one: &mut Wanted<'_>| one.refused = one.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
         wanted.iter_mut().filter(is_new).for_each(refuse);
@@ -273,10 +283,11 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     let mut guard = session.lock();
     let state = &mut *guard;
     hub.counters.totals.packets_sent.add(1);
-    state.add_gate(known);
+    state.attachment.add_gate(known);
     let mut held = Vec::new();
-    let out = if state.durable.is_some() { &mut held } else { &mut state.outbox };
-    if !state.machine.answer_unsubscribe(packet.packet_id, &codes, out) {
+    let Active { machine, outbox, .. } = &mut *state.active;
+    let out = if state.durable.is_some() { &mut held } else { outbox };
+    if !machine.answer_unsubscribe(packet.packet_id, &codes, out) {
         state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
@@ -292,13 +303,15 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
     let journal = hub.plane.journal().filter(|journal| journal.is_read_only());
     let Some((journal, durable)) = journal.zip(state.durable.as_ref()) else { return false };
-    let removes_any = packet.filters.iter().any(|(whole, _)| state.subscriptions.contains(whole)) || is_in_cut(hub);
+    let removes_any =
+        packet.filters.iter().any(|(whole, _)| state.subscriptions.filters().contains(whole)) || is_in_cut(hub);
     if !removes_any && !durable.has_unsaved_filters(journal) {
         return false;
     }
     let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
-    let has_codes = state.machine.version().is_some_and(Version::is_v5);
-    if has_codes && state.machine.answer_unsubscribe(packet.packet_id, &codes, &mut state.outbox) {
+    let Active { machine, outbox, .. } = &mut *state.active;
+    let has_codes = machine.version().is_some_and(Version::is_v5);
+    if has_codes && machine.answer_unsubscribe(packet.packet_id, &codes, outbox) {
         hub.counters.totals.packets_sent.add(1);
     } else {
         state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
@@ -333,21 +346,9 @@ pub(crate) fn unroute(hub: &Hub, session: &SharedSession, filters: &[impl AsRef<
 
 /// Removes a subscription from its session. Returns true for a subscription to a queue.
 pub(crate) fn remove(hub: &Hub, state: &mut SessionState, whole: &str) -> bool {
-    state.withdraw(hub, whole);
-    if state.subscriptions.remove(whole) {
-        state.subscription_bytes -= cost(whole);
-    }
-    state.replays.cancel(whole); // [MQTT-3.10.4-2]
-    state.unsubscribe_from_queue(whole)
-}
-
-/// Returns the bytes charged for a subscription: its nodes in the routing table, and its filter there and
-/// in the session.
-pub(crate) fn cost(whole: &str) -> usize {
-    let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
-    let is_log = whole.starts_with('$')
-        && matches!(FilterAddress::of(whole, Dialect::Standard), Some(FilterAddress::Log { .. }));
-    SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
+    state.subscriptions.remove(hub, whole);
+    state.active.replays.cancel(whole); // [MQTT-3.10.4-2]
+    state.consuming.as_mut().is_some_and(|consuming| consuming.remove(whole))
 }
 
 fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeOptions) -> Wanted<'a> {
@@ -414,7 +415,10 @@ fn filtered_queue(hub: &Hub, address: FilterAddress<'_>) -> Option<String> {
 fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
     let (mut left, mut bytes_left) = {
         let state = session.lock();
-        (SUBSCRIPTIONS_MAX.saturating_sub(state.subscriptions.len()), state.membership.room(&hub.plane.budget))
+        (
+            SUBSCRIPTIONS_MAX.saturating_sub(state.subscriptions.filters().len()),
+            state.memory.membership().room(&hub.plane.budget),
+        )
     };
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let bytes = cost(one.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(one.whole));
@@ -439,18 +443,18 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
         if one.is_browse() {
-            one.browse = state.membership.browse();
+            one.browse = state.memory.membership().browse();
             if one.browse.is_none() {
                 let why = "this user browses too many queues at once".to_owned();
                 one.refuse(hub, &session.client_id, Unserved(ReasonCode::QUOTA_EXCEEDED, why));
             }
             continue; // browsing leaves no subscription
         }
-        let is_known = state.subscriptions.contains(one.whole);
+        let is_known = state.subscriptions.filters().contains(one.whole);
         if one.is_log() {
             answer = Ok(!is_known);
         }
-        if let Some(Err(unserved)) = one.feed(id).map(|feed| state.subscribe_to_feed(hub, feed)) {
+        if let Some(Err(unserved)) = one.feed(id).map(|feed| consume::subscribe(hub, &mut state, feed)) {
             one.refuse(hub, &session.client_id, unserved);
             if one.is_routed && !is_known {
                 refused.push(one.whole);
@@ -460,9 +464,7 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
         match answer {
             Ok(is_new) => {
                 one.is_new = is_new;
-                if state.subscriptions.insert(one.whole) {
-                    state.subscription_bytes += cost(one.whole);
-                }
+                state.subscriptions.insert(one.whole);
                 state.announce(hub, one.whole);
             }
             Err(TrieError::TooDeep) => one.refused = Some(ReasonCode::TOPIC_FILTER_INVALID),

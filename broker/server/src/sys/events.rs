@@ -97,7 +97,7 @@ pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
 
 fn publish_connected(hub: &Hub, session: &SharedSession) {
     let mut state = session.lock();
-    let session_expiry_s = state.session_expiry_s;
+    let session_expiry_s = state.lifetime.expiry_s();
     let Some(mut visit) = state.visit else { return };
     let Some(connection) = state.attachment.connected_mut() else { return };
     let identity = Arc::clone(&connection.identity);

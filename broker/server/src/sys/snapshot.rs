@@ -96,12 +96,12 @@ impl Snapshot {
         for session in &sessions {
             let state = session.lock();
             connected += u64::from(state.is_connected());
-            queued += state.queue.len() as u64;
-            queued_bytes += state.queue.bytes() as u64;
+            queued += state.active.queue.len() as u64;
+            queued_bytes += state.active.queue.bytes() as u64;
             if state.is_served_here() {
                 served.sessions += 1;
-                served.subscriptions += state.subscriptions.len() as u64;
-                served.shared_subscriptions += state.subscriptions.shared_len() as u64;
+                served.subscriptions += state.subscriptions.filters().len() as u64;
+                served.shared_subscriptions += state.subscriptions.filters().shared_len() as u64;
             }
         }
         let node = &hub.plane.node;

@@ -126,7 +126,7 @@ impl Fixture {
     }
 
     fn is_restricted(&self, client_id: &str) -> bool {
-        self.broker.hub.registry.get(client_id).unwrap().lock().is_restricted
+        self.broker.hub.registry.get(client_id).unwrap().lock().rights.restricted_reader().is_some()
     }
 
     fn withheld(&self) -> u64 {

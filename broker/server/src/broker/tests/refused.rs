@@ -213,8 +213,8 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     assert!(store.ended(durable.submit(hub.plane.journal().unwrap())).await);
     let mut state = session.lock();
     state.durable = Some(Box::new(durable));
-    state.stage = crate::session::attachment::Stage::Established;
-    state.session_expiry_s = u32::MAX;
+    state.lifetime.establish();
+    state.lifetime.set_expiry_s(u32::MAX);
     drop(state);
     session
 }
@@ -227,7 +227,7 @@ async fn a_session_ends_and_its_will_is_published_in_one_commit() {
     let broker = start(&place);
     let hub = &broker.hub;
     let session = session(hub, "client").await;
-    session.lock().will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") })));
+    session.lock().will.set(Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") }))));
     let store = hub.plane.journal().unwrap().store();
     let before = store.figures().commits;
     assert!(store.ended(end::end_session(hub, &session).unwrap()).await);
@@ -288,7 +288,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let hub = &broker.hub;
     let report = broker.report().unwrap();
     assert_eq!((report.messages, hub.registry.all().len()), (1, 1));
-    assert_eq!(hub.registry.get("member").unwrap().lock().queue.len(), 1);
+    assert_eq!(hub.registry.get("member").unwrap().lock().active.queue.len(), 1);
     stop(broker).await;
 }
 

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{reconcile, reports, rows::Rows};
+use super::{exchanges, reconcile, replicas, reports, rows::Rows};
 use crate::{
     access::Identity,
     cluster::client_ids,
@@ -65,7 +65,7 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
     hub.replication.awake(&hub.plane.clock).await;
     let Some(session) = begin_move(hub, identity) else { return };
     session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
-    if terms.clean_start && session.lock().subscriptions.any(|filter| filter.starts_with(SHARE)) {
+    if terms.clean_start && session.lock().subscriptions.filters().any(|filter| filter.starts_with(SHARE)) {
         // The session is about to end, and hands its messages to other members.
         let has_all =
             session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
@@ -85,7 +85,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let row = row.filter(|row| row.is_persistent)?;
     let session = hub.registry.get(client_id)?;
     let mut state = session.lock();
-    let may_move = state.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
+    let may_move = state.rights.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
     if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
         replica.messages.catch_up();
@@ -128,8 +128,8 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
         replica.ownership.end_move();
         if replica.ownership.is_leader() && is_free {
             replica.note.served_ms = claim_ms;
-            state.adopt_exchanges(&hub);
-            state.store_note();
+            exchanges::adopt(&hub, &mut state);
+            replicas::store_note(&mut state);
             hub.counters.sessions_moved.add(1);
         }
     }
@@ -153,15 +153,15 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     let mut state = session.lock();
     if state.replica.is_some() && row.is_none_or(|row| row.leader != rows.own.0) {
         // The client has connected to another node since the move.
-        state.will = None;
-        state.yield_to_later(hub);
+        state.will.set(None);
+        replicas::yield_to_later(hub, &mut state);
         return hub.replication.defer(client_id);
     }
     let claim = rows.cluster.next_claim(client_id);
     state.claim = Some(Box::new(claim));
     let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
     if is_new {
-        state.replicate(hub, None, MessageIdSet::default(), |_| None);
+        replicas::replicate(hub, &mut state, None, MessageIdSet::default(), |_| None);
     }
     if let Some(replica) = &mut state.replica {
         if is_new {
@@ -170,11 +170,11 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         replica.note.served_ms = claim.unix_ms;
         replica.ownership.handle_connect();
         replica.exchanges.handle_connect();
-        state.store_note();
+        replicas::store_note(&mut state);
         state.count_dropped(hub); // also notifies the store
         state.announce_all(hub);
     }
-    if let Some(will) = state.will.as_ref().and_then(|will| will.retained()) {
+    if let Some(will) = state.will.get().and_then(|will| will.retained()) {
         hub.replication.retained_wills.lock().insert(Arc::clone(&session.client_id), will.clone());
     }
     if !client_ids::is_fresh(identity, terms) {
@@ -187,7 +187,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     if new.is_some() || before.is_some() {
         // After a crash, the stored end of an earlier session would end this one.
         let stored = (is_new && before.is_some()).then(|| when_stored(hub));
-        state.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
+        state.attachment.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
     }
     drop(state);
     if is_new {

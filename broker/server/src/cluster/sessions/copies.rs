@@ -35,7 +35,10 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
-use super::holder::{self, Held};
+use super::{
+    holder::{self, Held},
+    replicas,
+};
 use crate::{
     access,
     hub::Hub,
@@ -77,7 +80,7 @@ pub(crate) fn address(
     if !is_addressed || is_leader && !is_kept(options.qos) {
         return None;
     }
-    state.place(hub);
+    replicas::place(hub, state);
     let mut note = Vec::new();
     schema::note(&mut note, options.qos, options.retain, options.ids, options.share.map(|share| &**share));
     schema::set_was_retained(&mut note, first.retain);

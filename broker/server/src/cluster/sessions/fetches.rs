@@ -19,6 +19,7 @@ use primer_core::{
 };
 use tokio::sync::oneshot;
 
+use super::replicas;
 use crate::{
     hub::Hub,
     limits::{FETCH_BYTES_MAX, FETCH_TRIES_MAX, REPLICA_TICK},
@@ -57,7 +58,7 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     let report = {
         let mut state = session.lock();
         let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
-        state.encode(&hub, &report)
+        replicas::encode(&hub, &mut state, &report)
     };
     let mut wakers = Vec::new();
     let mut last = None;
@@ -88,8 +89,8 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
     let mut page = Vec::new();
     let mut bytes = 0;
     for (position, message_id) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
-        let stored = || Some(Source::Store(state.durable.as_ref()?.queue, state.stub_at(Position(position))?));
-        let (source, cost) = match state.queue.peek(Position(position)) {
+        let stored = || Some(Source::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
+        let (source, cost) = match state.active.queue.peek(Position(position)) {
             Some(Left::Item(Queued {
                 message: Some(message), qos, retain, was_retained, ids, share, cost, ..
             })) => {
@@ -146,7 +147,7 @@ async fn read(
                         state.count_drops(
                             hub,
                             Reason::Damaged,
-                            u64::from(state.queue.peek(Position(position)).is_some()),
+                            u64::from(state.active.queue.peek(Position(position)).is_some()),
                         );
                         state.lose(hub, Position(position));
                         state.remove_all(&[position]);

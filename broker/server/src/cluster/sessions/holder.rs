@@ -28,6 +28,7 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
+use super::replicas;
 use crate::{
     cluster::retained,
     hub::Hub,
@@ -38,7 +39,7 @@ use crate::{
         SessionState,
         delivery::{self, Delivered, DeliveryOptions, Queued, Source},
         intake,
-        state::durable::ids_of,
+        state::{durable::disk_health, loading::ids_of},
     },
 };
 
@@ -128,7 +129,7 @@ impl BundleIntake<'_> {
         let may_decide = || stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
         let is_first = one.is_first && may_decide();
         let mut state = session.lock();
-        state.place(hub);
+        replicas::place(hub, &mut state);
         let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
             holding.is_partial |= one.needs_copy();
             return;
@@ -157,7 +158,7 @@ impl BundleIntake<'_> {
                     _ => {}
                 }
             }
-        } else if !state.is_restricted || state.may_read(hub, topic) {
+        } else if state.rights.may_read(hub, topic) {
             intake::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
         }
         state.schedule(hub);
@@ -181,10 +182,10 @@ pub(super) struct Held<'h> {
 
 /// Adds a message to the queue, unless the message is held or done.
 pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
-    state.ensure_stored(hub);
+    replicas::ensure_stored(hub, state);
     let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
     let short = || hub.options.load().cluster.short(held.burst.first().topic);
-    let storage = arrival.storage(state.disk_health(hub), state.is_connected(), short);
+    let storage = arrival.storage(disk_health(hub, state.durable.as_deref()), state.is_connected(), short);
     let room = check_room(hub, state, held).and_then(|()| match storage {
         Storage::Disk => check_disk(hub, state, held),
         Storage::Memory(_) => Ok(()),
@@ -196,14 +197,8 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
         state.remove_all(&[replaced]);
     }
     let Some(replica) = &mut state.replica else { return Delivered::Gone };
-    replica.is_retiring = false;
-    // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
-    // catch-up parks new messages, which would otherwise overtake those.
-    let may_lack = held.supply != Supply::Spare && std::mem::take(&mut replica.may_lack);
-    if may_lack && hub.replication.membership().is_merging(batch.now_ms) {
-        replica.messages.catch_up();
-    }
-    let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.queue.next_position().0);
+    replica.expect_copy(hub, batch.now_ms, held.supply == Supply::Spare);
+    let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
     let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
     let delivered = match decision {
         // A repetition is confirmed like the first copy, which may still be on its way to the disk.
@@ -232,14 +227,14 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
 fn check_room(hub: &Hub, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
     let Some(replica) = &state.replica else { return Ok(()) };
     let is_follower = !replica.ownership.is_leader() && !held.is_first;
-    let bounds = state.queue.bounds();
+    let bounds = state.active.queue.bounds();
     let share = if is_follower { 2 } else { 1 };
-    let bytes = state.queue.bytes() + held.burst.get(held.index).len();
-    if state.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
+    let bytes = state.active.queue.bytes() + held.burst.get(held.index).len();
+    if state.active.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
         return Err(Refused::QueueFull);
     }
     let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_make_way(hub);
-    if must_trim || state.has_no_memory(hub) { Err(Refused::MemoryFull) } else { Ok(()) }
+    if must_trim || state.memory.is_exhausted(&hub.plane.budget) { Err(Refused::MemoryFull) } else { Ok(()) }
 }
 
 /// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
@@ -261,7 +256,7 @@ fn hold_by_policy(
     held: &Held<'_>,
     position: Position,
 ) -> Delivered {
-    state.queue.skip_to(position);
+    state.active.queue.skip_to(position);
     let mut delivered = Delivered::Gone;
     // Recorded first, because the message may be sent, and be done, at once.
     if let Some(replica) = &mut state.replica {
@@ -270,7 +265,7 @@ fn hold_by_policy(
     let options = &DeliveryOptions { message_id: Some(held.message_id), ..held.options };
     let which = std::iter::once(held.index);
     intake::enqueue(hub, batch, state, options, held.burst, which, &mut |_, answer| delivered = answer);
-    if let Some(replica) = state.replica.as_mut().filter(|_| state.queue.next_position() == position) {
+    if let Some(replica) = state.replica.as_mut().filter(|_| state.active.queue.next_position() == position) {
         match delivered {
             Delivered::Queued(Err(_)) => replica.messages.remove(position.0),
             _ => replica.messages.finish(position.0), // a dead letter
@@ -306,14 +301,14 @@ fn hold_copy(
     } else {
         item.message = Some(batch.own_message(burst, index));
     }
-    state.queue.insert(position, item);
+    state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
     hub.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
-    if state.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
-        state.queue.chill();
+    if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
+        state.active.queue.chill();
     }
     let Some(durable) = state.durable.as_mut().filter(|_| is_stored) else {
-        return Delivered::Queued(Ok(state.queue.confirm()));
+        return Delivered::Queued(Ok(state.active.queue.confirm()));
     };
     // The node with the connection reports the client's acknowledgement, which then spares the write here.
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();

@@ -13,13 +13,13 @@ use primer::cluster::{
 };
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 
-use super::rows::Rows;
+use super::{exchanges, replicas, rows::Rows};
 use crate::{
     cluster::client_ids,
     hub::{Hub, Timer},
     limits::SWEEP_PAUSE_MS,
     schema::{self, subscription_key},
-    session::{SessionState, SharedSession, attachment::Stage, end, stored_subscription, will::Will},
+    session::{SessionState, SharedSession, authorization, end, stored_subscription, will::Will},
 };
 
 /// Carries out rows that other nodes have changed.
@@ -42,8 +42,8 @@ pub(super) fn begin(rows: &Rows<'_>) {
     let first = claim::of(rows.cluster.first_stamp());
     for one in hub.registry.all() {
         let mut state = one.lock();
-        if state.replica.is_none() && state.session_expiry_s > 0 {
-            state.replicate(hub, None, MessageIdSet::default(), |_| None);
+        if state.replica.is_none() && state.lifetime.expiry_s() > 0 {
+            replicas::replicate(hub, &mut state, None, MessageIdSet::default(), |_| None);
         }
         state.claim = Some(Box::new(rows.session(&one.client_id).map_or(first, |(_, stamp)| claim::of(stamp))));
         if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
@@ -51,8 +51,8 @@ pub(super) fn begin(rows: &Rows<'_>) {
         }
         if state.will.is_some() && !state.is_connected() {
             // After a quick restart, the client has as much time to return as after the loss of the node.
-            state.will_due_ms = state.will_due_ms.max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
-            hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&one.client_id)));
+            let due_ms = state.will.due_ms().max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
+            state.will.schedule(hub, &one.client_id, due_ms);
         }
         state.announce_all(hub);
         drop(state);
@@ -126,10 +126,10 @@ fn while_connected(
         Verdict::Keep => {}
         Verdict::Yield if client_ids::defend(hub, state, stamp) => {}
         Verdict::Yield => {
-            state.yield_to_later(hub);
+            replicas::yield_to_later(hub, state);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {
                 replica.ownership.handle_yield(NodeId(row.leader));
-                replica.placed = None; // also if the session returns before the next message
+                replica.forget_placement(); // also if the session returns before the next message
             }
             hub.replication.defer(client_id);
         }
@@ -142,15 +142,15 @@ fn while_connected(
         Verdict::TakeBack => {
             if row.is_none() {
                 // The other node has ended the session, and has deleted its subscriptions too.
-                for whole in state.subscriptions.all() {
+                for whole in state.subscriptions.filters().all() {
                     hub.replication.defer(&subscription_key(client_id, &whole));
                 }
             }
             // A session without a will that ends with its connection needs no row.
             let Some(row) = rows.row_of(state) else { return };
             rows.revise(client_id, Some(&row), stamp);
-            state.replica.iter_mut().for_each(|replica| replica.placed = None); // the successor had other holders
-            state.place(hub);
+            state.replica.iter_mut().for_each(|replica| replica.forget_placement()); // the successor had other holders
+            replicas::place(hub, state);
         }
     }
 }
@@ -163,11 +163,11 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     if !state.is_free() || state.has_ended() {
         return hub.replication.defer(&session.client_id);
     }
-    state.offer_orphans(hub); // the connection may have ended after the last report
+    exchanges::offer_orphans(hub, state); // the connection may have ended after the last report
     let is_new = state.replica.is_none();
     if is_new {
-        state.replicate(hub, None, MessageIdSet::default(), |_| None);
-        state.stage = Stage::Established;
+        replicas::replicate(hub, state, None, MessageIdSet::default(), |_| None);
+        state.lifetime.establish();
     }
     let Some(replica) = &mut state.replica else { return };
     let known_claim = state.claim.as_deref().copied().filter(|_| !is_new);
@@ -182,8 +182,8 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     if followed == Followed::NewTerms || has_stale_will {
         take_terms(hub, session, state, row);
     }
-    state.store_note();
-    state.place(hub);
+    replicas::store_note(state);
+    replicas::place(hub, state);
     state.count_dropped(hub); // also notifies the store
     state.account(hub);
     drop(guard);
@@ -198,20 +198,20 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
     let is_leader = replica.ownership.is_leader();
     let now_ms = hub.plane.clock.now_ms();
     let absent_ms = replica.ownership.absent_ms(now_ms);
-    state.session_expiry_s = row.expiry_s;
-    state.will = row.will.as_deref().filter(|_| is_leader).and_then(Will::from_stored).map(Box::new);
+    state.lifetime.set_expiry_s(row.expiry_s);
+    state.will.set(row.will.as_deref().filter(|_| is_leader).and_then(Will::from_stored).map(Box::new));
     if let Some(identity) = schema::read_identity(&row.identity) {
-        state.was_read_by(hub, identity);
+        authorization::restore_reader(hub, state, identity);
     }
     let after = |seconds: u32| (now_ms + u64::from(seconds) * 1000).saturating_sub(absent_ms.unwrap_or(0));
-    state.ends_at_ms = u64::MAX;
+    state.lifetime.set_ends_at_ms(u64::MAX);
     if is_leader && row.expiry_s != SESSION_NEVER_EXPIRES {
-        state.ends_at_ms = after(row.expiry_s);
-        hub.arm(state.ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
+        state.lifetime.set_ends_at_ms(after(row.expiry_s));
+        hub.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
-    if let Some(will) = &state.will {
-        state.will_due_ms = after(will.delay_s.min(row.expiry_s));
-        hub.arm(state.will_due_ms, Timer::Will(Arc::clone(&session.client_id)));
+    if let Some(will) = state.will.get() {
+        let due_ms = after(will.delay_s.min(row.expiry_s));
+        state.will.schedule(hub, &session.client_id, due_ms);
     }
     state.store_terms(hub, absent_ms);
 }
@@ -219,7 +219,7 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
 /// Carries out the rows of all subscriptions of a session.
 pub(super) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
     let prefix = subscription_key(&session.client_id, "");
-    let mut all = session.lock().subscriptions.all();
+    let mut all = session.lock().subscriptions.filters().all();
     all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
     all.sort_unstable();
     all.dedup();

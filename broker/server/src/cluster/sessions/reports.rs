@@ -11,7 +11,7 @@ use primer::cluster::{
 };
 use tokio::time::timeout;
 
-use super::{fetches, reconcile, rows::Rows};
+use super::{exchanges, fetches, reconcile, replicas, rows::Rows};
 use crate::{
     hub::Hub,
     limits::{NODES_PATIENCE, SWEEP_PAUSE_MS},
@@ -22,7 +22,7 @@ use crate::{
 pub(super) fn poll(hub: &Arc<Hub>, sessions: impl IntoIterator<Item = Arc<SharedSession>>) {
     let mut all: BTreeMap<NodeId, Vec<SessionReport>> = BTreeMap::new();
     for session in sessions {
-        let reports = session.lock().poll_replica(hub);
+        let reports = replicas::poll(hub, &mut session.lock());
         reports.into_iter().for_each(|(node, report)| all.entry(node).or_default().push(report));
         session.changed.notify_waiters();
     }
@@ -80,14 +80,14 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     if matches!(report.purpose, Purpose::Ask(_)) && state.is_stub() {
         return None;
     }
-    state.ensure_stored(hub);
-    let mut exchanges = whole.exchanges.clone().unwrap_or_default();
-    let orphans = std::mem::take(&mut exchanges.orphans);
-    let has_new_orphans = state.learn_exchanges(hub, exchanges);
-    state.merge(hub, from, report);
-    state.take_orphans(hub, orphans);
+    replicas::ensure_stored(hub, &mut state);
+    let mut told = whole.exchanges.clone().unwrap_or_default();
+    let orphans = std::mem::take(&mut told.orphans);
+    let has_new_orphans = exchanges::learn(hub, &mut state, told);
+    replicas::merge(hub, &mut state, from, report);
+    exchanges::take_orphans(hub, &mut state, orphans);
     if has_new_orphans {
-        state.offer_orphans(hub);
+        exchanges::offer_orphans(hub, &mut state);
     }
     drop(state);
     Some(session)

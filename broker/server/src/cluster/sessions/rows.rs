@@ -77,9 +77,9 @@ impl<'h> Rows<'h> {
             is_persistent: state.replica.is_some(),
             is_connected: state.is_connected(),
             absent_ms: state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms)).unwrap_or(0),
-            expiry_s: state.session_expiry_s,
-            identity: state.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
-            will: state.will.as_ref().map(|will| will.to_stored().into()),
+            expiry_s: state.lifetime.expiry_s(),
+            identity: state.rights.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
+            will: state.will.get().map(|will| will.to_stored().into()),
         };
         (state.replica.is_some() || state.will.is_some()).then(|| row().encode_to_vec())
     }

@@ -8,7 +8,7 @@ use primer::cluster::{
     },
 };
 
-use super::{reconcile, rows::Rows};
+use super::{reconcile, replicas, rows::Rows};
 use crate::{
     publish::{batch::Batch, uncommitted::Due},
     schema,
@@ -23,7 +23,7 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
     let session = hub.registry.get(client_id);
     let local = session.as_ref().map(|session| {
         let mut state = session.lock();
-        state.place(hub);
+        replicas::place(hub, &mut state);
         let absent_ms = state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms));
         LocalSession { is_free: state.is_free(), absent_ms }
     });

@@ -99,7 +99,7 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
     for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
         let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
             if let Some(replica) = &mut session.lock().replica {
-                replica.is_scheduled = false;
+                replica.begin_turn();
                 is_in_step &= replica.messages.is_in_step();
             }
         });

@@ -4,24 +4,20 @@
 use std::sync::{Arc, Weak};
 
 use primer::{
-    frontend::{Clock, Journal},
-    journal::{
-        Change, CommitId, Draft, Loaded, LoadedMessage, Positions, Promptness, QueueId, Store, Whereabouts, want,
-    },
+    cluster::replica::intake::DiskHealth,
+    frontend::Journal,
+    journal::{Change, CommitId, Draft, Promptness, QueueId, Store, Whereabouts},
 };
 use primer_core::{
-    backlog::{Item as _, Left, Position, Stub},
+    backlog::{Left, Position},
     commit::Refused,
-    message::NEVER_MS,
     pending::{Decided, Pending},
 };
-use primer_mqtt::{Violation, codec::packet::Packet, session::Step};
 
 use crate::{
     hub::Hub,
-    limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
-    schema::{self, Ids},
-    session::{SessionState, SharedSession, delivery::Queued},
+    schema,
+    session::{SharedSession, delivery::Queued},
 };
 
 /// Stored part of a session.
@@ -46,10 +42,10 @@ pub(crate) struct Durable {
     damaged: u64,
     /// Commit that the next message of the queue waits for. The message becomes durable with this commit
     /// or a later one.
-    pub(crate) waiting_for: Option<CommitId>,
+    waiting_for: Option<CommitId>,
     pub(crate) promptness: Promptness,
     /// True if a written message is gone since the set of done messages was last stored.
-    pub(crate) has_stored_gone: bool,
+    has_stored_gone: bool,
     /// Last commit that has added or removed a subscription, until it or a later one is known to be durable.
     filters_commit: Option<CommitId>,
 }
@@ -190,12 +186,23 @@ impl Durable {
         self.held.first()
     }
 
-    /// Releases the held packets whose commits are durable now.
+    /// Notes the commit that the next message of the queue waits for.
+    pub(super) const fn wait_for(&mut self, commit: CommitId) {
+        self.waiting_for = Some(commit);
+    }
+
+    /// Returns the first commit that held packets or the next message wait for.
+    pub(crate) fn first_awaited(&self) -> Option<CommitId> {
+        self.held.first().into_iter().chain(self.waiting_for).min()
+    }
+
+    /// Releases the held packets whose commits are durable now, and ends the wait of the next message.
     ///
     /// # Errors
     /// The store could not make a commit durable. The connection has to end, and the exchange starts again on the
     /// next connection.
     pub(crate) fn release(&mut self, journal: &Journal, out: &mut Vec<u8>) -> Result<(), Refused> {
+        self.waiting_for = None;
         while let Some(Decided { commit, value: bytes, result }) = self.held.take_decided(journal) {
             self.held_bytes -= bytes.len();
             // While the disk accepts no writes, exchanges continue in memory. Otherwise no QoS 2 message would arrive.
@@ -210,6 +217,31 @@ impl Durable {
             out.extend_from_slice(&bytes);
         }
         Ok(())
+    }
+
+    pub(super) const fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
+    /// Notes that messages are being loaded. Returns the session that receives them.
+    pub(super) fn begin_load(&mut self) -> Weak<SharedSession> {
+        self.is_loading = true;
+        Weak::clone(&self.session)
+    }
+
+    pub(super) const fn end_load(&mut self) {
+        self.is_loading = false;
+        self.has_loaded = true;
+    }
+
+    /// Counts a message whose record is damaged.
+    pub(super) const fn add_damaged(&mut self) {
+        self.damaged += 1;
+    }
+
+    /// Returns true if a written message is gone since the last call.
+    pub(crate) fn take_has_stored_gone(&mut self) -> bool {
+        std::mem::take(&mut self.has_stored_gone)
     }
 
     /// Returns true if messages were loaded since the last call.
@@ -241,265 +273,20 @@ impl Durable {
     }
 }
 
-/// Message to load from the store.
-#[derive(Debug, Clone, Copy)]
-enum Wanted {
-    /// One of the next messages to send.
-    Ready(Stub),
-    /// Message in flight that has to be retransmitted.
-    Leased(Stub),
-}
-
-impl Wanted {
-    const fn stub(&self) -> &Stub {
-        match self {
-            Self::Ready(stub) | Self::Leased(stub) => stub,
-        }
-    }
-}
-
-impl SessionState {
-    /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
-    pub(crate) fn store_terms(&mut self, hub: &Hub, absent_ms: Option<u64>) {
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        let steady_ms = journal.to_steady_ms(hub.plane.clock.now_ms());
-        // A time of 0 would mark a session that has ended.
-        match absent_ms.zip(steady_ms).map(|(absent_ms, steady_ms)| steady_ms.saturating_sub(absent_ms).max(1)) {
-            Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
-            None => durable.remove(schema::GONE_AT.into()),
-        }
-        durable.put(schema::EXPIRY.into(), self.session_expiry_s.to_le_bytes().into());
-        match &self.will {
-            Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
-            None => durable.remove(schema::WILL.into()),
-        }
-        match &self.reader {
-            Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
-            None => durable.remove(schema::USER.into()),
-        }
-        durable.note(journal);
-    }
-
-    /// Passes a packet to the session machine.
-    ///
-    /// # Errors
-    /// Returns the violation that the machine has found.
-    #[inline]
-    pub(crate) fn handle<'a>(&mut self, hub: &Hub, packet: Packet<'a>) -> Result<Step<'a>, Violation> {
-        let is_exactly_once = matches!(packet, Packet::PubRec(_) | Packet::PubRel(_) | Packet::PubComp(_));
-        self.receiving = match &packet {
-            Packet::PubRec(ack) => Some(ack.packet_id),
-            _ => None,
-        };
-        if let Packet::PubComp(ack) = &packet
-            && let Some(consuming) = &mut self.consuming
-        {
-            consuming.leases.complete(ack.packet_id);
-        }
-        if is_exactly_once && self.durable.is_some() {
-            let has_credit = self.exactly_once(hub, packet)?;
-            return Ok(if has_credit { Step::Credit } else { Step::Nothing });
-        }
-        self.machine.handle(packet, &mut self.outbox)
-    }
-
-    /// Handles a packet of a QoS 2 exchange of a persistent session. Makes the change durable before the answer is
-    /// sent. Otherwise a restarted broker would not have a record of the answer, and could misinterpret the next
-    /// packets. Returns true if a place in the send window became free.
-    fn exactly_once(&mut self, hub: &Hub, packet: Packet<'_>) -> Result<bool, Violation> {
-        let (kind, packet_id) = match &packet {
-            Packet::PubRec(ack) | Packet::PubComp(ack) => (schema::OUTBOUND, ack.packet_id),
-            Packet::PubRel(ack) => (schema::INBOUND, ack.packet_id),
-            _ => return Ok(false),
-        };
-        let key = schema::by_packet_id(kind, packet_id);
-        let is_received = matches!(packet, Packet::PubRec(_));
-        let is_complete = matches!(packet, Packet::PubComp(_));
-        let mut answer = Vec::new();
-        let step = self.machine.handle(packet, &mut answer)?;
-        let delivered = match step {
-            Step::Delivered { position, reason } => {
-                self.end_delivery(hub, position, reason);
-                self.store_done_now();
-                Some(reason)
-            }
-            _ => None,
-        };
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return Ok(false) };
-        if is_complete {
-            durable.remove(key);
-            durable.note(journal);
-            return Ok(matches!(step, Step::Credit));
-        }
-        if !is_received {
-            durable.remove(key);
-        } else if delivered.is_some_and(|reason| !reason.is_error()) {
-            durable.put(key, self.machine.last_pubrec().to_le_bytes().into());
-        }
-        let commit = durable.submit(journal);
-        durable.hold(commit, answer);
-        Ok(delivered.is_some())
-    }
-
-    /// Gives up the waiting messages whose records the store has lost.
-    pub(crate) fn lose_all(&mut self, hub: &Hub, lost: &Positions) {
-        let Some(lost) = self.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
-        for position in lost.iter().flat_map(|(first, last)| first..=last).map(Position) {
-            if let Some(Left::Stub(_)) = self.queue.peek(position) {
-                self.lose(hub, position);
-                let was_there = self.queue.lose(position);
-                self.count_damaged(was_there);
-            }
-        }
-        self.count_dropped(hub);
-    }
-
-    fn count_damaged(&mut self, was_there: bool) {
-        if let Some(durable) = &mut self.durable {
-            durable.damaged += u64::from(was_there);
-        }
-    }
-
-    /// Returns the messages to load, if the next one for the client has no content in memory.
-    fn next_stubs(&mut self, hub: &Hub, messages_max: usize) -> Vec<Stub> {
-        if self.replica.is_none() {
-            return self.queue.to_load().take(messages_max).collect();
-        }
-        let Some(next) = self.next_to_send(hub.plane.clock.now_ms()) else { return Vec::new() };
-        // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
-        if self.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
-            self.queue.chill();
-        }
-        let stub = |position| self.stub_at(position);
-        self.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
-    }
-
-    /// Returns the stub of a message whose content is only in the store.
-    pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
-        match self.queue.peek(position)? {
-            Left::Stub(stub) => Some(stub),
-            Left::Item(item) if item.message.is_some() => None,
-            Left::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
-        }
-    }
-
-    /// Loads messages that are only in the store and can be sent next: up to `messages_max` new ones, or those in
-    /// flight that have to be retransmitted. Does nothing while an earlier request is running.
-    pub(crate) fn load(&mut self, hub: &Hub, messages_max: usize) {
-        if self.durable.as_ref().is_none_or(|durable| durable.is_loading) {
-            return;
-        }
-        let messages_max = messages_max.clamp(1, LOAD_MESSAGES_MAX);
-        let mut wanted: Vec<Wanted> = Vec::new();
-        if self.machine.has_resends() {
-            let leased = self.queue.leased().filter(|(_, item)| item.message.is_none());
-            let place = |(position, item): (Position, &Queued)| match item.at {
-                // A message in flight does not expire.
-                Whereabouts::At { sequence, len } => {
-                    Some(Wanted::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
-                }
-                _ => None,
-            };
-            wanted.extend(leased.filter_map(place).take(LOAD_MESSAGES_MAX));
-        }
-        if wanted.is_empty() {
-            let mut bytes = 0;
-            let fitting = self.next_stubs(hub, messages_max).into_iter().take_while(|stub| {
-                let fits = bytes < LOAD_BYTES_MAX;
-                bytes += stub.len as usize;
-                fits
-            });
-            wanted.extend(fitting.map(Wanted::Ready));
-        }
-        if wanted.is_empty() {
-            return;
-        }
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        durable.is_loading = true;
-        let wants = wanted.iter().map(|wanted| want(durable.queue, wanted.stub())).collect();
-        let clock = hub.plane.clock.clone();
-        let session = Weak::clone(&durable.session);
-        let hub = hub.me();
-        journal.store().load(wants, move |loaded| {
-            if let Some(session) = session.upgrade() {
-                take_loaded(hub.as_deref(), &clock, &session, &wanted, loaded);
-            }
-        });
-    }
-}
-
-/// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
-fn take_loaded(hub: Option<&Hub>, clock: &Clock, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
-    // Messages that cannot be read now stay in the store and are requested again.
-    let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
-        (wanted, loaded.message.and_then(|message| read(hub, clock, session, wanted.stub(), &message)))
-    });
-    let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
-    let mut state = session.lock();
-    for (wanted, item) in read {
-        if let Some(hub) = hub.filter(|_| item.is_none()) {
-            state.lose(hub, wanted.stub().position); // another node may have a sound copy
-        }
-        match (wanted, item) {
-            (Wanted::Ready(stub), Some(item)) => state.queue.fill(stub.position, item),
-            (Wanted::Ready(stub), None) => {
-                let was_there = state.queue.lose(stub.position);
-                state.count_damaged(was_there);
-            }
-            (Wanted::Leased(Stub { position, .. }), Some(item)) => {
-                if let Some(leased) = state.queue.get_mut(*position) {
-                    *leased = item;
-                }
-            }
-            (Wanted::Leased(Stub { position, .. }), None) => {
-                let was_there = state.take_out(*position).is_some();
-                state.count_damaged(was_there);
-            }
-        }
-    }
-    if let Some(durable) = &mut state.durable {
-        durable.is_loading = false;
-        durable.has_loaded = true;
-    }
-    state.wake();
-}
-
-fn read(
-    hub: Option<&Hub>,
-    clock: &Clock,
-    session: &SharedSession,
-    stub: &Stub,
-    loaded: &LoadedMessage,
-) -> Option<Queued> {
-    let note = &loaded.note[..];
-    let mut item = Queued::of_note(schema::read_note(note)?);
-    let message = schema::loaded_message(clock, stub, loaded)?;
-    if let Some(hub) = hub.filter(|_| schema::has_many_ids(note)) {
-        item.ids = Ids::from_slice(&ids_of(hub, session, message.topic()));
-    }
-    item.cost = crate::session::delivery::cost(message.len(), &item.ids);
-    item.was_retained = schema::was_retained(note);
-    item.expires_at_ms = message.expires_at_ms();
-    item.message = Some(message);
-    item.at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
-    Some(item)
-}
-
-/// Returns the identifiers of the session's subscriptions that match a topic.
-pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
-    let trie = hub.plane.routes.read();
-    let mut ids = Vec::new();
-    trie.matching(topic, |node| {
-        let its = node.direct().filter(|(key, _)| *key == session.key);
-        ids.extend(its.filter_map(|(_, subscription)| subscription.id));
-    });
-    ids
-}
-
 /// Returns the place that the change about the end of a message has to name.
 pub(crate) fn whereabouts(left: Left<Queued>) -> Whereabouts {
     match left {
         Left::Item(item) => item.at,
         Left::Stub(_) => Whereabouts::Nowhere,
+    }
+}
+
+/// Returns the health of the disk, as far as it matters to a session with this stored part.
+pub(crate) fn disk_health(hub: &Hub, durable: Option<&Durable>) -> DiskHealth {
+    let Some(journal) = hub.plane.journal().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
+    match journal.takes_writes() {
+        Err(why) => DiskHealth::Refusing(why),
+        Ok(()) if journal.is_hung() => DiskHealth::Hung,
+        Ok(()) => DiskHealth::Sound,
     }
 }

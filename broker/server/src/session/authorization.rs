@@ -1,0 +1,83 @@
+//! Checks of a session against the accounts and the ACL: at a CONNECT, after a restart, and when rights change.
+
+use std::sync::Arc;
+
+use crate::{
+    access::Identity,
+    hub::Hub,
+    schema,
+    session::{SessionState, consume},
+};
+
+/// Restores the identity of the client that was connected last before a restart.
+pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: Identity) {
+    if identity.client_id == state.client_id {
+        identity.client_id = Arc::clone(&state.client_id); // one copy of the text
+    }
+    state.memory.join(&hub.parties, &identity);
+    state.will.set_user(&identity);
+    state.rights.set_reader(&Arc::new(identity));
+    check_subscriptions(hub, state, true);
+    check_will(hub, state);
+}
+
+/// Returns true if `newcomer` has to be refused because the session belongs to another user.
+pub(crate) fn is_anothers(hub: &Hub, state: &SessionState, newcomer: &Identity) -> bool {
+    let Some(owner) = state.rights.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
+        return false;
+    };
+    let is_anothers = !hub.may_take_over(owner, newcomer);
+    if is_anothers {
+        let name = |identity: &Identity| identity.username.as_deref().unwrap_or_default().escape_debug().to_string();
+        let client = newcomer.client_id.escape_debug();
+        let user = name(newcomer);
+        let owner = name(owner);
+        let what = format_args!("CONNECT of {client} as user '{user}': its session is that of user '{owner}'");
+        hub.denials.tell(hub.plane.clock.now_ms(), what);
+    }
+    is_anothers
+}
+
+/// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and
+/// publishing of the will that is not permitted any more.
+pub(crate) fn access_changed(hub: &Hub, state: &mut SessionState) {
+    check_login(hub, state);
+    check_subscriptions(hub, state, true);
+    if state.is_connected() {
+        consume::join_anew(hub, state);
+        state.attachment.wake();
+    }
+}
+
+/// Checks the subscriptions again. `has_changed` is true if the rights or the user may have changed.
+pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_changed: bool) {
+    let has_queued = !state.active.queue.is_empty();
+    state.rights.check_all(hub, state.subscriptions.filters(), has_queued, has_changed);
+    if has_changed {
+        state.announce_all(hub);
+    }
+}
+
+/// Disconnects a client whose login is revoked, and drops a will that it may not publish any more.
+pub(crate) fn check_login(hub: &Hub, state: &mut SessionState) {
+    check_will(hub, state);
+    if let Some(reason) = state.attachment.identity().and_then(|identity| hub.revocation(identity)) {
+        tracing::info!(client = &*state.client_id, "is not let in any more, and is disconnected");
+        state.attachment.request_close(reason);
+        state.attachment.wake();
+    }
+}
+
+/// Drops a will that the client may not publish any more.
+fn check_will(hub: &Hub, state: &mut SessionState) {
+    if let (Some(will), Some(reader)) = (state.will.get(), state.rights.reader())
+        && !will.is_allowed(hub, reader)
+    {
+        will.give_up(hub, &state.client_id);
+        state.cancel_will(hub);
+        if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+            durable.remove(schema::WILL.into());
+            durable.note(journal);
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! Session as its connection and all publishers share it: the lock, and the few values that are read without the lock.
+//!
+//! To deliver a message, a connection locks the session, appends the message, and takes the waker, which is called at
+//! the end of the batch. The session's own connection takes the output under the same lock and writes it to the socket.
+//! If the session has a waker, its connection is asleep, and the output is empty or the socket is full. Without a
+//! waker, the connection is running or about to run.
+//!
+//! Lock order: the routing table before a session. Two sessions are never locked together.
+
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+};
+
+use parking_lot::{Mutex, MutexGuard};
+use primer::frontend::SubscriberKey;
+use primer_core::backlog::Backlog;
+use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
+use tokio::sync::Notify;
+
+use super::{SessionState, delivery::Queued};
+use crate::{limits::PUMP_BYTES_MAX, schema::Share};
+
+/// Session, shared by its connection and all connections that deliver to it.
+#[derive(Debug)]
+pub(crate) struct SharedSession {
+    pub(crate) key: SubscriberKey,
+    pub(crate) client_id: Arc<str>,
+    /// Notified when connections that wait for the session have to check its state again.
+    pub(crate) changed: Notify,
+    /// True while a client is connected. Can be read without the lock, and may be outdated then.
+    is_online: AtomicBool,
+    /// Number of messages that the session could send immediately at the last update: with QoS 0, and with QoS 1 and 2.
+    /// Share groups select members by these numbers, without the lock.
+    room: [AtomicU32; 2],
+    /// Time of the last input from the client, in the node's milliseconds.
+    heard_at_ms: AtomicU64,
+    state: Mutex<SessionState>,
+}
+
+impl SharedSession {
+    pub(crate) fn new(key: SubscriberKey, client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+        let state = SessionState::new(Arc::clone(&client_id), queue);
+        Self {
+            key,
+            client_id,
+            changed: Notify::new(),
+            is_online: AtomicBool::new(false),
+            room: Default::default(),
+            heard_at_ms: AtomicU64::new(0),
+            state: Mutex::new(state),
+        }
+    }
+
+    pub(crate) fn is_online(&self) -> bool {
+        self.is_online.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_online(&self, is_online: bool) {
+        self.is_online.store(is_online, Ordering::Relaxed);
+    }
+
+    /// Returns the number of messages that a share group may give to this session for immediate sending. The number may
+    /// be outdated, and some messages may then have to wait in the queue.
+    pub(crate) fn room(&self, qos: QoS) -> usize {
+        let [at_most_once, at_least_once] = &self.room;
+        let room = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
+        room.load(Ordering::Relaxed) as usize
+    }
+
+    /// Updates the numbers for [`Self::room`].
+    pub(crate) fn note_room(&self, state: &SessionState) {
+        let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
+        let credit = if state.has_next() { 0 } else { state.active.machine.credit() };
+        for (room, now) in self.room.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
+            room.store(now, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn heard_at_ms(&self) -> u64 {
+        self.heard_at_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_heard(&self, at_ms: u64) {
+        self.heard_at_ms.store(at_ms, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn lock(&self) -> SessionGuard<'_> {
+        let mut state = self.state.lock();
+        if state.active.is_hibernated() {
+            state.leave_hibernation();
+        }
+        SessionGuard { state, may_hibernate: true }
+    }
+
+    /// Returns the filters of the subscriptions to queues and logs, in slices that each take the lock anew. An
+    /// UNSUBSCRIBE between two slices can hide another filter.
+    pub(crate) fn consumed(&self) -> impl Iterator<Item = Vec<Box<str>>> {
+        let mut index = 0;
+        std::iter::from_fn(move || {
+            let slice = self.lock().consuming.as_ref()?.filters_from(index);
+            index += slice.len();
+            (!slice.is_empty()).then_some(slice)
+        })
+    }
+
+    /// Waits until `is_so` returns true. The state is checked whenever `changed` is notified.
+    pub(crate) async fn until(&self, is_so: impl Fn(&SessionState) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if is_so(&self.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Lock of a session. The session is [active](super::state::active) meanwhile, and may hibernate afterwards.
+#[derive(Debug)]
+pub(crate) struct SessionGuard<'s> {
+    state: MutexGuard<'s, SessionState>,
+    may_hibernate: bool,
+}
+
+impl SessionGuard<'_> {
+    /// Leaves it to a later lock to let the session hibernate, because the next use is likely to come soon.
+    pub(super) const fn stay_awake(&mut self) {
+        self.may_hibernate = false;
+    }
+}
+
+impl Deref for SessionGuard<'_> {
+    type Target = SessionState;
+
+    #[inline]
+    fn deref(&self) -> &SessionState {
+        &self.state
+    }
+}
+
+impl DerefMut for SessionGuard<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut SessionState {
+        &mut self.state
+    }
+}
+
+impl Drop for SessionGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.state.attachment.is_unused() {
+            self.state.shrink(self.may_hibernate);
+        }
+    }
+}
+
+/// Entry of a subscription in the routing table.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) session: Arc<SharedSession>,
+    pub(crate) options: SubscribeOptions,
+    pub(crate) id: Option<u32>,
+    pub(crate) share: Option<Arc<Share>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use primer::journal::QueueId;
+    use primer_core::backlog::Position;
+    use primer_mqtt::codec::packet::PacketId;
+
+    use super::*;
+    use crate::{
+        access::{Identity, Standing},
+        session::attachment::{Attachment, Connected},
+    };
+
+    fn offline_session() -> SharedSession {
+        let session =
+            SharedSession::new(SubscriberKey(1), "pump".into(), Backlog::new(crate::Options::default().queue));
+        session.lock().lifetime.establish();
+        session
+    }
+
+    fn is_hibernated(session: &SharedSession) -> bool {
+        session.state.lock().active.is_hibernated()
+    }
+
+    #[test]
+    fn an_offline_session_hibernates_in_312_bytes_and_wakes_up_as_it_was() {
+        let session = offline_session();
+        let mut state = session.lock();
+        state.active.queue.skip_to(Position(7));
+        state.lifetime.set_ends_at_ms(8);
+        state.connections.begin(9, 10);
+        let before = format!("{:?}", *state);
+        drop(state);
+        assert!(is_hibernated(&session));
+        assert!(size_of::<SessionState>() <= 312, "{} bytes", size_of::<SessionState>());
+        assert_eq!(format!("{:?}", *session.lock()), before);
+    }
+
+    fn idle_session() -> SharedSession {
+        let session = offline_session();
+        let identity = Identity {
+            client_id: "pump".into(),
+            username: None,
+            peer: ([10, 0, 0, 7], 40_000).into(),
+            standing: Standing::Claimed,
+            is_local: false,
+            is_certified: false,
+            allow_anonymous: None,
+            is_operator: false,
+            grant: None,
+            credential: Default::default(),
+        };
+        let mut connected = Connected::new(Arc::new(identity), 90_000);
+        connected.is_idle = true;
+        session.lock().attachment = Attachment::Connected(Box::new(connected));
+        session
+    }
+
+    #[test]
+    fn an_idle_connection_adds_72_bytes_and_its_session_wakes_up_as_it_was() {
+        let session = idle_session();
+        let mut state = session.lock();
+        state.active.queue.skip_to(Position(7));
+        state.will.set_queue(Some(QueueId(8)));
+        state.connections.begin(9, 10);
+        let before = format!("{:?}", *state);
+        drop(state);
+        assert!(is_hibernated(&session));
+        assert!(size_of::<Connected>() <= 72, "{} bytes", size_of::<Connected>());
+        assert_eq!(format!("{:?}", *session.lock()), before);
+    }
+
+    #[test]
+    fn output_for_an_idle_connection_stays_until_the_connection_wakes() {
+        let session = idle_session();
+        session.lock().active.outbox.push(0xD0);
+        assert_eq!(session.lock().active.outbox, [0xD0]);
+    }
+
+    #[test]
+    fn a_session_with_an_open_exchange_stays_active() {
+        let session = offline_session();
+        session.lock().active.machine.restore_received(PacketId::new(1).unwrap(), None);
+        assert!(!is_hibernated(&session));
+    }
+}

@@ -1,0 +1,178 @@
+//! Loading of queued messages whose content is only in the store, and the loss of those that cannot be read.
+
+use primer::{
+    frontend::Clock,
+    journal::{Loaded, LoadedMessage, Positions, Whereabouts, want},
+};
+use primer_core::{
+    backlog::{Left, Position, Stub},
+    message::NEVER_MS,
+};
+
+use crate::{
+    hub::Hub,
+    limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
+    schema::{self, Ids},
+    session::{SessionState, SharedSession, delivery::Queued},
+};
+
+/// Message to load from the store.
+#[derive(Debug, Clone, Copy)]
+enum Wanted {
+    /// One of the next messages to send.
+    Ready(Stub),
+    /// Message in flight that has to be retransmitted.
+    Leased(Stub),
+}
+
+impl Wanted {
+    const fn stub(&self) -> &Stub {
+        match self {
+            Self::Ready(stub) | Self::Leased(stub) => stub,
+        }
+    }
+}
+
+/// Loads messages that are only in the store and can be sent next: up to `messages_max` new ones, or those in
+/// flight that have to be retransmitted. Does nothing while an earlier request is running.
+pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
+    if state.durable.as_ref().is_none_or(|durable| durable.is_loading()) {
+        return;
+    }
+    let messages_max = messages_max.clamp(1, LOAD_MESSAGES_MAX);
+    let mut wanted: Vec<Wanted> = Vec::new();
+    if state.active.machine.has_resends() {
+        let leased = state.active.queue.leased().filter(|(_, item)| item.message.is_none());
+        let place = |(position, item): (Position, &Queued)| match item.at {
+            // A message in flight does not expire.
+            Whereabouts::At { sequence, len } => {
+                Some(Wanted::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
+            }
+            _ => None,
+        };
+        wanted.extend(leased.filter_map(place).take(LOAD_MESSAGES_MAX));
+    }
+    if wanted.is_empty() {
+        let mut bytes = 0;
+        let fitting = next_stubs(hub, state, messages_max).into_iter().take_while(|stub| {
+            let fits = bytes < LOAD_BYTES_MAX;
+            bytes += stub.len as usize;
+            fits
+        });
+        wanted.extend(fitting.map(Wanted::Ready));
+    }
+    if wanted.is_empty() {
+        return;
+    }
+    let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) else { return };
+    let session = durable.begin_load();
+    let wants = wanted.iter().map(|wanted| want(durable.queue, wanted.stub())).collect();
+    let clock = hub.plane.clock.clone();
+    let hub = hub.me();
+    journal.store().load(wants, move |loaded| {
+        if let Some(session) = session.upgrade() {
+            take_loaded(hub.as_deref(), &clock, &session, &wanted, loaded);
+        }
+    });
+}
+
+/// Returns the messages to load, if the next one for the client has no content in memory.
+fn next_stubs(hub: &Hub, state: &mut SessionState, messages_max: usize) -> Vec<Stub> {
+    let Some(replica) = &mut state.replica else {
+        return state.active.queue.to_load().take(messages_max).collect();
+    };
+    let Some(next) = replica.next_to_send(&state.active.queue, hub.plane.clock.now_ms()) else { return Vec::new() };
+    // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
+    if state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
+        state.active.queue.chill();
+    }
+    let stub = |position| state.active.stub_at(position);
+    state.active.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
+}
+
+/// Gives up the waiting messages whose records the store has lost.
+pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
+    let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
+    for position in lost.iter().flat_map(|(first, last)| first..=last).map(Position) {
+        if let Some(Left::Stub(_)) = state.active.queue.peek(position) {
+            state.lose(hub, position);
+            let was_there = state.active.queue.lose(position);
+            count_damaged(state, was_there);
+        }
+    }
+    state.count_dropped(hub);
+}
+
+/// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
+fn take_loaded(hub: Option<&Hub>, clock: &Clock, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
+    // Messages that cannot be read now stay in the store and are requested again.
+    let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
+        (wanted, loaded.message.and_then(|message| read(hub, clock, session, wanted.stub(), &message)))
+    });
+    let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
+    let mut guard = session.lock();
+    let state = &mut *guard;
+    for (wanted, item) in read {
+        if let Some(hub) = hub.filter(|_| item.is_none()) {
+            state.lose(hub, wanted.stub().position); // another node may have a sound copy
+        }
+        match (wanted, item) {
+            (Wanted::Ready(stub), Some(item)) => state.active.queue.fill(stub.position, item),
+            (Wanted::Ready(stub), None) => {
+                let was_there = state.active.queue.lose(stub.position);
+                count_damaged(state, was_there);
+            }
+            (Wanted::Leased(Stub { position, .. }), Some(item)) => {
+                if let Some(leased) = state.active.queue.get_mut(*position) {
+                    *leased = item;
+                }
+            }
+            (Wanted::Leased(Stub { position, .. }), None) => {
+                let was_there = state.take_out(*position).is_some();
+                count_damaged(state, was_there);
+            }
+        }
+    }
+    if let Some(durable) = &mut state.durable {
+        durable.end_load();
+    }
+    state.attachment.wake();
+}
+
+fn count_damaged(state: &mut SessionState, was_there: bool) {
+    if let Some(durable) = state.durable.as_mut().filter(|_| was_there) {
+        durable.add_damaged();
+    }
+}
+
+fn read(
+    hub: Option<&Hub>,
+    clock: &Clock,
+    session: &SharedSession,
+    stub: &Stub,
+    loaded: &LoadedMessage,
+) -> Option<Queued> {
+    let note = &loaded.note[..];
+    let mut item = Queued::of_note(schema::read_note(note)?);
+    let message = schema::loaded_message(clock, stub, loaded)?;
+    if let Some(hub) = hub.filter(|_| schema::has_many_ids(note)) {
+        item.ids = Ids::from_slice(&ids_of(hub, session, message.topic()));
+    }
+    item.cost = crate::session::delivery::cost(message.len(), &item.ids);
+    item.was_retained = schema::was_retained(note);
+    item.expires_at_ms = message.expires_at_ms();
+    item.message = Some(message);
+    item.at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
+    Some(item)
+}
+
+/// Returns the identifiers of the session's subscriptions that match a topic.
+pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
+    let trie = hub.plane.routes.read();
+    let mut ids = Vec::new();
+    trie.matching(topic, |node| {
+        let its = node.direct().filter(|(key, _)| *key == session.key);
+        ids.extend(its.filter_map(|(_, subscription)| subscription.id));
+    });
+    ids
+}

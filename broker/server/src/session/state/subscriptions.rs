@@ -1,0 +1,122 @@
+//! Subscriptions of a session: their filters, their memory, and the routes that the other nodes of a cluster have for
+//! them.
+
+use std::sync::Arc;
+
+use primer_core::address::{Dialect, FilterAddress, SHARE};
+
+use crate::{
+    access::{Identity, Reading, Scope},
+    hub::Hub,
+    limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
+    session::{
+        announcement::{Announcement, Need},
+        filters::Filters,
+        subscription_rights::{is_routed, split},
+    },
+};
+
+/// Subscriptions of a session, by their filters as the client wrote them, including share prefixes.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    filters: Filters,
+    /// Bytes charged for the subscriptions and their routes.
+    bytes: usize,
+}
+
+/// Facts about a session that decide its routes at other nodes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Subscriber<'s> {
+    pub(super) has_ended: bool,
+    pub(super) is_replicated: bool,
+    pub(super) is_connected: bool,
+    /// Client that may not read all messages of its subscriptions.
+    pub(super) restricted: Option<&'s Arc<Identity>>,
+}
+
+impl Subscriptions {
+    /// Adds a filter, unless the session has it.
+    pub(crate) fn insert(&mut self, whole: &str) {
+        if self.filters.insert(whole) {
+            self.bytes += cost(whole);
+        }
+    }
+
+    /// Removes a filter and its routes.
+    pub(crate) fn remove(&mut self, hub: &Hub, whole: &str) {
+        self.replace_announcement(hub, whole, &Announcement::default());
+        if self.filters.remove(whole) {
+            self.bytes -= cost(whole);
+        }
+    }
+
+    /// Removes and returns the filters of a session that has ended.
+    pub(crate) fn take(&mut self) -> impl Iterator<Item = Box<str>> + use<> {
+        self.filters.take()
+    }
+
+    /// Updates the routes for one filter.
+    pub(super) fn announce(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) {
+        let need = self.need(hub, whole, subscriber);
+        let restricted = subscriber.restricted.filter(|_| need != Need::Nothing);
+        let scope = restricted.and_then(|reader| scope(hub, reader, split(whole).0));
+        self.replace_announcement(hub, whole, &Announcement { need, scope });
+    }
+
+    pub(crate) const fn filters(&self) -> &Filters {
+        &self.filters
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn need(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) -> Need {
+        // A filter stays in the routing table if a queue of its name comes into being.
+        let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != Need::Nothing);
+        if subscriber.has_ended || !(was_routed || is_routed(&hub.plane.node, hub.address_of(whole))) {
+            return Need::Nothing;
+        }
+        let is_member = split(whole).1.is_some();
+        match (subscriber.is_replicated, subscriber.is_connected) {
+            (false, _) => Need::Everything,
+            (true, true) if is_member => Need::Member,
+            (true, false) if is_member => Need::AbsentMember,
+            (true, true) => Need::Live,
+            (true, false) => Need::Nothing,
+        }
+    }
+
+    fn replace_announcement(&mut self, hub: &Hub, whole: &str, new: &Announcement) {
+        let known = self.filters.announcement_mut(whole).filter(|known| *known != new);
+        let Some((cluster, known)) = hub.plane.node.cluster().zip(known) else { return };
+        let old = std::mem::replace(known, new.clone());
+        self.bytes = self.bytes + new.bytes(whole) - old.bytes(whole);
+        let route = match split(whole) {
+            (filter, Some(group)) => format!("{SHARE}{group}/{filter}"),
+            (filter, None) => filter.to_owned(),
+        };
+        // The new routes come first, so that no message is missed in between.
+        for interest in new.need.interests() {
+            cluster.add_interest(*interest, &route, new.scope.as_ref());
+        }
+        for interest in old.need.interests() {
+            cluster.remove_interest(*interest, &route, old.scope.as_ref());
+        }
+    }
+}
+
+/// Returns the bytes charged for a subscription: its nodes in the routing table, and its filter there and
+/// in the session.
+pub(crate) fn cost(whole: &str) -> usize {
+    let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
+    let is_log = whole.starts_with('$')
+        && matches!(FilterAddress::of(whole, Dialect::Standard), Some(FilterAddress::Log { .. }));
+    SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
+}
+
+/// Returns the topics of a filter that a client may read; `None` if it may read all.
+fn scope(hub: &Hub, reader: &Identity, filter: &str) -> Option<Arc<Scope>> {
+    let may_read_all = hub.decider.may_subscribe(reader, filter) == Reading::All;
+    if may_read_all { None } else { hub.decider.scope(reader, filter).map(Arc::new) }
+}
