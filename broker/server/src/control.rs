@@ -32,7 +32,7 @@ use crate::{
     inspect::model::AuditKind,
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publish::batch::Publication,
-    session::{SharedSession, direct::Direct},
+    session::{SharedSession, direct_messages::Direct},
 };
 
 /// Maximum bytes of a PUBLISH beside topic, properties and payload: fixed header and lengths.

@@ -20,7 +20,7 @@ use crate::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    session::{authorization, direct::Direct, end},
+    session::{authorization, direct_messages::Direct, end},
 };
 
 /// Handle of a broker for its [`DeviceService`]. Cheap to clone.

@@ -16,7 +16,10 @@ use crate::{
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
-    session::{attachment::Connected, end, keep_alive, relief, state::loading},
+    session::{
+        end, eviction, keep_alive,
+        state::{attachment::Connected, loading},
+    },
     sys::{self, dropped::Dropped, events, tree::Sys},
 };
 
@@ -76,9 +79,9 @@ async fn run(hub: Arc<Hub>) {
         handle_damage(&hub).await;
         tell_alarm(&hub, &mut alarm);
         let now = Instant::now();
-        if now >= next_relief && relief::is_urgent(&hub) {
+        if now >= next_relief && eviction::is_urgent(&hub) {
             batch.finish(&hub);
-            next_relief = relief::relieve_urgently(&hub).await;
+            next_relief = eviction::relieve_urgently(&hub).await;
         }
         if now >= next_sweep {
             next_sweep = now + SWEEP_INTERVAL;
@@ -96,7 +99,7 @@ async fn run(hub: Arc<Hub>) {
             hub.pulls.forget(batch.now_ms);
             hub.watch.end_leases(batch.now_ms);
             hub.topics.forget_old(batch.now_ms);
-            relief::relieve(&hub).await;
+            eviction::relieve(&hub).await;
             dropped.tell(&hub, now);
             events::tell_repeats(&hub, batch.now_ms);
         }
@@ -140,7 +143,7 @@ async fn make_room(hub: &Hub, answered: &mut u64) {
     let room = journal.store().room();
     if room.number > *answered {
         *answered = room.number;
-        let freed = relief::make_room(hub, &room).await;
+        let freed = eviction::make_room(hub, &room).await;
         journal.store().evicted(room.number, freed);
     }
 }

@@ -44,8 +44,8 @@ use crate::{
     session::{
         Subscription, authorization,
         keep_alive::{KeepAliveCheck, KeepAlives},
-        party::Parties,
         registry::Registry,
+        user_budget::Parties,
         will::WaitingWills,
     },
     sys::{

@@ -36,7 +36,7 @@ use crate::{
     session::{
         SharedSession, StoredRest, authorization,
         delivery::{self, Queued},
-        end, handover,
+        end, share_handover,
         state::durable::Durable,
         stored_subscription,
         will::{StoredWill, Will},
@@ -182,7 +182,7 @@ impl Found {
         }
         for (durable, stubs) in leftovers {
             let mut draft = Draft::default();
-            let rest = handover::end(
+            let rest = share_handover::end(
                 hub,
                 &mut draft,
                 StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },

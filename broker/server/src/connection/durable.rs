@@ -12,7 +12,7 @@ use super::Connection;
 use crate::{
     limits::STORE_PATIENCE,
     publish::{batch::Batch, pipeline},
-    session::{SessionState, ending::Ending, replay},
+    session::{SessionState, disconnect_reason::Ending, retained},
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -47,12 +47,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         } else {
             Ok(())
         };
-        let could_replay = replay::can_advance(state);
+        let could_replay = retained::can_advance(state);
         let released = match &mut state.durable {
             Some(durable) => durable.release(journal, &mut state.active.outbox),
             None => Ok(()),
         };
-        let can_resume_replay = !could_replay && replay::can_advance(state);
+        let can_resume_replay = !could_replay && retained::can_advance(state);
         drop(guard);
         settled.map_err(|violation| self.violated(&violation))?;
         released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;

@@ -15,7 +15,7 @@ use crate::{
     cluster::sessions::replicas,
     front::linger::drain,
     limits::{LAST_WAIT, LINGER, LINGER_AT_STOP, READS_PER_TURN_MAX},
-    session::{end, ending::Ending},
+    session::{disconnect_reason::Ending, end},
     sys::events,
 };
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{
     limits::YIELD_BYTES_MAX,
-    session::{ending::Ending, party::Membership},
+    session::{disconnect_reason::Ending, user_budget::Membership},
 };
 
 /// Packet type of PUBLISH, in the upper half of a packet's first byte.

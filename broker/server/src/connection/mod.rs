@@ -47,9 +47,9 @@ use crate::{
     loops::BrokerName,
     quotas::Permit,
     session::{
-        SharedSession, buffers, consume, end,
-        ending::{Ending, Farewell},
-        keep_alive, replay,
+        SharedSession, buffers, consume,
+        disconnect_reason::{Ending, Farewell},
+        end, keep_alive, retained,
     },
     sys::events,
 };
@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// A message that is published before the look-up reaches its topic arrives twice: live and retained. The look-up
     /// therefore begins before the SUBACK is written to the socket.
     fn replay_retained(&self) {
-        replay::advance(&self.hub, &self.session);
+        retained::advance(&self.hub, &self.session);
     }
 
     /// Takes messages from the queues that the client consumes.
@@ -475,7 +475,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if !self.activity.is_blocked {
             // Checked after the flush, which may have made room for the next retained messages.
-            if !state.active.outbox.is_empty() || replay::can_advance(&state) || consume::can_advance(&state) {
+            if !state.active.outbox.is_empty() || retained::can_advance(&state) || consume::can_advance(&state) {
                 return false;
             }
             // Idle connections have no buffers.

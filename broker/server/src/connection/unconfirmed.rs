@@ -13,7 +13,7 @@ use super::Connection;
 use crate::{
     limits::NODES_PATIENCE,
     publish::{batch::Batch, pipeline},
-    session::{ending::Ending, held_suback::HeldSuback},
+    session::{disconnect_reason::Ending, held_suback::HeldSuback},
 };
 
 /// Everything of a connection that waits for other nodes, in order.

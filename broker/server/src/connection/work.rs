@@ -26,7 +26,7 @@ use crate::{
     },
     session::{
         SessionState,
-        ending::{Ending, Farewell},
+        disconnect_reason::{Ending, Farewell},
         subscribe,
     },
 };

@@ -22,9 +22,13 @@ use crate::{
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
     schema::{self, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, consume, end,
-        log_feed::{LogFeed, Selection},
-        replays::Replay,
+        SessionState, SharedSession,
+        consume::{
+            self,
+            log_feed::{LogFeed, Selection},
+        },
+        end,
+        state::retained_lookups::Replay,
         stored_subscription, subscribe, subscription_rights,
     },
 };

@@ -23,7 +23,7 @@ use crate::{
         AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_PATIENCE, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX,
         AUDIT_SERIES_OF_ADDRESS_MAX,
     },
-    session::party::network_of,
+    session::user_budget::network_of,
 };
 
 /// Writer of the audit trail.

@@ -13,7 +13,7 @@ use crate::{
         enqueue,
     },
     schema,
-    session::party::kept::{Keeper, Pool},
+    session::user_budget::kept_messages::{Keeper, Pool},
 };
 
 /// Delay of a publish, and the identity whose rights are checked when the publish is due. Messages created by a rule

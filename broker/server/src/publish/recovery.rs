@@ -19,7 +19,7 @@ use crate::{
         uncommitted::{Due, Moved, Replaced},
     },
     schema,
-    session::{SessionState, handover, will::StoredWill},
+    session::{SessionState, share_handover, will::StoredWill},
 };
 
 /// Maximum number of wills that are published in one turn.
@@ -95,7 +95,7 @@ fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
     match moved {
         Moved::Retained(_) | Moved::Remembered(_) => {}
         Moved::Will(due) => due.again(hub, batch),
-        Moved::Shared(handed_on) => handover::hand_on_again(hub, batch, handed_on),
+        Moved::Shared(handed_on) => share_handover::hand_on_again(hub, batch, handed_on),
         Moved::Leftover(rest) => rest.go_on(hub, is_durable),
     }
 }
@@ -172,7 +172,7 @@ impl Due {
     /// Lets a refused will wait for a disk that takes it. The store and the row keep the will meanwhile.
     pub(crate) fn postpone(self, hub: &Hub, batch: &mut Batch<'_>) {
         if let StoredWill::Session(queue) = self.store {
-            handover::mark_ended(&mut batch.draft, queue);
+            share_handover::mark_ended(&mut batch.draft, queue);
         }
         let client_id = Arc::clone(&self.client_id);
         for store in hub.waiting_wills.add(self) {

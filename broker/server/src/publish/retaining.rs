@@ -27,7 +27,7 @@ use crate::{
     schema,
     session::{
         delivery::Delivered,
-        party::kept::{Keeper, Pool},
+        user_budget::kept_messages::{Keeper, Pool},
     },
 };
 

@@ -1,19 +1,27 @@
 //! Consuming of queues and logs by a connected client: joins them, and moves their messages into the session while the
 //! client has room. [`Consuming`] has the subscriptions.
 
+pub(crate) mod browse;
+pub(crate) mod feed;
+pub(crate) mod lease;
+pub(crate) mod log_feed;
+mod presentation;
+
 use std::{sync::Arc, task::Context};
 
 use primer::ConsumeOptions;
 use primer_core::commit::Refused;
 use primer_mqtt::Version;
 
+use self::{
+    feed::{Unserved, Worker},
+    lease::Leaving,
+};
 use crate::{
     hub::Hub,
     limits::{PASSED_OVER_MAX, PREFETCH_MAX, PUMP_BYTES_MAX},
     session::{
         SessionState,
-        feed::{Unserved, Worker},
-        lease::Leaving,
         state::consuming::{Consuming, NewFeed, Turn},
     },
 };
@@ -54,7 +62,7 @@ pub(crate) fn subscribe(hub: &Hub, state: &mut SessionState, new: NewFeed<'_>) -
 /// Carries out a worker's publish to `$ack/TOKEN`.
 ///
 /// # Errors
-/// See [`OpenLeases::answer`](super::lease::OpenLeases::answer).
+/// See [`OpenLeases::answer`](lease::OpenLeases::answer).
 pub(crate) fn answer(state: &mut SessionState, token: &str, payload: &[u8]) -> Result<(), Refused> {
     state.consuming.as_mut().ok_or(Refused::NoLease)?.leases.answer(token, payload)
 }

@@ -16,7 +16,7 @@ use primer_mqtt::{codec::packet::QoS, session::Delivery};
 use crate::{
     limits::QUEUED_OVERHEAD_BYTES,
     schema::{Ids, Note, Share},
-    session::lease::Lease,
+    session::consume::lease::Lease,
 };
 
 /// Options with which a subscription receives a message.

@@ -15,7 +15,8 @@ use crate::{
     publish::{batch::Batch, uncommitted::Due},
     schema,
     session::{
-        SharedSession, attachment::Attachment, ending::Farewell, handover, lease::Leaving, subscribe, will::StoredWill,
+        SharedSession, consume::lease::Leaving, disconnect_reason::Farewell, share_handover,
+        state::attachment::Attachment, subscribe, will::StoredWill,
     },
 };
 
@@ -108,9 +109,9 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         let ended = state.end(hub);
         (queue, ended, state.subscriptions.take(), state.will.take(), state.will.take_queue())
     };
-    let rest = stored.and_then(|stored| handover::end(hub, &mut batch.draft, stored));
+    let rest = stored.and_then(|stored| share_handover::end(hub, &mut batch.draft, stored));
     unregister(hub, session, subscriptions);
-    handover::hand_on_from_memory(hub, &mut batch, left);
+    share_handover::hand_on_from_memory(hub, &mut batch, left);
     if will.is_some() {
         // In one commit: if the process ends before it, the next process finds both the session and its will.
         let store = match (&rest, queue.or(will_queue)) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::{cluster::Confirmation, journal::CommitId};
 
-use super::{SessionState, replays::Replay};
+use super::{SessionState, state::retained_lookups::Replay};
 
 /// SUBACK that has to wait until publishers at all nodes reach the new subscriptions.
 #[derive(Debug)]

@@ -32,14 +32,12 @@ use crate::{
     inspect::traffic::Visit,
     schema,
     session::{
-        SessionState, SharedSession,
-        attachment::Attachment,
-        authorization, consume,
+        SessionState, SharedSession, authorization, consume,
         delivery::Queued,
         end,
         keep_alive::KeepAliveCheck,
         shared::SessionGuard,
-        state::{active::Active, durable::Durable},
+        state::{active::Active, attachment::Attachment, durable::Durable},
         will::Will,
     },
 };

@@ -177,7 +177,7 @@ mod tests {
     use super::*;
     use crate::{
         access::{Identity, Standing},
-        session::attachment::{Attachment, Connected},
+        session::state::attachment::{Attachment, Connected},
     };
 
     fn offline_session() -> SharedSession {

@@ -4,12 +4,17 @@
 //! for new messages, `consume` for queues and logs, and `cluster::sessions` for replication.
 
 pub(crate) mod active;
+pub(crate) mod attachment;
+pub(crate) mod cluster_routes;
 mod connections;
 pub(crate) mod consuming;
 pub(crate) mod durable;
+pub(crate) mod filters;
 mod lifetime;
 pub(crate) mod loading;
 mod memory;
+pub(crate) mod replica;
+pub(crate) mod retained_lookups;
 mod rights;
 pub(crate) mod subscriptions;
 mod will_slot;
@@ -33,11 +38,13 @@ use primer_mqtt::{
 
 use self::{
     active::{Active, ActiveSlot},
+    attachment::{Attachment, Connected},
     connections::Connections,
     consuming::Consuming,
     durable::Durable,
     lifetime::Lifetime,
     memory::MemoryAccount,
+    replica::SessionReplica,
     rights::ReadRights,
     subscriptions::{Subscriber, Subscriptions},
     will_slot::WillSlot,
@@ -53,12 +60,10 @@ use crate::{
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     schema,
     session::{
-        attachment::{Attachment, Connected},
         buffers,
+        consume::lease::{Leaving, OpenLeases},
         delivery::Queued,
         keep_alive,
-        lease::{Leaving, OpenLeases},
-        replica::SessionReplica,
         will::Will,
     },
 };
@@ -161,7 +166,7 @@ impl SessionState {
     }
 
     /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
-    /// [`handover::end`](super::handover::end) removes from the store.
+    /// [`share_handover::end`](super::share_handover::end) removes from the store.
     pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
         let mut rest = None;
         self.lifetime.end();

@@ -10,7 +10,7 @@ use crate::{
     schema::{self, Share, SubscriptionRecord},
     session::{
         SharedSession, Subscription,
-        log_feed::{LogFeed, Selection},
+        consume::log_feed::{LogFeed, Selection},
         subscribe,
         subscription_rights::{self, split},
     },

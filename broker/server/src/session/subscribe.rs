@@ -18,7 +18,7 @@ use primer_mqtt::{
     },
 };
 
-use super::party::BrowseTurn;
+use super::user_budget::BrowseTurn;
 use crate::{
     access::{Identity, Reading},
     cluster::sessions::rows::Rows,
@@ -30,13 +30,13 @@ use crate::{
     limits::{FILTERS_PER_LOCK_MAX, SHARE_NAME_BYTES_MAX, SUBSCRIPTIONS_MAX},
     schema::{self, Share, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, Subscription,
-        announcement::route_cost,
-        authorization, browse, consume,
-        feed::Unserved,
+        SessionState, SharedSession, Subscription, authorization,
+        consume::{self, browse, feed::Unserved},
         held_suback::HeldSuback,
-        replays::Replay,
-        state::{active::Active, consuming::NewFeed, subscriptions::cost},
+        state::{
+            active::Active, cluster_routes::route_cost, consuming::NewFeed, retained_lookups::Replay,
+            subscriptions::cost,
+        },
         subscription_rights::{is_routed, reading, split},
     },
 };

@@ -21,8 +21,8 @@ use crate::{
     publish::{batch::Batch, pipeline},
     session::{
         SharedSession,
-        attachment::Connected,
-        ending::{Ending, Farewell},
+        disconnect_reason::{Ending, Farewell},
+        state::attachment::Connected,
     },
 };
 

@@ -21,7 +21,7 @@ use crate::{
     publish::{batch::Publication, delayed, enqueue, pipeline, recovery, uncommitted::Due},
     schema::{self, Share},
     session::{
-        SharedSession, StoredRest, Subscription, end, handover,
+        SharedSession, StoredRest, Subscription, end, share_handover,
         state::durable::Durable,
         will::{StoredWill, Will},
     },
@@ -268,7 +268,8 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
 
     let queue = durable.queue;
     let mut draft = Draft::default();
-    let rest = handover::end(hub, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false }).unwrap();
+    let rest =
+        share_handover::end(hub, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false }).unwrap();
     assert!(store.ended(store.submit(draft)).await);
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(vec![Want { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
@@ -276,7 +277,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     });
     let mut batch = Batch::begin(hub);
     spoil(&mut batch.draft);
-    handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());
+    share_handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());
     until("the refusal is noticed", || hub.uncommitted.is_settled()).await;
     // The message is loaded again, and no move is open meanwhile. The loader does its work in order.
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);

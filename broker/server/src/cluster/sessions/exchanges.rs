@@ -24,7 +24,7 @@ use crate::{
     schema::{self, INBOUND, OUTBOUND, by_packet_id},
     session::{
         SessionState,
-        replica::{SessionReplica, packet_id},
+        state::replica::{SessionReplica, packet_id},
     },
 };
 

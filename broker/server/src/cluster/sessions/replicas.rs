@@ -34,8 +34,10 @@ use crate::{
     session::{
         SessionState,
         delivery::Queued,
-        replica::{SessionReplica, store_done},
-        state::durable::{Durable, disk_health},
+        state::{
+            durable::{Durable, disk_health},
+            replica::{SessionReplica, store_done},
+        },
     },
 };
 

@@ -24,7 +24,7 @@ use crate::{
     schema,
     session::{
         SharedSession,
-        attachment::Attachment,
+        state::attachment::Attachment,
         will::{StoredWill, Will},
     },
 };

@@ -21,7 +21,11 @@ use crate::{
     hub::Hub,
     inspect::traffic::Ages,
     loops::Claim,
-    session::{buffers::KEPT_BYTES_MAX, delivery::Queued, replays::Replays, replica::SmallReplica},
+    session::{
+        buffers::KEPT_BYTES_MAX,
+        delivery::Queued,
+        state::{replica::SmallReplica, retained_lookups::Replays},
+    },
 };
 
 /// Messages of a session, from the queue through the protocol machine to the output.

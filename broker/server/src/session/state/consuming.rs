@@ -15,10 +15,12 @@ use crate::{
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
+        consume::{
+            feed::{Feed, Next, Unserved, Worker},
+            lease::{Leaving, OpenLeases},
+        },
         delivery::Queued,
-        feed::{Feed, Next, Unserved, Worker},
-        filters,
-        lease::{Leaving, OpenLeases},
+        state::filters,
         subscription_rights,
     },
 };

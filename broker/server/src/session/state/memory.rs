@@ -4,7 +4,7 @@ use primer::frontend::{Budget, Charge};
 
 use crate::{
     access::Identity,
-    session::party::{Membership, Parties},
+    session::user_budget::{Membership, Parties},
 };
 
 /// Charges of a session. Both budgets are always charged with the same number of bytes.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::{
     access::Identity,
     hub::Hub,
-    session::{delivery::Queued, filters::Filters, subscription_rights::is_readable},
+    session::{delivery::Queued, state::filters::Filters, subscription_rights::is_readable},
 };
 
 /// Client whose rights apply to the messages of a session.

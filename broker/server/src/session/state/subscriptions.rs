@@ -10,8 +10,10 @@ use crate::{
     hub::Hub,
     limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
     session::{
-        announcement::{Announcement, Need},
-        filters::Filters,
+        state::{
+            cluster_routes::{Announcement, Need},
+            filters::Filters,
+        },
         subscription_rights::{is_routed, split},
     },
 };

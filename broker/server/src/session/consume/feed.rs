@@ -22,13 +22,12 @@ use primer_mqtt::{
 use super::{
     lease::{self, Lease, LeaseKind},
     log_feed::{Fed, LogFeed, Selection},
-    outgoing::{Origin, Outgoing, Recipient},
-    party::Membership,
-    subscription_rights::is_routed,
+    presentation::{Origin, Outgoing, Recipient},
 };
 use crate::{
     access::{Decider, Identity},
     schema::SubscriptionRecord,
+    session::{subscription_rights::is_routed, user_budget::Membership},
     sys::denials::Denials,
 };
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use crate::{
     inspect::model::cut,
     limits::{LOOK_BYTES_MAX, SWEEP_SLICE},
-    session::announcement::Announcement,
+    session::state::cluster_routes::Announcement,
 };
 
 /// Set of filters as the client wrote them, including share prefixes, each with what the cluster knows of it.

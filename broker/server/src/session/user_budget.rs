@@ -3,7 +3,7 @@
 //!
 //! While there is enough memory, no party is limited. [`Budget::excess`] defines the share of a party.
 
-pub(crate) mod kept;
+pub(crate) mod kept_messages;
 
 use std::{
     collections::BTreeMap,
@@ -123,7 +123,7 @@ impl DelayedDeposits {
 pub(crate) struct Parties {
     by_name: Mutex<HashMap<Name, Arc<Party>>>,
     pub(crate) delayed: DelayedDeposits,
-    /// Bytes that all parties keep in the [reserve](kept::Pool::Reserve).
+    /// Bytes that all parties keep in the [reserve](kept_messages::Pool::Reserve).
     reserve: Arc<Budget>,
 }
 

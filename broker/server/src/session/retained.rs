@@ -20,7 +20,7 @@ use crate::{
     hub::Hub,
     limits::{PUMP_BYTES_MAX, REPLAY_STEPS_MAX},
     schema::{self, Ids},
-    session::{SessionState, SharedSession, delivery::Queued, replays::Replay},
+    session::{SessionState, SharedSession, delivery::Queued, state::retained_lookups::Replay},
 };
 
 /// Continues the session's look-ups for one turn.

@@ -1,4 +1,4 @@
-//! Unfinished look-ups of retained messages in one session. `replay` carries them out.
+//! Unfinished look-ups of retained messages in one session. `session::retained` carries them out.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use primer_mqtt::codec::packet::QoS;
 /// Look-up of retained messages that is not finished.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    pub(super) filter: Box<str>,
-    pub(super) qos: QoS,
-    pub(super) id: Option<u32>,
-    pub(super) after: Option<String>,
+    pub(crate) filter: Box<str>,
+    pub(crate) qos: QoS,
+    pub(crate) id: Option<u32>,
+    pub(crate) after: Option<String>,
     /// True once the retained store is done, and the device service has its turn.
-    pub(super) is_at_service: bool,
+    pub(crate) is_at_service: bool,
 }
 
 impl Replay {
@@ -59,7 +59,7 @@ impl Replays {
         self.0.is_none()
     }
 
-    pub(super) fn take_first(&mut self) -> Option<(u64, Replay)> {
+    pub(crate) fn take_first(&mut self) -> Option<(u64, Replay)> {
         let waiting = self.0.as_mut()?;
         let (turn, replay) = waiting.replays.pop_first()?;
         waiting.by_filter.remove(&replay.filter);
@@ -68,7 +68,7 @@ impl Replays {
     }
 
     /// Returns a look-up to its earlier place in the order.
-    pub(super) fn put_back(&mut self, turn: u64, replay: Replay) {
+    pub(crate) fn put_back(&mut self, turn: u64, replay: Replay) {
         let waiting = self.0.get_or_insert_default();
         waiting.next = waiting.next.max(turn + 1);
         waiting.by_filter.insert(replay.filter.clone(), turn);

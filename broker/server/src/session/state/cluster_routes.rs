@@ -26,7 +26,7 @@ impl Announcement {
 }
 
 /// Returns the bytes charged for the route of a filter, without its scope.
-pub(super) const fn route_cost(whole: &str) -> usize {
+pub(crate) const fn route_cost(whole: &str) -> usize {
     ROUTE_BYTES + ROUTE_COPIES * whole.len()
 }
 

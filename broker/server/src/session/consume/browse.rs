@@ -15,11 +15,10 @@ use primer_core::{
     properties::{Property, put},
 };
 
-use super::{direct::Direct, party::BrowseTurn};
 use crate::{
     hub::Hub,
     limits::{BROWSE_MAX, BROWSE_PAGE},
-    session::SharedSession,
+    session::{SharedSession, direct_messages::Direct, user_budget::BrowseTurn},
 };
 
 /// Starts browsing in a separate task.
