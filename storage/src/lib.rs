@@ -61,6 +61,7 @@ pub use self::{
     stats::{Cause, Figures, Trimmed, wear::Wear},
     store::{
         CommitId, Opened, Store,
+        error::DiskError,
         eviction::{Held, Reach, Room},
         image::{Image, ImageHandle},
         loader::{Loaded, LoadedMessage, Loader, Want},

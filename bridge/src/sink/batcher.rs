@@ -209,7 +209,8 @@ impl<'b> Batcher<'b> {
             self.batches.push_back(batch);
         }
         // A crash must neither repeat the last batch as well, nor forget a message that the remote has.
-        self.bridge.broker.node().sync().await;
+        // A failed disk has its own alarm, and is no reason to hold messages back.
+        let _ = self.bridge.broker.node().sync().await;
         let Some((sink, batch)) = self.sink.take().zip(self.batches.front()) else { return };
         let write = sink.write(self.target(), batch);
         let definition = &self.plan.definition;

@@ -136,7 +136,7 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
         }
     }
     // An earlier save that nobody has waited for may have taken the rows, and has not synced them.
-    is_durable = is_durable && (requested.is_none() || node.sync().await);
+    is_durable = is_durable && (requested.is_none() || node.sync().await.is_ok());
     let waiting = requested.unwrap_or_default();
     if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.routes_known()) {
         // Nodes never refuse a row.

@@ -51,10 +51,10 @@ async fn handle(node: Node) -> anyhow::Result<()> {
                     let alarm = Message::new(format!("{celsius} C")).topic(format!("alarms/{device}")).retain(true);
                     node.publish(alarm).await?;
                 }
-                reading.ack()?;
+                reading.ack()?
             }
-            _ => drop(reading.reject("no number")?), // kept in $dead/readings for inspection
-        }
+            _ => reading.reject("no number")?, // kept in $dead/readings for inspection
+        };
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ async fn print(labels: &Queue) -> Result<()> {
             Ok(()) => label.ack()?,
             Err(reason) => label.reject(reason)?,
         };
-        ensure!(receipt.durable().await, "cannot write to the disk");
+        receipt.durable().await?;
     }
     Ok(())
 }

@@ -320,8 +320,8 @@ async fn a_rule_that_waits_ends_with_its_node() {
         }
         until("it is full", || waiting(&node, "small") == 1).await;
         let begun = std::time::Instant::now();
-        let leased = node.shutdown(Duration::from_secs(60)).await;
-        assert_eq!(leased, 0, "{mode}");
+        let report = node.shutdown(Duration::from_secs(60)).await;
+        assert_eq!(report.unsettled, 0, "{mode}");
         assert!(begun.elapsed() < Duration::from_secs(30), "{mode}: it took {:?}", begun.elapsed());
         rules.stop().await;
         let abandoned = if mode == "at_most_once" { 3 } else { 0 };

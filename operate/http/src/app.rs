@@ -148,8 +148,8 @@ impl App {
     /// Waits until all changes so far are durable.
     pub(crate) async fn synced(&self) -> Done {
         match self.console.node().sync().await {
-            true => Ok(StatusCode::NO_CONTENT),
-            false => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
+            Ok(()) => Ok(StatusCode::NO_CONTENT),
+            Err(_) => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
         }
     }
 }

@@ -1,8 +1,12 @@
 //! Error types. Each belongs to one operation and documents what did not happen.
 
 #[doc(inline)]
-pub use primer_core::commit::Refused;
+pub use primer_core::{commit::Refused, queue::name::NameError, topic::TopicError};
+#[doc(inline)]
+pub use primer_storage::{DiskError, OpenError, folder::FolderError};
 
+#[cfg(feature = "cluster")]
+pub use crate::tls::{PublishedSecret, ShortSecret};
 pub use crate::{
     builder::StartError,
     calls::CallError,

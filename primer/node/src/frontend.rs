@@ -75,7 +75,7 @@ async fn call_with_json(
 /// # Errors
 /// Fails if the disk has not taken the changes.
 pub async fn stored(node: &Node) -> Result<(), CommandError> {
-    if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
+    node.sync().await.map_err(|_| CommandError::not_stored())
 }
 
 impl<'n> Backend<'n> {

@@ -15,13 +15,6 @@ use primer_core::{
 };
 use primer_mesh::stall::StallDetector;
 use primer_storage::Refusal;
-pub use primer_storage::{
-    Cause, Change, CommitId, Destinations, Disk, Draft, Figures, Folder, FolderError, Image, ImageHandle, Intervals,
-    Loaded, LoadedMessage, Move, OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions, Promptness,
-    QueueId, QueueState, Report, Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear, Whereabouts,
-    limits::BUDGET_BYTES_MIN,
-    offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
-};
 use prost::Message as _;
 
 use crate::{
@@ -29,9 +22,18 @@ use crate::{
     clock::{Clock, millis},
     watched::Watched,
 };
+
 pub use crate::{
     clock::Stamp,
     table_name::{TABLE_STAMP, read_table_name, table_name},
+};
+pub use primer_storage::{
+    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, Figures, Folder, FolderError, Image, ImageHandle,
+    Intervals, Loaded, LoadedMessage, Move, OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions,
+    Promptness, QueueId, QueueState, Report, Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear,
+    Whereabouts,
+    limits::BUDGET_BYTES_MIN,
+    offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
 };
 
 /// Internal queue of the node, for its retained messages.
@@ -233,6 +235,11 @@ impl Journal {
         self.store.admits().map_err(refused)
     }
 
+    /// Returns the refusal for the messages of a commit that has failed.
+    pub(crate) fn refusal(&self) -> Refused {
+        self.admits().err().unwrap_or(Refused::DiskFull)
+    }
+
     /// Checks the disk itself. Neither the disk limit nor a backlog of writes counts.
     ///
     /// # Errors
@@ -370,6 +377,6 @@ impl Durable for Journal {
 
     fn outcome(&self, commit: CommitId) -> Option<Result<(), Refused>> {
         let is_durable = self.store.outcome(commit)?;
-        Some(if is_durable { Ok(()) } else { Err(self.store.admits().err().map_or(Refused::DiskFull, refused)) })
+        Some(if is_durable { Ok(()) } else { Err(self.refusal()) })
     }
 }

@@ -58,12 +58,12 @@ pub use self::{
     definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,
-    node::Node,
+    node::{Node, ShutdownReport},
     queue::{
         Browse, BrowseFrom, ConsumeOptions, Consumer, DEFAULT_GROUP, DeadLetter, Delivery, Envelope, Group, Publisher,
         Queue, Receipt, Settled,
     },
     subscription::Subscription,
-    table::{Table, TableChange, TableWatcher},
+    table::{PutReceipt, Table, TableChange, TableWatcher},
     transaction::Transaction,
 };

@@ -9,7 +9,7 @@ use crate::{
     definition::Definition,
     drops::Drops,
     inner::Inner,
-    journal::Journal,
+    journal::{DiskError, Journal},
     queue::{Queue, QueueError, QueueInfo, SharedQueue, check_definition},
 };
 
@@ -29,6 +29,17 @@ use crate::{
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
+}
+
+/// Result of [`Node::shutdown`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShutdownReport {
+    /// Number of messages that consumers of queues had not settled at the deadline. A node with a data directory
+    /// delivers them again after the next start.
+    pub unsettled: usize,
+    /// Reason why the store could not write its last changes. Messages that were acknowledged last may come again.
+    pub disk_error: Option<DiskError>,
 }
 
 /// Side of a node that [frontends](crate::frontend) and other parts of a broker use, from [`Node::backend`].
@@ -128,18 +139,19 @@ impl Node {
         &self.inner.drops
     }
 
-    /// Waits until all changes so far are durable. Returns `false` if the disk did not take them. Returns at once for a
-    /// node in memory.
-    pub async fn sync(&self) -> bool {
-        let Some(journal) = self.inner.journal() else { return true };
-        journal.store().ended(journal.store().flush()).await
+    /// Waits until all changes so far are durable. Returns at once for a node in memory.
+    ///
+    /// # Errors
+    /// Fails if the disk did not take the changes, or if the node has stopped.
+    pub async fn sync(&self) -> Result<(), DiskError> {
+        let Some(journal) = self.inner.journal() else { return Ok(()) };
+        journal.store().durable(journal.store().flush()).await
     }
 
     /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
-    /// acknowledged for up to `deadline`. Then the store is closed. Returns the number of messages that consumers had
-    /// not settled by then; a node with a data directory delivers them again after the next start. In a cluster, the
-    /// node first hands its queues to the other nodes, within the same deadline.
-    pub async fn shutdown(&self, deadline: Duration) -> usize {
+    /// acknowledged for up to `deadline`. Then the store is closed. In a cluster, the node first hands its queues to
+    /// the other nodes, within the same deadline.
+    pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let end = tokio::time::Instant::now() + deadline;
         self.backend().flush_logs(deadline).await;
         self.hand_over_queues(deadline).await;
@@ -157,7 +169,8 @@ impl Node {
         });
         // A panic was reported where it happened.
         let _ = closed.await;
-        leased
+        let disk_error = self.inner.journal().and_then(|journal| journal.store().close_error().cloned());
+        ShutdownReport { unsettled: leased, disk_error }
     }
 
     /// Returns the functions for servers that put a network protocol in front of the node.

@@ -19,7 +19,7 @@ use primer_mesh::endpoint::content::{TABLES, table_key};
 use crate::{
     cluster::{Cluster, Stamp},
     inner::Inner,
-    journal::{Change, CommitId, Draft, Move, QueueId, StoreState},
+    journal::{Change, CommitId, DiskError, Draft, Move, QueueId, StoreState},
     node::{Backend, Node},
     table_changes::Unread,
     table_name::{TABLE_STAMP, read_table_name, table_name},
@@ -40,7 +40,7 @@ pub const TABLE_BYTES_MAX: usize = 8 << 20;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = primer::Node::builder().start().await?;
 /// let settings = node.table("settings");
-/// settings.set("limit", Some(b"80"))?.durable().await;
+/// settings.set("limit", Some(b"80"))?.durable().await?;
 /// assert_eq!(node.table("settings").get("limit").as_deref(), Some(&b"80"[..]));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -118,12 +118,14 @@ pub struct PutReceipt {
 }
 
 impl PutReceipt {
-    /// Waits until the change is durable. Returns `false` if the disk did not take the change. Returns at once for a
-    /// node in memory.
-    pub async fn durable(self) -> bool {
+    /// Waits until the change is durable. Returns at once for a node in memory.
+    ///
+    /// # Errors
+    /// Fails if the disk did not take the change. A restart can then undo the change.
+    pub async fn durable(self) -> Result<(), DiskError> {
         match (self.commit, self.node.inner.journal()) {
-            (Some(commit), Some(journal)) => journal.store().ended(commit).await,
-            _ => true,
+            (Some(commit), Some(journal)) => journal.store().durable(commit).await,
+            _ => Ok(()),
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     cluster::Confirmation,
     drops::{Reason, reason_of},
     ingress::Product,
-    journal::{CommitId, Draft, Journal, Move, Store, Ticket, Whereabouts},
+    journal::{CommitId, Draft, Move, Store, Ticket, Whereabouts},
     log_port::PreparedRecord,
     message::Message,
     node::Node,
@@ -80,7 +80,7 @@ impl Along {
 /// let mut step = node.transaction();
 /// step.push("invoices", format!("invoice for {}", order.text().unwrap_or("?")))?;
 /// step.ack(order);
-/// step.commit().await.expect("the disk takes it");
+/// step.commit().await?;
 /// assert_eq!(node.queue("invoices")?.info().messages, 1);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -121,8 +121,11 @@ type Entry = (Table, String, Option<Vec<u8>>);
 /// # }
 /// ```
 #[derive(Debug, thiserror::Error)]
-#[error("the disk or a log did not take the transaction")]
+#[error("the transaction was not committed: {why}")]
+#[non_exhaustive]
 pub struct NotCommitted {
+    /// Refusal of the disk or of a log.
+    pub why: Refused,
     /// Deliveries that the transaction should have acknowledged.
     pub deliveries: Vec<Delivery>,
 }
@@ -301,9 +304,13 @@ impl Transaction {
 
     async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
         let node = self.node.clone();
-        if !await_sources(&node, &self.acked).await || append(std::mem::take(&mut self.along.records)).await.is_err() {
+        let prepared = match await_sources(&node, &self.acked).await {
+            Ok(()) => append(std::mem::take(&mut self.along.records)).await,
+            refused => refused,
+        };
+        if let Err(why) = prepared {
             // Dropping the transaction removes the pushed messages.
-            return Err(NotCommitted { deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
+            return Err(NotCommitted { why, deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
         }
         for (queue, position) in self.acked.iter().filter_map(Delivery::in_store) {
             self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
@@ -331,7 +338,7 @@ impl Transaction {
             && !journal.store().ended(commit).await
         {
             end_refused(&node, &pushed);
-            return Err(NotCommitted { deliveries: acked });
+            return Err(NotCommitted { why: journal.refusal(), deliveries: acked });
         }
         // Other nodes get the results before they learn that the sources are done.
         for confirmation in elsewhere {
@@ -366,9 +373,10 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 }
 
 /// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
-/// messages would be published again. Returns false if the store could not write one of the messages.
-async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
-    let Some(store) = node.inner.journal().map(Journal::store) else { return true };
+/// messages would be published again. Fails if the store could not write one of the messages.
+async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
+    let Some(journal) = node.inner.journal() else { return Ok(()) };
+    let store = journal.store();
     let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
     deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
     // At-most-once messages have left the store before their delivery.
@@ -376,11 +384,11 @@ async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
     let mut underway: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
     for round in 0..ROUNDS_MAX {
         if underway.iter().any(|ticket| ticket.is_withdrawn()) {
-            return false;
+            return Err(journal.refusal());
         }
         underway.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
         if underway.is_empty() {
-            return true;
+            return Ok(());
         }
         let last = store.last();
         store.hurry();
@@ -390,7 +398,7 @@ async fn await_sources(node: &Node, deliveries: &[Delivery]) -> bool {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    true // the publisher has panicked, and the message will never be stored
+    Ok(()) // the publisher has panicked, and the message will never be stored
 }
 
 async fn append(records: Vec<PreparedRecord>) -> Result<(), Refused> {

@@ -88,14 +88,14 @@ impl Incarnation {
             1 if group == "any" => {
                 self.begin(Deed::Reject(number));
                 let settled = delivery.reject("bad").expect("nobody else has it");
-                if settled.durable().await {
+                if settled.durable().await.is_ok() {
                     self.confirm(Deed::Reject(number));
                 }
             }
             _ => {
                 self.begin(Deed::Ack(group, number));
                 let settled = delivery.ack().expect("nobody else has it");
-                if self.random.below(3) > 0 && settled.durable().await {
+                if self.random.below(3) > 0 && settled.durable().await.is_ok() {
                     self.confirm(Deed::Ack(group, number));
                 }
             }

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 use crate::sim::{Error, Fault, SimDisk, What};
 use primer::{
     Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
+    error::{DiskError, Refused},
     frontend::{Offered, Offering},
     journal,
     journal::Ticket,
@@ -179,7 +180,7 @@ async fn what_cannot_be_moved_stays_where_it_was() {
     let moved = jobs.move_to(Some(&later), 20).await.unwrap();
     assert_eq!((moved.moved, moved.refused), (0, 20));
     assert_eq!((jobs.info().messages, later.info().messages), (pushed, 0));
-    node.sync().await;
+    let _ = node.sync().await; // the last commit may be that of the refused push
     let node = open(SimDisk::of(disk.snapshot())).await;
     assert_eq!(node.queue("jobs").unwrap().info().messages, pushed);
     assert_eq!(node.queue("later").unwrap().info().messages, 0);
@@ -215,7 +216,7 @@ async fn no_message_gets_a_position_that_a_group_is_done_with() {
     jobs.push("first").await.unwrap();
     offer_and_forget(&jobs, "1");
     for delivery in a.pull(2, LONG).await.unwrap() {
-        assert!(delivery.ack().unwrap().durable().await);
+        delivery.ack().unwrap().durable().await.unwrap();
     }
     let (disk, node) = killed(&disk).await;
     let jobs = node.queue("jobs").unwrap();
@@ -266,7 +267,7 @@ async fn what_one_group_gives_up_stays_for_the_others() {
         let jobs = node.queue("jobs").unwrap();
         let mut pulled = jobs.group("a").unwrap().pull(1, LONG).await.unwrap();
         let settled = pulled.pop().unwrap().reject("bad").unwrap();
-        assert!(settled.durable().await);
+        settled.durable().await.unwrap();
         let dead = node.dead_letters("jobs").unwrap();
         while dead.info().messages == 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -304,4 +305,44 @@ async fn what_one_group_gives_up_at_once_is_written_for_the_others() {
     let (_disk, node) = killed(&disk).await;
     let pulled = node.queue("jobs").unwrap().group("b").unwrap().pull(2, LONG).await.unwrap();
     assert_eq!(pulled.iter().filter_map(|one| one.text()).collect::<Vec<_>>(), ["bad", "later"]);
+}
+
+#[tokio::test]
+async fn a_wait_for_the_disk_says_why_it_has_failed() {
+    let disk = SimDisk::new();
+    let node = open(&disk).await;
+    let jobs = node.queue("jobs").unwrap();
+    jobs.push("a").await.unwrap();
+    let job = jobs.consume(1).unwrap().next().await.unwrap();
+    break_disk(&disk);
+    let error = job.ack().unwrap().durable().await.unwrap_err();
+    assert!(matches!(&error, DiskError::Failed(text) if text.contains("os error 5")), "{error}");
+
+    let mut transaction = node.transaction();
+    transaction.set(&node.table("settings"), "limit", Some(b"80".to_vec())).unwrap();
+    assert_eq!(transaction.commit().await.unwrap_err().why, Refused::DiskFailed);
+
+    let report = node.shutdown(Duration::ZERO).await;
+    assert!(matches!(report.disk_error, Some(DiskError::Failed(_))), "{report:?}");
+}
+
+#[tokio::test]
+async fn a_full_disk_is_told_from_a_broken_one() {
+    let disk = SimDisk::new();
+    let node = open(&disk).await;
+    let settings = node.table("settings");
+    node.sync().await.unwrap();
+    disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace }));
+    assert_eq!(settings.set("limit", Some(b"80")).unwrap().durable().await, Err(DiskError::Full));
+}
+
+#[tokio::test]
+async fn a_shutdown_reports_unsettled_messages_and_closes_the_store() {
+    let node = open(&SimDisk::new()).await;
+    let jobs = node.queue("jobs").unwrap();
+    jobs.push("a").await.unwrap();
+    let job = jobs.consume(1).unwrap().next().await.unwrap();
+    let report = node.shutdown(Duration::ZERO).await;
+    assert_eq!((report.unsettled, report.disk_error), (1, None));
+    assert_eq!(job.ack().unwrap().durable().await, Err(DiskError::Closed));
 }

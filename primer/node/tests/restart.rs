@@ -43,10 +43,10 @@ async fn messages_groups_and_what_they_are_done_with_are_found() {
         jobs.push(Message::new(n.to_string()).header("n", "x").priority(4)).await.unwrap();
     }
     for delivery in take(&jobs, "a", 3).await {
-        assert!(delivery.ack().unwrap().durable().await);
+        delivery.ack().unwrap().durable().await.unwrap();
     }
     for delivery in take(&jobs, "b", 1).await {
-        assert!(delivery.ack().unwrap().durable().await);
+        delivery.ack().unwrap().durable().await.unwrap();
     }
     drop((a, b));
     stop(node).await;

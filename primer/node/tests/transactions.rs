@@ -333,9 +333,9 @@ async fn tables_outlive_the_process_and_have_bounds() {
     let node = open(&disk).await;
     let table = node.table("settings");
     for (key, value) in [("b/2", "two"), ("a/1", "one"), ("b/1", "first"), ("c", "gone")] {
-        assert!(table.set(key, Some(value.as_bytes())).unwrap().durable().await);
+        table.set(key, Some(value.as_bytes())).unwrap().durable().await.unwrap();
     }
-    assert!(table.set("c", None).unwrap().durable().await);
+    table.set("c", None).unwrap().durable().await.unwrap();
     node.shutdown(Duration::ZERO).await;
     let node = open(&disk).await;
     let table = node.table("settings");

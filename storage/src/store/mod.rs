@@ -1,5 +1,6 @@
 //! Public interface of the store: submit drafts, wait for commits, load messages, close.
 
+pub(crate) mod error;
 pub(crate) mod eviction;
 pub(crate) mod image;
 pub(crate) mod image_hold;
@@ -19,6 +20,7 @@ use std::{
 use parking_lot::Mutex;
 
 use self::{
+    error::DiskError,
     eviction::Room,
     image::{Image, ImageHandle},
     loader::{Loaded, LoadedMessage, Loader, Want},
@@ -31,6 +33,7 @@ use crate::{
         pending::Urgency,
     },
     disk::Disk,
+    disk_error::DiskError,
     files::run::{Outliner, Shown},
     format::{
         change::{Change, QueueId, Whereabouts},
@@ -327,6 +330,14 @@ impl Store {
         .await
     }
 
+    /// Waits until a commit is durable.
+    ///
+    /// # Errors
+    /// Returns the reason of the latest failure, which is that of this commit or of a later one.
+    pub async fn durable(&self, commit: CommitId) -> Result<(), DiskError> {
+        if self.ended(commit).await { Ok(()) } else { Err(self.shared.last_error.lock().clone()) }
+    }
+
     /// Releases one destination of a message. If the writer has not taken the message yet, the release is
     /// immediate, and a message without destinations is never written. Returns the location for
     /// [`Change::Gone`].
@@ -370,6 +381,12 @@ impl Store {
         let waker = self.shared.requests.lock().close();
         waker.into_iter().for_each(Waker::wake);
         join(&self.loader);
+    }
+
+    /// Returns the reason why [`close`](Self::close) could not write the last changes.
+    #[must_use]
+    pub fn close_error(&self) -> Option<&DiskError> {
+        self.shared.close_error.get()
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 
-use super::{eviction::Room, loader::Requests, writer::Errand};
+use super::{error::DiskError, eviction::Room, loader::Requests, writer::Errand};
 use crate::{
     commit::{
         draft::{Draft, Patience},
@@ -87,6 +87,10 @@ pub(crate) struct Shared {
     pub(crate) tail: Mutex<Tail>,
     pub(crate) failed: Mutex<Intervals>,
     pub(crate) has_failed: AtomicBool,
+    /// Reason of the latest failure. A commit that fails without one has found the writer gone.
+    pub(super) last_error: Mutex<DiskError>,
+    /// Reason why the last checkpoint was not written.
+    pub(crate) close_error: OnceLock<DiskError>,
     /// Last draft refused by a read-only disk.
     pub(super) last_read_only: AtomicU64,
     pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
@@ -142,6 +146,8 @@ impl Shared {
             done: AtomicU64::new(0),
             failed: Mutex::default(),
             has_failed: AtomicBool::new(false),
+            last_error: Mutex::new(DiskError::Closed),
+            close_error: OnceLock::new(),
             last_read_only: AtomicU64::new(0),
             waiters: Mutex::default(),
             segments: RwLock::default(),
@@ -201,6 +207,11 @@ impl Shared {
         if self.health.swap(health as u8, Ordering::AcqRel) != health as u8 {
             self.call();
         }
+    }
+
+    /// Records why commits fail. Call this before the commits [end](Self::end).
+    pub(crate) fn set_error(&self, error: DiskError) {
+        *self.last_error.lock() = error;
     }
 
     /// Wakes the owner.

@@ -159,7 +159,7 @@ impl Bridging {
                 count += usize::from(bridged::give_again(hub, &mut batch, &publication, outlet));
             }
             batch.finish(hub);
-            if !hub.plane.node.sync().await {
+            if hub.plane.node.sync().await.is_err() {
                 return None;
             }
             let RetainedPage::More(last) = page else { return Some(count) };

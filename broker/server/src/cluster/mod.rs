@@ -227,7 +227,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     let table = hub.plane.node.table(OWN_TABLE);
     let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
     let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";
-    if receipt.durable().await { Ok(()) } else { Err(why.to_owned()) }
+    receipt.durable().await.map_err(|_| why.to_owned())
 }
 
 /// Stops a drained node, and lets the cluster forget it.

@@ -140,7 +140,7 @@ impl Parts {
             journal.look_at_clock(); // the dump converts its deadlines by the time in the store
         }
         // A disk that refuses writes is the best reason for a backup, so the result does not matter.
-        node.sync().await;
+        let _ = node.sync().await;
     }
 
     async fn take_image(&self, backup: &str) -> Result<Reply, String> {

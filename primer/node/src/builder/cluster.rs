@@ -32,7 +32,8 @@ impl Builder {
     ///
     /// Queues, logs, shared tables and topics are then those of the cluster. The node holds copies for the others, so
     /// give it a [data directory](Self::data_dir). [`start`](Self::start) waits up to 3 seconds for the other nodes,
-    /// and succeeds without them.
+    /// and succeeds if none answers. It fails with [`StartError::SecretRefused`] if a node refuses the secret in that
+    /// time, and no other node accepts it.
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -72,11 +73,18 @@ impl ClusterSettings {
         // The transport logs the strangers that it refuses.
         let transport = TlsTransport::listen(node, address, secret, Box::new(|_, _, _| ()))
             .map_err(|source| StartError::Listen { address, source })?;
+        let transport = Arc::new(transport);
         let mut options = ClusterOptions { seeds, ..self.options };
         if options.name.is_empty() {
             options.name = system::host_name();
         }
-        node.backend().join(options, Arc::new(transport)).ready().await;
+        let cluster = node.backend().join(options, transport.clone());
+        cluster.ready().await;
+        // If any member accepts the secret, the node that refuses it is the one with the mistake.
+        let is_accepted = cluster.peers().iter().any(|peer| peer.id != cluster.node() && peer.is_steady());
+        if !is_accepted && let Some(address) = transport.refused_at() {
+            return Err(StartError::SecretRefused { address });
+        }
         share_bound_queues(node);
         Ok(())
     }

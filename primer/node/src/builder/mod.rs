@@ -41,6 +41,12 @@ pub enum StartError {
     /// The line for the cluster is invalid.
     #[error("cannot join the cluster: {0}")]
     Line(String),
+    /// A node of the cluster has refused the secret, and none has accepted it.
+    #[error("the node at {address} has refused the secret: give this node the same line as the members")]
+    SecretRefused {
+        /// Address of the other node.
+        address: String,
+    },
     /// The node cannot listen for other nodes.
     #[error("cannot listen for other nodes on {address}: give the builder another address with `cluster_bind`")]
     Listen {
@@ -121,7 +127,8 @@ impl Builder {
     /// Starts the node on the current tokio runtime.
     ///
     /// # Errors
-    /// Fails if a definition is invalid, the data directory does not open, or the node cannot join its cluster.
+    /// Fails if a definition is invalid, the data directory does not open, the node cannot listen for other nodes, or
+    /// its cluster refuses the secret.
     ///
     /// # Panics
     /// Panics when called outside of a tokio runtime.

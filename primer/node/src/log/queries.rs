@@ -217,7 +217,7 @@ impl Logs {
         let node = self.node();
         let unsynced = *self.unsynced.lock();
         match node.filter(|node| node.backend().journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
-            Some(node) => node.sync().await,
+            Some(node) => node.sync().await.is_ok(),
             None => true,
         }
     }

@@ -20,7 +20,13 @@ use super::{
     record::RULE,
     shared_queue::{QueueState, SharedQueue},
 };
-use crate::{clock::millis, definition::Full, drops::Reason, journal::QueueId, node::Node};
+use crate::{
+    clock::millis,
+    definition::Full,
+    drops::Reason,
+    journal::{DiskError, QueueId},
+    node::Node,
+};
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
@@ -294,7 +300,7 @@ pub(crate) struct QueueLease {
 /// let jobs = node.queue("jobs")?;
 /// jobs.push("a").await?;
 /// let job = jobs.consume(1)?.next().await.expect("it is there");
-/// assert!(job.ack()?.durable().await); // in memory there is nothing to wait for
+/// job.ack()?.durable().await?; // in memory there is nothing to wait for
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug)]
@@ -304,12 +310,14 @@ pub struct Settled {
 }
 
 impl Settled {
-    /// Waits until the result is durable. Returns `false` if the disk did not take it; the message may then be
-    /// delivered again after a restart. Returns at once for a queue in memory.
-    pub async fn durable(self) -> bool {
+    /// Waits until the result is durable. Returns at once for a node in memory.
+    ///
+    /// # Errors
+    /// Fails if the disk did not take the result. The message may then be delivered again after a restart.
+    pub async fn durable(self) -> Result<(), DiskError> {
         match self.node {
             Some(node) => node.sync().await,
-            None => true,
+            None => Ok(()),
         }
     }
 }

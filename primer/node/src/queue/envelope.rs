@@ -75,10 +75,10 @@ impl Envelope {
     /// match order.json::<(String, u32)>() {
     ///     Ok((article, count)) => {
     ///         assert_eq!((&*article, count), ("pump", 7));
-    ///         order.ack()?;
+    ///         order.ack()?
     ///     }
-    ///     Err(error) => drop(order.reject(error)?),
-    /// }
+    ///     Err(error) => order.reject(error)?,
+    /// };
     /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
     /// ```
     ///

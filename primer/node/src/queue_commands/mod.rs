@@ -234,7 +234,7 @@ async fn settle(node: &Node, name: &str) -> Outcome<()> {
         // Absent nodes learn of the change when they return.
         let _ = known.wait().await;
     }
-    if node.sync().await { Ok(()) } else { Err(CommandError::not_stored()) }
+    node.sync().await.map_err(|_| CommandError::not_stored())
 }
 
 #[cfg(test)]

@@ -58,6 +58,8 @@ pub struct TlsTransport {
     ends: Arc<Ends>,
     accepted: Mutex<mpsc::Receiver<PeerStream>>,
     listening: JoinHandle<()>,
+    /// Address of the last node that has refused all secrets of this one.
+    refused_at: parking_lot::Mutex<Option<String>>,
 }
 
 /// Key and secrets for the handshakes of this node.
@@ -97,7 +99,7 @@ impl TlsTransport {
         let ends = Arc::new(Ends { key, keyring, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = crate::system::spawn(run(listener, Arc::clone(&ends), sender));
-        Ok(Self { ends, accepted: accepted.into(), listening })
+        Ok(Self { ends, accepted: accepted.into(), listening, refused_at: None.into() })
     }
 
     /// Looks for a node of the cluster at any of the addresses.
@@ -131,6 +133,11 @@ impl TlsTransport {
         refusal
     }
 
+    /// Returns the address of the last node that this one has dialled, and that has refused its secret.
+    pub(crate) fn refused_at(&self) -> Option<String> {
+        self.refused_at.lock().clone()
+    }
+
     /// Returns the address on which the node listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
@@ -154,10 +161,14 @@ impl Transport for TlsTransport {
             // A member that has missed a rotation knows only a former secret.
             for rotations_missed in 0..SECRETS_TRIED_MAX {
                 let stream = TcpStream::connect(with_port(address)).await?;
-                if let Some(peer) = timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream, rotations_missed)).await?? {
-                    return Ok(peer);
+                match timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream, rotations_missed)).await? {
+                    Ok(Some(peer)) => return Ok(peer),
+                    Ok(None) => {}
+                    Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+                    Err(error) => return Err(error),
                 }
             }
+            *self.refused_at.lock() = Some(address.to_owned());
             Err(wrong_secret())
         })
     }

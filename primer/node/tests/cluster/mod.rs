@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod faults;
+#[cfg(feature = "cluster")]
+mod joining;
 mod keyed;
 mod queues;
 

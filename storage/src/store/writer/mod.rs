@@ -24,6 +24,7 @@ use self::{
     stream::Stream,
 };
 use super::{
+    error::DiskError,
     shared::{Health, Shared},
     steps::Step,
 };
@@ -415,7 +416,9 @@ impl Writer {
         if let Err(error) = said.and_then(|()| self.stream.active()?.confirm_last_commit()) {
             let is_synced = self.stream.journal.sync().is_ok();
             tracing::warn!(%error, is_synced, "the store was not closed cleanly");
+            self.stream.shared.close_error.get_or_init(|| DiskError::of(&error));
         }
+        self.stream.shared.set_error(DiskError::Closed);
         self.stream.active = None;
         self.stream.shared.segments.write().clear();
         self.stream.shared.stop();
@@ -556,6 +559,9 @@ impl Drop for Writer {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!("the store's writer has panicked: nothing is written any more");
+            let error = DiskError::Failed("the store's writer has panicked".to_owned());
+            self.stream.shared.close_error.get_or_init(|| error.clone());
+            self.stream.shared.set_error(error);
             self.stream.shared.set_health(Health::DiskFailed);
         }
         self.stream.shared.stop();

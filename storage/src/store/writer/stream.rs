@@ -35,6 +35,7 @@ use crate::{
     state::{StoreState, is_wanted, ledger::Ledger},
     stats::Cause,
     store::{
+        error::DiskError,
         image_hold::ImageHold,
         shared::{Health, Shared},
     },
@@ -457,6 +458,7 @@ impl Stream {
         let changes_len: usize = drafts.iter().map(|draft| draft.changes_len).sum();
         if changes_len as u64 > self.shared.options.load().draft_cost_max() {
             tracing::error!(changes_len, "changes that no segment has room for are refused");
+            self.shared.set_error(DiskError::TooLarge);
             drafts.iter_mut().for_each(Draft::refuse);
             return true;
         }
@@ -474,6 +476,11 @@ impl Stream {
         let is_refused = is_too_large || has_no_room;
         if is_refused {
             tracing::warn!(cost, is_too_large, "messages are refused: there is no room for them");
+            self.shared.set_error(match (is_too_large, self.reserve.lacks_room()) {
+                (true, _) => DiskError::TooLarge,
+                (false, true) => DiskError::Full,
+                (false, false) => DiskError::LimitReached,
+            });
             drafts.iter_mut().for_each(Draft::refuse_messages);
         }
         is_refused
@@ -709,6 +716,7 @@ impl Stream {
             self.full_disk_errors += 1;
         }
         self.retry_at = Some(self.now + RETRY_PAUSE);
+        self.shared.set_error(DiskError::of(error));
         self.shared.set_health(match error {
             SegmentError::DiskFull if was_given_up => Health::ReserveUsedUp,
             SegmentError::DiskFull => Health::DiskFull,

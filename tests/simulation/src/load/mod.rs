@@ -80,7 +80,7 @@ impl Load {
         };
         world.run(SECOND / 2);
         for at in world.all() {
-            let mut synced = world.spawn(at, |node| async move { node.sync().await });
+            let mut synced = world.spawn(at, |node| async move { node.sync().await.is_ok() });
             assert!(world.until("a sync", |_| synced.try_recv().ok()));
         }
         load

@@ -192,7 +192,7 @@ impl Operator {
                 return false; // the program has been told to stop
             }
             let receipt = node.shared_table(KEYS).set(&name, text.as_deref().map(str::as_bytes));
-            receipt.unwrap().durable().await
+            receipt.unwrap().durable().await.is_ok()
         }));
     }
 
