@@ -78,6 +78,10 @@ impl Queue {
     ///
     /// # Errors
     /// Fails if the queue does not accept the message, or if no answer arrives in time.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, a consumer may get the message even if the
+    /// future is dropped.
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
         let calls = &self.node().inner.calls;
         let number = calls.next.fetch_add(1, Ordering::Relaxed);

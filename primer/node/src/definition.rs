@@ -30,6 +30,7 @@ const DELAYED_MAX: usize = 1_000_000;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", expecting = "a number of nodes, or \"all\"")]
+#[non_exhaustive]
 pub enum Copies {
     /// Every node, so that each side of a cut has the whole queue. An acknowledgement waits for as many nodes as the
     /// cluster's default says.
@@ -53,6 +54,7 @@ pub enum Copies {
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Full {
     /// Like `Reject` for a message that is pushed to the queue. Like `DropOldest` for a message that a binding or a
     /// rule copies from a topic, because its publisher knows nothing of the queue.
@@ -79,6 +81,7 @@ pub enum Full {
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Keeping {
     /// At once. The message is in memory only and is lost when the process ends.
     Memory,
@@ -104,6 +107,7 @@ pub enum Keeping {
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
+#[non_exhaustive]
 pub enum KeyOf {
     /// No key.
     #[default]
@@ -291,6 +295,7 @@ impl Default for Definition {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
+#[non_exhaustive]
 pub struct DefinitionError {
     /// Name of the field in JSON and TOML.
     pub field: &'static str,

@@ -143,6 +143,9 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the disk did not take the changes, or if the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn sync(&self) -> Result<(), DiskError> {
         let Some(journal) = self.inner.journal() else { return Ok(()) };
         journal.store().durable(journal.store().flush()).await
@@ -151,6 +154,9 @@ impl Node {
     /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
     /// acknowledged for up to `deadline`. Then the store is closed. In a cluster, the node first hands its queues to
     /// the other nodes, within the same deadline.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the node may have stopped only in part. Call the method again.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let end = tokio::time::Instant::now() + deadline;
         self.backend().flush_logs(deadline).await;

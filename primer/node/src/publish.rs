@@ -112,6 +112,10 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the message is invalid or if a destination refuses it.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
+    /// is dropped.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
         let mut waits = Waits::default();
         let reached = self.publish_now(&message, Some(&mut waits))?;

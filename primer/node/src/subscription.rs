@@ -124,6 +124,9 @@ pub struct Subscription {
 
 impl Subscription {
     /// Waits until publishers at all nodes of the cluster reach this subscription. Returns at once without a cluster.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn known_everywhere(&self) {
         if let Some(confirmation) = &self.confirmation {
             // Nodes never refuse a row.
@@ -131,7 +134,10 @@ impl Subscription {
         }
     }
 
-    /// Returns the next message; `None` when the node is stopping. Safe to cancel.
+    /// Returns the next message; `None` when the node is stopping.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no message is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Envelope> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await
     }
@@ -191,6 +197,7 @@ impl Drop for Subscription {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{filter:?} is no topic filter: {why}")]
+#[non_exhaustive]
 pub struct FilterError {
     /// The filter.
     pub filter: String,

@@ -79,6 +79,7 @@ pub struct TableWatcher {
 
 /// Key of a table that has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TableChange {
     /// The key.
     pub key: String,
@@ -122,6 +123,9 @@ impl PutReceipt {
     ///
     /// # Errors
     /// Fails if the disk did not take the change. A restart can then undo the change.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn durable(self) -> Result<(), DiskError> {
         match (self.commit, self.node.inner.journal()) {
             (Some(commit), Some(journal)) => journal.store().durable(commit).await,
@@ -291,7 +295,10 @@ impl Table {
 }
 
 impl TableWatcher {
-    /// Returns the next change. Safe to cancel.
+    /// Returns the next change.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no change is lost if the future is dropped.
     pub async fn next(&mut self) -> TableChange {
         std::future::poll_fn(|cx| self.poll_change(cx)).await
     }

@@ -273,11 +273,14 @@ impl Transaction {
             && self.along.draft.is_empty()
     }
 
-    /// Commits the transaction and waits until it is durable. Do not cancel this future: the changes may become durable
-    /// nevertheless, although the acknowledged messages are delivered again.
+    /// Commits the transaction and waits until it is durable.
     ///
     /// # Errors
-    /// Fails if the store cannot write the changes.
+    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
+    /// acknowledged messages are delivered again.
     pub async fn commit(self) -> Result<(), NotCommitted> {
         self.commit_with(Store::submit).await
     }
@@ -287,7 +290,11 @@ impl Transaction {
     /// write.
     ///
     /// # Errors
-    /// Fails if the store cannot write the changes.
+    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
+    /// acknowledged messages are delivered again.
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
         let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.along.records.is_empty();
         let has_changes = !self.entries.is_empty() || !self.along.draft.is_empty();

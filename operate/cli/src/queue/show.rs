@@ -168,7 +168,7 @@ pub(super) fn totals(totals: &QueueTotals) -> String {
 
 /// Returns the result of a move.
 pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> String {
-    let Moved { moved, refused, unreadable } = *counts;
+    let Moved { moved, refused, unreadable, .. } = *counts;
     let moved = messages(moved as u64);
     let mut shown = match to {
         Some(to) => format!("{moved} moved from {from:?} to {to:?}\n"),

@@ -132,6 +132,10 @@ impl Builder {
     ///
     /// # Panics
     /// Panics when called outside of a tokio runtime.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: a node that has begun to start is not shut down, and may keep its data directory
+    /// and its port.
     pub async fn start(self) -> Result<Node, StartError> {
         let node = Node::still(self.memory_bytes_max.unwrap_or(1 << 30));
         for (pattern, definition) in self.queues {

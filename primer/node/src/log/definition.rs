@@ -16,6 +16,7 @@ use crate::{
 /// Path of a record to the replicas. Both are equally safe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Replication {
     /// From each replica to the next.
     #[default]
@@ -27,6 +28,7 @@ pub enum Replication {
 /// Policy for publishes to bound topics while the log is out of reach.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum WhenBlocked {
     /// The node keeps the publish in its outbox, and appends it later.
     #[default]

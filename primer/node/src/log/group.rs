@@ -140,6 +140,9 @@ impl LogGroup {
     ///
     /// # Errors
     /// Fails if the log is shorter, is out of reach, or has too many groups.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn reset(&self, start: Start) -> Result<u64, LogError> {
         self.check(PartyId::NOBODY)?;
         let log = self.logs.find(&self.log).await?;
@@ -154,6 +157,9 @@ impl LogGroup {
     ///
     /// # Errors
     /// Fails if the group does not exist, or if the log is out of reach.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn remove(&self) -> Result<(), LogError> {
         let log = self.logs.find(&self.log).await?;
         self.progress(&log).await?.ok_or_else(|| LogError::UnknownGroup(self.name.clone()))?;
@@ -383,11 +389,17 @@ impl Member {
 
 impl LogConsumer {
     /// Returns the next delivery; `None` when the node stops, or after an [`error`](Self::error).
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no record is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<LogDelivery> {
         std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
     /// Returns the deliveries that have arrived, at least one unless the stream has ended.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no record is lost if the future is dropped.
     pub async fn next_batch(&mut self) -> Vec<LogDelivery> {
         let mut batch = Vec::new();
         self.deliveries.recv_many(&mut batch, usize::MAX).await;

@@ -99,11 +99,22 @@ impl Log {
     /// # Errors
     /// Fails if the message is invalid or refused. If the log was out of reach or the disk has failed, the record may
     /// still appear.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the record may appear even if the future is
+    /// dropped.
     pub async fn append(&self, message: impl Into<Message>) -> Result<u64, LogError> {
         Ok(self.begin(&message.into())?.offset().await?.0)
     }
 
     /// Appends messages in order, and waits for all of them together. Returns one result for each message.
+    ///
+    /// # Errors
+    /// Each message fails as in [`append`](Self::append).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the records may appear even if the future is
+    /// dropped.
     pub async fn append_all(&self, messages: &[Message]) -> Vec<Result<u64, LogError>> {
         let mut offsets = Vec::with_capacity(messages.len());
         for begun in messages.iter().map(|message| self.begin(message)).collect::<Vec<_>>() {
@@ -116,6 +127,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the log is out of reach.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn sync(&self) -> Result<u64, LogError> {
         Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default(), None).await?.offset)
     }
@@ -124,6 +138,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if no replica answers.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn offset_of(&self, start: Start) -> Result<u64, LogError> {
         self.logs().resolve(&*self.logs().find(&self.name).await?, start).await
     }
@@ -132,6 +149,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if no replica answers.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn read(&self, start: Start) -> Result<Reader, LogError> {
         self.read_between(start, Start::Latest).await
     }
@@ -140,6 +160,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if no replica answers.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
         let end = self.offset_up_to_end(end).await?;
         Ok(Reader::new(self, Bookmark::at(start), None, Some(end)))
@@ -160,6 +183,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the log has been deleted.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
         self.node.log(&self.name)?;
         let reader = self.resume(Bookmark::at(start));
@@ -183,10 +209,13 @@ impl Log {
 
     /// Returns the last record of each topic, a page at a time and in the order of the topics. The page has the topics
     /// behind `after`, at most `topics_max`, and is empty if there are no more. The first call at a node reads the
-    /// whole log; later calls read only new records. This method is cancel safe, and keeps its progress.
+    /// whole log; later calls read only new records.
     ///
     /// # Errors
     /// Fails if no replica answers, or if more than about 100,000 topics match the filter of this handle.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, and keeps its progress.
     pub async fn last_records(&self, after: Option<&str>, topics_max: usize) -> Result<Vec<Record>, LogError> {
         let log = self.logs().find(&self.name).await?;
         let mut records = Vec::new();
@@ -239,6 +268,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the log is shorter or out of reach. If this node is the head, its files are deleted nevertheless.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn trim(&self, start: Start) -> Result<u64, LogError> {
         let log = self.logs().find(&self.name).await?;
         let status = self.logs().status(&log).await?;
@@ -253,6 +285,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the log does not exist.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn info(&self) -> Result<LogInfo, LogError> {
         let log = self.logs().find(&self.name).await?;
         let chain = log.state.lock().layout.chain.clone();

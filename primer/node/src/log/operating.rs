@@ -47,6 +47,9 @@ impl Node {
     /// # Errors
     /// Fails if the name or the definition is invalid, the log exists with another definition, there are too many logs,
     /// or no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn create_log(&self, name: &str, definition: LogDefinition) -> Result<Log, LogError> {
         let logs = self.logs();
         let mut layout = definition.layout(random(), name)?;
@@ -67,6 +70,9 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the log does not exist, or if no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn delete_log(&self, name: &str) -> Result<(), LogError> {
         self.logs().amend(Amendment::Delete(self.logs().find(name).await?.id)).await
     }
@@ -76,6 +82,9 @@ impl Node {
     ///
     /// # Errors
     /// Fails if a majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn promote(&self) -> Result<(), LogError> {
         let logs = self.logs();
         let directory = logs.catalog.borrow().directory.clone();
@@ -162,6 +171,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if the definition is invalid, or if no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn redefine(&self, definition: &LogDefinition) -> Result<(), LogError> {
         let layout = definition.layout(self.logs().find(&self.name).await?.id, &self.name)?;
         self.logs().check_room(&layout)?;
@@ -173,6 +185,9 @@ impl Log {
     ///
     /// # Errors
     /// Fails if a replica answers, or if no majority of the voters does.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
     pub async fn force_close(&self) -> Result<(), LogError> {
         let log = self.logs().find(&self.name).await?;
         let layout = log.state.lock().layout.clone();

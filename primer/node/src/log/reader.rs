@@ -136,13 +136,22 @@ impl Reader {
         Self { pages, page: Records::default(), position: None, seen, anchor: None, opening, _task: OwnedTask(task) }
     }
 
-    /// Returns the next record; `None` at the end, and when the node stops. After [`LogError::Skipped`] the reader
-    /// continues. Any other error is its last item.
+    /// Returns the next record; `None` at the end, and when the node stops.
+    ///
+    /// # Errors
+    /// Returns [`LogError::Skipped`] for records that are gone, and then continues. Any other error, such as that of a
+    /// deleted log, is the last item.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no record is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Result<Record, LogError>> {
         std::future::poll_fn(|cx| self.poll_next_record(cx)).await
     }
 
     /// Polls for the next record, as [`next`](Self::next) returns it.
+    ///
+    /// # Errors
+    /// Fails as [`next`](Self::next) does.
     pub fn poll_next_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Record, LogError>>> {
         while self.page.left.len() == 0 {
             self.position = self.page.end.or(self.position);

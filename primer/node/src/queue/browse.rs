@@ -20,6 +20,7 @@ use crate::journal::want;
 /// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", expecting = r#"expected "oldest", "newest", a position, or {"before": a position}"#)]
+#[non_exhaustive]
 pub enum BrowseFrom {
     /// From the oldest message to newer ones.
     #[default]
@@ -89,6 +90,7 @@ impl Default for Browse {
 
 /// Message on a page.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Seen {
     /// The message.
     pub envelope: Envelope,
@@ -98,6 +100,7 @@ pub struct Seen {
 
 /// Result of [`Queue::browse`].
 #[derive(Debug, Clone, Default)]
+#[non_exhaustive]
 pub struct Page {
     /// Messages in the order of browsing.
     pub messages: Vec<Seen>,
@@ -125,6 +128,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 impl Queue {
     /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
     /// those of the leader, or of this node if no leader answers.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn browse(&self, browse: &Browse) -> Page {
         match self.browse_at_leader(browse).await {
             AtLeader::Answered(page) => page,
@@ -134,6 +140,9 @@ impl Queue {
     }
 
     /// Returns the oldest message. Only a node that does not hold all messages asks another one.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
     pub async fn oldest(&self) -> Option<Envelope> {
         let first = Browse { messages_max: 1, ..Browse::default() };
         let has_all = self.shared_queue.state.lock().figures_at_leader().is_none();

@@ -118,14 +118,19 @@ impl Consumer {
         Self { place, taken: VecDeque::new() }
     }
 
-    /// Waits for the next message. Returns `None` once the queue or the group is deleted, or the node is stopping. This
-    /// method is cancel safe.
+    /// Waits for the next message. Returns `None` once the queue or the group is deleted, or the node is stopping.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no message is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Delivery> {
         std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
     /// Waits for at least one message and returns all available ones, up to `messages_max`. Returns an empty list once
-    /// the queue or the group is deleted, or the node is stopping. This method is cancel safe.
+    /// the queue or the group is deleted, or the node is stopping.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no message is lost if the future is dropped.
     pub async fn next_batch(&mut self, messages_max: usize) -> Vec<Delivery> {
         let Some(first) = self.next().await else { return Vec::new() };
         let mut batch = Vec::with_capacity(messages_max.min(self.taken.len() + 1));
@@ -314,6 +319,9 @@ impl Settled {
     ///
     /// # Errors
     /// Fails if the disk did not take the result. The message may then be delivered again after a restart.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn durable(self) -> Result<(), DiskError> {
         match self.node {
             Some(node) => node.sync().await,

@@ -113,6 +113,10 @@ impl Group {
     ///
     /// # Errors
     /// Fails if the queue or the group no longer exists.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe, except in an at-most-once group. Messages that were taken for a dropped future
+    /// return to the queue.
     pub async fn pull(&self, messages_max: usize, wait: Duration) -> Result<Vec<Delivery>, QueueError> {
         let messages = u32::try_from(messages_max).unwrap_or(u32::MAX);
         let puller = self.puller()?;

@@ -96,6 +96,7 @@ pub struct Queue {
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct QueueInfo {
     /// Name of the queue.
     pub name: Arc<str>,
@@ -139,6 +140,7 @@ pub struct QueueInfo {
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupInfo {
     /// Name of the group.
     pub name: String,
@@ -286,6 +288,9 @@ impl Queue {
     ///
     /// # Errors
     /// Fails in a cluster if other nodes hold the messages, and do not answer.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the messages may still be removed.
     pub async fn purge(&self) -> Result<usize, QueueError> {
         match self.purge_at_leader().await {
             AtLeader::Answered(count) => Ok(count),

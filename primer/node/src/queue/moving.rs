@@ -31,6 +31,7 @@ use crate::{
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct Moved {
     /// Number of messages moved to the other queue.
     pub moved: usize,
@@ -61,6 +62,9 @@ impl Queue {
     ///
     /// # Errors
     /// Fails in a cluster if the leader does not answer. It may have moved some of the messages, or all.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the messages may have been moved, or all. No message is lost.
     pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Result<Moved, QueueError> {
         match self.move_at_leader(target, messages_max).await {
             AtLeader::Answered(moved) => Ok(moved),

@@ -61,6 +61,10 @@ impl Publisher {
     /// # Errors
     /// Fails if this message or an earlier one was not accepted. [`confirmed`](Self::confirmed) returns the last number
     /// before the gap.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: if the future is dropped, this message was not sent, and earlier ones stay in the
+    /// window.
     pub async fn send(&mut self, message: impl Into<Message>) -> Result<(), PushError> {
         while self.underway.len() >= self.window {
             self.confirm_first().await?;
@@ -76,6 +80,9 @@ impl Publisher {
     ///
     /// # Errors
     /// Fails if a message was not accepted. Later messages were sent nevertheless and may be in the queue.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn flush(&mut self) -> Result<(), PushError> {
         while !self.underway.is_empty() {
             self.confirm_first().await?;

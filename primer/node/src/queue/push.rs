@@ -176,7 +176,12 @@ impl Queue {
     /// definition promises.
     ///
     /// # Errors
-    /// Fails if the message was not accepted.
+    /// Fails if the message is invalid, the queue is full or deleted, the disk does not take the message, too few nodes
+    /// answer, or the node is stopping.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
+    /// is dropped. Give the message an [identifier](Message::id) to repeat the push safely.
     pub async fn push(&self, message: impl Into<Message>) -> Result<Receipt, PushError> {
         let underway = self.begin_push(&message.into())?;
         self.finish_push(underway).await
@@ -184,6 +189,13 @@ impl Queue {
 
     /// Pushes messages in order and waits for all of them together, which costs less than single pushes. Returns one
     /// result for each message. A refused message does not affect the others.
+    ///
+    /// # Errors
+    /// Each message fails as in [`push`](Self::push).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the messages may be delivered even if the
+    /// future is dropped.
     pub async fn push_all(&self, messages: &[Message]) -> Vec<Result<Receipt, PushError>> {
         let begun = self.begin_all(messages);
         let mut receipts = Vec::with_capacity(begun.len());

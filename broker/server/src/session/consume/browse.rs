@@ -62,7 +62,7 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
 
 /// Sends one message. `last` is set for the last message, and contains the start of the next page if there is one.
 fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: Option<Option<BrowseFrom>>) {
-    let Seen { envelope, standing } = seen;
+    let Seen { envelope, standing, .. } = seen;
     let mut properties = envelope.message().properties().to_vec();
     describe(&mut properties, envelope, *standing);
     if let Some(next) = last {
