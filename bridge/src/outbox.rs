@@ -315,7 +315,7 @@ impl Lane {
             let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) };
             self.consumer = self.spec.group.consume_with(options).ok();
         }
-        match self.consumer.as_mut()?.poll_next_delivery(cx) {
+        match self.consumer.as_mut()?.poll_next_delivery(&mut Context::from_waker(cx.waker())) {
             Poll::Ready(delivery) => {
                 self.consumer.take_if(|_| delivery.is_none()); // the supervisor creates a deleted queue again
                 delivery

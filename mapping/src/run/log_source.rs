@@ -38,14 +38,15 @@ impl LogSource {
         while log.is_head() {
             if queue.info().messages > 4 * PREFETCH as usize {
                 sleep(Duration::from_millis(10)).await;
-            } else if let Ok(batch) = timeout(PAUSE, consumer.next_batch()).await {
+            } else if let Ok(batch) = timeout(PAUSE, consumer.next_batch(PREFETCH as usize)).await {
                 batch.first()?;
                 let messages: Vec<Message> = batch.iter().map(|delivery| message(delivery)).collect();
                 let pushed = queue.push_all(&messages).await;
                 let is_refused = pushed.iter().any(Result::is_err);
                 for (delivery, pushed) in batch.into_iter().zip(pushed) {
                     // A queue without room is not the fault of a record, and must not make a dead letter of it.
-                    if pushed.is_ok() { delivery.ack() } else { delivery.release() }
+                    // If the lease is over, the record comes again.
+                    let _ = if pushed.is_ok() { delivery.ack() } else { delivery.release() };
                 }
                 if is_refused {
                     sleep(PAUSE).await;

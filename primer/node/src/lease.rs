@@ -58,7 +58,10 @@ impl Acknowledgements {
     pub fn add(&mut self, lease: Lease) {
         match lease.0 {
             Source::Queue(lease) => self.0.push(lease),
-            Source::Log(mut lease) => lease.end(Verdict::Ack, None),
+            Source::Log(mut lease) => {
+                // If the verdict is lost, the record comes again.
+                let _ = lease.end(Verdict::Ack, None);
+            }
         }
     }
 
@@ -73,14 +76,12 @@ impl Lease {
     pub fn renew_first<'l>(waiting: impl IntoIterator<Item = &'l Self>) {
         let mut consumers = HashSet::new();
         for lease in waiting {
-            match &lease.0 {
-                Source::Queue(lease) if consumers.insert(lease.consumer_key()) => {
-                    // The lease may have ended meanwhile.
-                    let _ = lease.extend(None);
-                }
+            // The lease may have ended meanwhile.
+            let _ = match &lease.0 {
+                Source::Queue(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
                 Source::Log(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
-                _ => {}
-            }
+                _ => Ok(()),
+            };
         }
     }
 
@@ -100,10 +101,9 @@ impl Lease {
     pub fn end(&mut self, verdict: Verdict, why: Option<&str>) -> Result<(), LeaseOver> {
         let why = why.filter(|why| !why.is_empty());
         match &mut self.0 {
-            Source::Queue(lease) => return lease.end(verdict, why.map(Box::from)).map(drop),
+            Source::Queue(lease) => lease.end(verdict, why.map(Box::from)).map(drop),
             Source::Log(lease) => lease.end(verdict, why),
         }
-        Ok(())
     }
 
     /// Carries out the answer of a worker. Every answer but [`WorkerAnswer::Extend`] ends the lease.
@@ -116,10 +116,7 @@ impl Lease {
             (WorkerAnswer::Nack(delay), _) => self.end(Verdict::Nack { delay_ms: delay.map(millis) }, None),
             (WorkerAnswer::Reject(why), _) => self.end(Verdict::Reject, Some(why)),
             (WorkerAnswer::Extend(time), Source::Queue(lease)) => lease.extend(*time),
-            (WorkerAnswer::Extend(time), Source::Log(lease)) => {
-                lease.extend(*time);
-                Ok(())
-            }
+            (WorkerAnswer::Extend(time), Source::Log(lease)) => lease.extend(*time),
         }
     }
 

@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::sim::{Crashes, Error, Fault, SimDisk, What};
-use primer::{Keeping, Log, LogDefinition, Message, Node, Start, journal::Disk, log::LogError};
+use primer::{Keeping, Log, LogDefinition, Message, Node, Start, error::LeaseOver, journal::Disk, log::LogError};
 
 async fn open(disk: &SimDisk, sync: Keeping) -> (Node, Log) {
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
@@ -81,7 +81,7 @@ async fn a_stop_writes_lazy_appends_and_acknowledgements() {
     let mut consumer = log.group("g").consume(10).unwrap();
     for number in 0..3 {
         node.publish(message(number).topic("$log/l")).await.unwrap();
-        consumer.next().await.unwrap().ack();
+        consumer.next().await.unwrap().ack().unwrap();
     }
     log.append(message(3)).await.unwrap();
     node.shutdown(Duration::from_secs(10)).await;
@@ -93,4 +93,26 @@ async fn a_stop_writes_lazy_appends_and_acknowledgements() {
     let mut reader = log.follow(Start::Offset(0)).await.unwrap();
     assert_eq!(reader.next().await.unwrap().unwrap_err(), LogError::Skipped { wanted: 0, next: 2, missing: 2 });
     assert_eq!(reader.next().await.unwrap().unwrap().offset, 2);
+}
+
+#[tokio::test]
+async fn a_consumer_takes_bounded_batches_and_learns_that_its_group_is_gone() {
+    let (node, log) = open(&SimDisk::new(), Keeping::Batch).await;
+    log.append_all(&[Message::new("1").key("k"), "2".into(), "3".into(), "4".into()]).await;
+    let mut consumer = log.group("g").consume(10).unwrap();
+    let first = consumer.next().await.unwrap();
+    assert_eq!((first.text(), first.json::<u8>().unwrap(), first.key()), (Some("1"), 1, Some(&b"k"[..])));
+    assert_eq!(consumer.next_batch(2).await.len(), 2);
+    assert_eq!(consumer.try_next().unwrap().text(), Some("4"));
+    assert_eq!(first.extend(Duration::from_secs(60)), Ok(()));
+
+    log.group("g").remove().await.unwrap();
+    let refused = async {
+        while first.extend(Duration::from_secs(60)).is_ok() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), refused).await.unwrap();
+    assert_eq!(first.ack(), Err(LeaseOver));
+    node.shutdown(Duration::ZERO).await;
 }

@@ -201,7 +201,8 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     let options = ConsumeOptions { lease, party: party_of(&caller), ..ConsumeOptions::prefetch(request.max()?) };
     let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::of_node)?;
     // Records come from the head of the log, which even a pull that does not want to wait has to ask.
-    let deliveries = timeout(wait.max(PULL_WAIT), consumer.next_batch()).await.unwrap_or_default();
+    let deliveries =
+        timeout(wait.max(PULL_WAIT), consumer.next_batch(request.max()? as usize)).await.unwrap_or_default();
     if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
         return Err(ApiError::of_node(error.clone()));
     }

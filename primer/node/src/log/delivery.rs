@@ -10,10 +10,16 @@ use primer_mesh::{
 use tokio::sync::mpsc;
 
 use super::{logs::Logs, record::Record};
-use crate::{clock::millis, queue::REASON_BYTES_MAX};
+use crate::{
+    clock::millis,
+    queue::{LeaseOver, REASON_BYTES_MAX},
+};
 
 /// Record for a consumer. A delivery that is dropped has failed, and is delivered again. If the delivery is one of a
 /// batch, another record may be to blame, and the record comes again alone.
+///
+/// The methods are those of a queue's [`Delivery`](crate::Delivery), but return no [`Settled`](crate::Settled): the
+/// log stores the position of the group within a second, and tells no consumer when.
 #[derive(Debug)]
 #[must_use = "a delivery that is dropped is delivered again"]
 pub struct LogDelivery {
@@ -42,9 +48,9 @@ pub(super) type Unsent = (Option<query::Verdict>, Arc<()>);
 pub(super) struct Verdicts(pub(super) mpsc::Sender<Unsent>, pub(super) Arc<Logs>);
 
 impl Verdicts {
-    pub(super) fn send(&self, verdict: Option<query::Verdict>) {
-        // If the verdict is lost, the record comes again.
-        let _ = self.0.try_send((verdict, Arc::clone(&self.1.unfinished)));
+    /// Fails if the task has ended, or is too far behind.
+    pub(super) fn send(&self, verdict: Option<query::Verdict>) -> Result<(), LeaseOver> {
+        self.0.try_send((verdict, Arc::clone(&self.1.unfinished))).map_err(|_| LeaseOver)
     }
 }
 
@@ -59,7 +65,8 @@ impl LogDelivery {
             verdicts: verdicts.clone(),
         };
         let Some(record) = Record::decode((dispatch.offset, dispatch.unix_ms, dispatch.record)) else {
-            lease.end(Verdict::Ack, None);
+            // If the verdict is lost, the record comes again.
+            let _ = lease.end(Verdict::Ack, None);
             return None;
         };
         Some(Self { record, skipped: dispatch.skipped, is_doubtful: dispatch.is_doubtful, lease })
@@ -71,36 +78,54 @@ impl LogDelivery {
     }
 
     /// Acknowledges the record. The log commits that within a second.
-    pub fn ack(mut self) {
-        self.lease.end(Verdict::Ack, None);
+    ///
+    /// # Errors
+    /// Fails if this node knows that the lease is over: the group or the log is gone, or the node has stopped. Only the
+    /// head of the log knows of a lease whose time is up.
+    pub fn ack(mut self) -> Result<(), LeaseOver> {
+        self.lease.end(Verdict::Ack, None)
     }
 
     /// Returns the record to the group, which delivers it again after a delay. The attempt counts as failed.
-    pub fn nack(mut self, delay: Duration) {
-        self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None);
+    ///
+    /// # Errors
+    /// Fails as [`ack`](Self::ack) does.
+    pub fn nack(mut self, delay: Duration) -> Result<(), LeaseOver> {
+        self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None)
     }
 
     /// Moves the record to the queue `$dead/$log/NAME`, with a reason for the people who inspect it.
-    pub fn reject(mut self, why: impl std::fmt::Display) {
-        self.lease.end(Verdict::Reject, Some(&why.to_string()));
+    ///
+    /// # Errors
+    /// Fails as [`ack`](Self::ack) does.
+    pub fn reject(mut self, why: impl std::fmt::Display) -> Result<(), LeaseOver> {
+        self.lease.end(Verdict::Reject, Some(&why.to_string()))
     }
 
     /// Returns the record to the group unhandled. This delivery does not count as an attempt.
-    pub fn release(mut self) {
-        self.lease.end(Verdict::Release, None);
+    ///
+    /// # Errors
+    /// Fails as [`ack`](Self::ack) does.
+    pub fn release(mut self) -> Result<(), LeaseOver> {
+        self.lease.end(Verdict::Release, None)
     }
 
     /// Leaves the record to the other consumers of the group, because this one may not read it.
-    pub fn decline(mut self) {
+    ///
+    /// # Errors
+    /// Fails as [`ack`](Self::ack) does.
+    pub fn decline(mut self) -> Result<(), LeaseOver> {
         self.lease.if_dropped = None;
-        self.lease
-            .verdicts
-            .send(Some(query::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) }));
+        let verdict = query::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) };
+        self.lease.verdicts.send(Some(verdict))
     }
 
     /// Extends the lease, which then ends `lease` from now. Has no effect in a log without leases.
-    pub fn extend(&self, lease: Duration) {
-        self.lease.extend(Some(lease));
+    ///
+    /// # Errors
+    /// Fails as [`ack`](Self::ack) does.
+    pub fn extend(&self, lease: Duration) -> Result<(), LeaseOver> {
+        self.lease.extend(Some(lease))
     }
 
     /// Returns the number of this attempt: 1, plus the number of times that the record has failed in this group.
@@ -127,6 +152,12 @@ impl LogDelivery {
         self.skipped
     }
 
+    /// Returns the record itself, which can be kept after the delivery is settled.
+    #[must_use]
+    pub const fn record(&self) -> &Record {
+        &self.record
+    }
+
     pub(crate) fn into_lease(self) -> LogLease {
         self.lease
     }
@@ -147,17 +178,18 @@ impl LogLease {
     }
 
     /// Settles the record. `why` is the reason of a rejection.
-    pub(crate) fn end(&mut self, verdict: Verdict, why: Option<&str>) {
-        if self.if_dropped.take().is_some() {
-            let (kind, time_ms) = VerdictKind::of(verdict);
-            let reason = why.map(|why| why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
-            self.verdicts.send(Some(query::Verdict { reason, ..self.verdict(kind, time_ms) }));
+    pub(crate) fn end(&mut self, verdict: Verdict, why: Option<&str>) -> Result<(), LeaseOver> {
+        if self.if_dropped.take().is_none() {
+            return Ok(());
         }
+        let (kind, time_ms) = VerdictKind::of(verdict);
+        let reason = why.map(|why| why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
+        self.verdicts.send(Some(query::Verdict { reason, ..self.verdict(kind, time_ms) }))
     }
 
     /// Extends the lease by a time, or by the usual one.
-    pub(crate) fn extend(&self, time: Option<Duration>) {
-        self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))));
+    pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
+        self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))))
     }
 
     fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> query::Verdict {
@@ -168,7 +200,8 @@ impl LogLease {
 impl Drop for LogLease {
     fn drop(&mut self) {
         if let Some(verdict) = self.if_dropped {
-            self.end(verdict, None);
+            // If the verdict is lost, the record comes again.
+            let _ = self.end(verdict, None);
         }
     }
 }

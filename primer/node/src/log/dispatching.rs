@@ -201,7 +201,7 @@ impl GroupTask {
             self.machine.skip(*next, *missing);
         }
         let definition = self.log.definition();
-        let key_of = |row: &Row| Some(self.keys.hash_one(Record::decode(row.clone())?.key(&definition.key)?));
+        let key_of = |row: &Row| Some(self.keys.hash_one(Record::decode(row.clone())?.key_by(&definition.key)?));
         for row in fetched.into_iter().flatten() {
             let past = self.log.state.lock().past_of(self.machine.group(), &row);
             self.machine.offer(&row, past, key_of);

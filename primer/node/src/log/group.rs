@@ -52,7 +52,7 @@ pub struct LogGroup {
     pub(super) is_provisional: bool,
 }
 
-/// Stream of the records that a group assigns to one consumer.
+/// Stream of the records that a group assigns to one consumer. Works like a queue's [`Consumer`](crate::Consumer).
 #[derive(Debug)]
 pub struct LogConsumer {
     deliveries: mpsc::Receiver<LogDelivery>,
@@ -396,18 +396,26 @@ impl LogConsumer {
         std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
-    /// Returns the deliveries that have arrived, at least one unless the stream has ended.
+    /// Waits for at least one record and returns all available ones, up to `messages_max`. Returns an empty list once
+    /// the stream has ended.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no record is lost if the future is dropped.
-    pub async fn next_batch(&mut self) -> Vec<LogDelivery> {
+    pub async fn next_batch(&mut self, messages_max: usize) -> Vec<LogDelivery> {
         let mut batch = Vec::new();
-        self.deliveries.recv_many(&mut batch, usize::MAX).await;
+        self.deliveries.recv_many(&mut batch, messages_max.max(1)).await;
         let is_in_batch = batch.len() > 1;
         for delivery in &mut batch {
             delivery.hand_out(is_in_batch);
         }
         batch
+    }
+
+    /// Returns the next delivery, if one has arrived.
+    pub fn try_next(&mut self) -> Option<LogDelivery> {
+        let mut delivery = self.deliveries.try_recv().ok()?;
+        delivery.hand_out(false);
+        Some(delivery)
     }
 
     /// Polls for the next delivery, as [`next`](Self::next) returns it.
@@ -453,7 +461,8 @@ impl Drop for LogConsumer {
     fn drop(&mut self) {
         self.member.is_closed.store(true, Ordering::Relaxed);
         self.member.joined.confirm(Ok(()));
-        self.verdicts.send(None);
+        // The task may have ended already.
+        let _ = self.verdicts.send(None);
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{definition::DefinitionError, journal::Patience, message::Message, no
 /// }
 ///
 /// let mut exports = log.group("export").consume(100)?;
-/// exports.next().await.expect("a record").ack();
+/// exports.next().await.expect("a record").ack()?;
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone)]

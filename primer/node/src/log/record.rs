@@ -14,6 +14,7 @@ use primer_mesh::log::{
     query::Content,
     wire::{Bytes, Message as _, Submission},
 };
+use serde::de::DeserializeOwned;
 
 use super::limits::NAME_BYTES_MAX;
 use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
@@ -61,6 +62,32 @@ impl Record {
         self.message.payload()
     }
 
+    /// Returns the payload as text, if it is UTF-8.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        std::str::from_utf8(self.payload()).ok()
+    }
+
+    /// Deserializes the payload from JSON.
+    ///
+    /// # Errors
+    /// Fails if the payload is not JSON or does not match `T`.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+        serde_json::from_slice(self.payload())
+    }
+
+    /// Returns the ordering key that the program has set.
+    #[must_use]
+    pub fn key(&self) -> Option<&[u8]> {
+        self.key.as_deref()
+    }
+
+    /// Returns the client identifier of the publisher.
+    #[must_use]
+    pub fn publisher(&self) -> Option<&str> {
+        self.publisher.as_deref()
+    }
+
     /// Returns the value of a header, which is a user property in MQTT 5.0.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -79,7 +106,7 @@ impl Record {
         &self.message
     }
 
-    pub(super) fn key(&self, of: &KeyOf) -> Option<&[u8]> {
+    pub(super) fn key_by(&self, of: &KeyOf) -> Option<&[u8]> {
         let derived = || match of {
             KeyOf::Nothing => None,
             KeyOf::Topic => Some(self.topic()),

@@ -154,7 +154,7 @@ impl Consumer {
     }
 
     /// Polls for the next message, for futures written by hand.
-    pub fn poll_next_delivery(&mut self, cx: &Context<'_>) -> Poll<Option<Delivery>> {
+    pub fn poll_next_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
         if self.taken.is_empty() {
             match self.place.inbox.poll_take(cx, &mut self.taken) {
                 Poll::Pending => return Poll::Pending,
@@ -231,6 +231,7 @@ impl Drop for Consumer {
 
 /// Error of a delivery whose lease is over. The time was up, and another consumer may have received the message. The
 /// failed call had no effect on the message. In a cluster, only a consumer at the leader of the queue gets the error.
+/// For logs, see [`LogDelivery::ack`](crate::log::LogDelivery::ack).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {

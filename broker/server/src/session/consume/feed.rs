@@ -231,7 +231,7 @@ impl Feed {
 
     fn next_delivery(&mut self, worker: Worker<'_>, cx: &Context<'_>) -> Result<Option<Delivery>, Unserved> {
         while let Some(consumer) = &mut self.consumer {
-            match consumer.poll_next_delivery(cx) {
+            match consumer.poll_next_delivery(&mut Context::from_waker(cx.waker())) {
                 Poll::Pending => break,
                 Poll::Ready(Some(delivery)) => return Ok(Some(delivery)),
                 Poll::Ready(None) => {}
@@ -273,7 +273,7 @@ impl Feed {
                 let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
                     Ok(is_explicit) => is_explicit,
                     Err(unserved) => {
-                        delivery.release();
+                        let _ = delivery.release(); // the lease may have ended meanwhile
                         return Err(unserved);
                     }
                 };

@@ -213,6 +213,6 @@ fn poll_group(
         return Poll::Ready(Ok(Fed::Dispatched { delivery, needs_explicit_ack: consumer.needs_explicit_ack() }));
     }
     let topic = delivery.topic().to_owned();
-    delivery.decline();
+    let _ = delivery.decline(); // the lease may have ended meanwhile
     Poll::Ready(Ok(Fed::Withheld(topic)))
 }
