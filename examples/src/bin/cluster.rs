@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::Context;
-use primer::{LogDefinition, Node, Start, tls::Secret};
+use primer::{LogDefinition, Node, Secret, Start};
 
 const JOBS: usize = 100;
 

@@ -38,7 +38,7 @@ impl<F: FnMut(NodeId, &str, Option<&[u8]>) + Send + 'static> BroadcastHandler fo
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
-/// use primer::cluster::NodeId;
+/// use primer::NodeId;
 /// let (totals, mut total) = tokio::sync::mpsc::unbounded_channel();
 /// let mut counts = std::collections::BTreeMap::new();
 /// let visitors = node.broadcast("visitors", move |from: NodeId, _key: &str, count: Option<&[u8]>| {

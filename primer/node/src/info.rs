@@ -3,4 +3,4 @@
 #[doc(inline)]
 pub use primer_core::queue::{Counts, GroupFigures, Position, Standing};
 
-pub use crate::queue::{GroupInfo, Moved, Page, QueueInfo, Seen};
+pub use crate::queue::{GroupInfo, Moved, Page, QueueInfo, Seen, Sent};

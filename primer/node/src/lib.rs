@@ -20,6 +20,8 @@ mod gathering;
 pub mod info;
 mod ingress;
 mod inner;
+#[doc(hidden)]
+pub mod internal;
 mod joining;
 pub mod journal;
 mod keyed;
@@ -51,7 +53,11 @@ mod watched;
 pub use primer_core::queue::{GroupOptions, Mode, Order};
 
 #[doc(inline)]
-pub use self::journal::Options as StoreOptions;
+pub use self::cluster::{ClusterOptions, CopySync, NodeId, Redundancy, UnderReplicated};
+#[doc(inline)]
+pub use self::journal::{Options as StoreOptions, Sync as StoreSync};
+#[cfg(feature = "cluster")]
+pub use self::tls::Secret;
 pub use self::{
     broadcast::{Broadcast, BroadcastHandler},
     builder::Builder,

@@ -42,7 +42,7 @@ pub struct ShutdownReport {
     pub disk_error: Option<DiskError>,
 }
 
-/// Side of a node that [frontends](crate::frontend) and other parts of a broker use, from [`Node::backend`].
+/// Side of a node that frontends and other parts of a broker use, from [`Node::backend`].
 ///
 /// A node that [`Node::builder`] has started is running already, and a program needs none of these functions.
 #[derive(Debug, Clone, Copy)]

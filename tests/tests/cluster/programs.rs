@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer::{Definition, LogDefinition, Message, Node, Start, cluster::ClusterOptions};
+use primer::{ClusterOptions, Definition, LogDefinition, Message, Node, Start};
 use primer_harness::{Broker, Client, ScratchDir, port::free_port};
 use tokio::runtime::Runtime;
 

@@ -18,7 +18,7 @@ use crate::system::{random, spawn};
 
 /// Request that a node answers from its own state, whether it comes from that node or from another one.
 ///
-/// [`Channels::serve_call`] lets a node answer the others, and [`Backend::gather`](crate::Backend::gather) asks.
+/// [`Channels::serve_call`] lets a node answer the others, and `Backend::gather` asks.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// Name of the call, which begins with `$cluster/`.
     const CHANNEL: &'static str;

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Request of one command. [`commands!`](crate::commands) implements the trait.
+/// Request of one command. The macro `commands!` implements the trait.
 ///
 /// The request is a struct with `#[serde(deny_unknown_fields)]`, so that a misspelt field is refused.
 pub trait Command: Serialize + DeserializeOwned + Send + 'static {

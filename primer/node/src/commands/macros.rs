@@ -17,10 +17,10 @@
 #[macro_export]
 macro_rules! commands {
     (handler $handler:expr; $($effect:ident $name:literal: $request:ty => $answer:ty;)+) => {
-        $(impl $crate::frontend::Command for $request {
+        $(impl $crate::internal::frontend::Command for $request {
             const HANDLER: &'static str = $handler;
             const NAME: &'static str = $name;
-            const EFFECT: $crate::frontend::Effect = $crate::frontend::Effect::$effect;
+            const EFFECT: $crate::internal::frontend::Effect = $crate::internal::frontend::Effect::$effect;
             type Answer = $answer;
         })+
     };

@@ -1,7 +1,7 @@
 //! Logs: records in one order, replicated by chains, which any number of readers can replay. Begin with [`Log`].
 
-mod appender;
-mod bookmark;
+pub(crate) mod appender;
+pub(crate) mod bookmark;
 pub mod commands;
 mod copies;
 mod definition;

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use primer_core::queue::name;
+use primer_core::queue::{Counts, Standing, name};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     BrowseFrom, Definition, Mode, Order, Queue,
     clock::{Clock, unix_ms_of},
     cluster::NodeId,
-    info::{Counts, GroupInfo, Moved, QueueInfo, Seen, Standing},
+    queue::{GroupInfo, Moved, QueueInfo, Seen},
 };
 
 /// Page of queues.

@@ -5,14 +5,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use primer_core::queue::Counts;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, QueueSummary, answers::by_fate, visit_all};
 use crate::{
     Node,
     cluster::{Call, Replies},
-    info::{Counts, QueueInfo},
     inner::Inner,
+    queue::QueueInfo,
 };
 
 type ByFate = BTreeMap<String, u64>;

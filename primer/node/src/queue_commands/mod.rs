@@ -16,8 +16,7 @@ use crate::{
         Call, CommandError, Router,
         page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
     },
-    error::QueueError,
-    info::{Page, QueueInfo},
+    queue::{Page, QueueError, QueueInfo},
 };
 
 /// Maximum number of bytes of a request. Definitions of queues are small.
