@@ -23,7 +23,7 @@ impl Bridges {
     #[must_use]
     pub fn start(broker: &Bridging, configured: Vec<(String, BridgeDefinition)>) -> Self {
         let dialer: Dialer = Arc::new(|server| Box::pin(handshake::dial(server)));
-        Self::start_with(broker, configured, dialer, primer::system::random())
+        Self::start_with(broker, configured, dialer, primer::internal::system::random())
     }
 
     /// Starts the bridges like [`start`](Self::start), with connections that the host program opens, such as

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::{
+use primer::internal::{
     cluster::{Call, Replies},
     frontend::CommandError,
 };

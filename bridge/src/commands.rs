@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::status::{BridgeStatus, TrialStep};
 
-primer::commands! {
+primer::internal::commands! {
     handler "bridge";
     Reads "listBridges": ListBridges => BridgeList;
     Reads "listAlarms": ListAlarms => Vec<Finding>;
@@ -23,7 +23,7 @@ primer::commands! {
     Changes "testBridge": TestBridge => BridgeTrial;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Lists the bridges with the figures of the cluster, or of one `node`.
     ListBridges { node: Option<String> }
     /// Lists the alarms of this node.

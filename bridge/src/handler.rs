@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use primer::frontend::{CommandError, Router, stored};
+use primer::internal::frontend::{CommandError, Router, stored};
 use primer_broker::inspect::model::Finding;
 use serde_json::{Map, Value};
 

@@ -97,7 +97,7 @@ pub(crate) async fn dial(server: Server) -> Result<Link, String> {
 /// Reads the certificates, for each connection anew, so that renewed ones count. Returns `None` without TLS.
 pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, String> {
     let server = server.clone();
-    let read = primer::system::spawn_blocking(move || tls::config(&server));
+    let read = primer::internal::system::spawn_blocking(move || tls::config(&server));
     read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn in_keys(text: &str) -> String {
 /// Returns the password of a bridge: from the definition, or freshly read from the file.
 pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, String> {
     let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
-    let read = primer::system::spawn_blocking(move || {
+    let read = primer::internal::system::spawn_blocking(move || {
         read_line(&path).map_err(|error| format!("cannot read the password_file {}: {error}", path.display()))
     });
     read.await.map_err(|error| error.to_string())?.map(Some)

@@ -8,7 +8,7 @@ use std::{
 
 use primer::{
     ConsumeOptions, Consumer, Definition, Delivery, Full, Group, Keeping, KeyOf, Node, Queue, error::QueueError,
-    frontend::name::DEAD,
+    internal::frontend::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
 use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};

@@ -93,7 +93,7 @@ impl Registry {
     pub(crate) fn start(around: Surroundings, configured: Vec<(String, BridgeDefinition)>) -> Arc<Self> {
         let registry = Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() });
         registry.reconfigure(configured);
-        primer::system::spawn(supervise(Arc::clone(&registry)));
+        primer::internal::system::spawn(supervise(Arc::clone(&registry)));
         registry
     }
 
@@ -286,7 +286,7 @@ impl Registry {
         let node = self.node().clone();
         let name = name.to_owned();
         let me = self.me.clone();
-        primer::system::spawn(async move {
+        primer::internal::system::spawn(async move {
             for task in tasks {
                 // A slow task ends by itself later.
                 let _ = timeout(2 * DRAIN, task).await;

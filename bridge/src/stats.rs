@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use primer::{
     Full, Keeping,
-    frontend::{Journal, name::DEAD},
     info::QueueInfo,
+    internal::frontend::{Journal, name::DEAD},
 };
 use primer_broker::{
     access::Action,

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use primer::{Consumer, Group, cluster::Peer, error::QueueError};
+use primer::{Consumer, Group, error::QueueError, internal::cluster::Peer};
 use primer_broker::bridging::{Bridging, Outlet, OutletRoute};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
@@ -181,7 +181,7 @@ impl Supervisor {
             self.retry_after_heal(); // a sink has no session, and may have asked for the pause
         }
         for index in 0..plan.definition.connections {
-            let start = || primer::system::spawn(Runner::new(&self.bridge, index, seed).run());
+            let start = || primer::internal::system::spawn(Runner::new(&self.bridge, index, seed).run());
             match self.runners.get_mut(index) {
                 Some(runner) if runner.is_finished() => *runner = start(),
                 Some(_) => {}
@@ -307,7 +307,7 @@ impl Supervisor {
         }
         let bridge = Arc::clone(&self.bridge);
         let outlet = Arc::clone(&self.outlet);
-        self.syncing = Some(primer::system::spawn(async move {
+        self.syncing = Some(primer::internal::system::spawn(async move {
             if let Some(count) = copy_retained(&bridge, &outlet, new).await {
                 *bridge.copy_at.lock() = pause_after(count).map(|pause| Instant::now() + pause);
                 bridge.remember(SYNCED, &done);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::frontend::Settings;
+use primer::internal::frontend::Settings;
 use serde::{Deserialize, de::IntoDeserializer};
 use serde_json::{Map, Value};
 use toml::{

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::{Definition, frontend::name};
+use primer::{Definition, internal::frontend::name};
 use toml::{Spanned, de::DeValue};
 
 use crate::{

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use primer::frontend::Empty;
+use primer::internal::frontend::Empty;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{COMMANDS, RuleStats};
 
-primer::commands! {
+primer::internal::commands! {
     handler COMMANDS;
     Reads "listRules": ListRules => RuleList;
     Reads "getScript": GetScript => ScriptText;
@@ -26,7 +26,7 @@ primer::commands! {
     Changes "resetState": ResetState => StateCleared;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Lists the rules of the cluster, or of one `node`.
     ListRules { node: Option<String> }
     /// Returns the text of a script: the active `version` by default.

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, task::Context};
 
-use primer::{Node, journal::CommitId};
+use primer::{Node, internal::journal::CommitId};
 
 /// Part of the window that may wait for a commit that nobody has asked for.
 pub(super) const LAZY_PART: usize = 16;

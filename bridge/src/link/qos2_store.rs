@@ -4,7 +4,7 @@
 //! under the identifier, and `.../in/ID`, with the fingerprint of the received message; both little-endian. A node
 //! of a cluster stores nothing, because another node may go on with the session.
 
-use primer::{Node, Table, journal::Move};
+use primer::{Node, Table, internal::journal::Move};
 use primer_broker::bridging::BrokerName;
 use primer_mqtt::codec::packet::PacketId;
 

@@ -25,7 +25,7 @@ impl Refill {
         if self.pause.is_none() && is_near && window <= SMALL_WINDOW_MAX {
             self.pause = Some(Box::pin(async move {
                 // If the runtime ends, the link ends too.
-                let _ = primer::system::spawn_blocking(move || std::thread::sleep(took / 4)).await;
+                let _ = primer::internal::system::spawn_blocking(move || std::thread::sleep(took / 4)).await;
             }));
         }
     }

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::{Node, journal::CommitId};
+use primer::{Node, internal::journal::CommitId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::READ_BYTES;

@@ -10,10 +10,12 @@ use std::{
 
 use primer::{
     Node,
-    cluster::Arrived,
     error::QueueError,
-    frontend::{Along, FoundQueues, Frontend, Journal, Sent, read_keyed_name},
-    journal::{Folder, FolderError, OpenError, Report, Shown},
+    internal::{
+        cluster::Arrived,
+        frontend::{Along, FoundQueues, Frontend, Journal, Sent, read_keyed_name},
+        journal::{Folder, FolderError, OpenError, Report, Shown},
+    },
 };
 use primer_core::{commit::Refused, message::Message};
 use primer_mqtt::ReasonCode;
@@ -143,7 +145,7 @@ impl Broker {
         prepare: impl FnOnce(&Bridging),
     ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
-        primer::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
+        primer::internal::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
         for (pattern, definition) in &hub.options.load().queues {
@@ -168,7 +170,7 @@ impl Broker {
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
                 let hub = Arc::clone(&hub);
-                primer::system::spawn(async move {
+                primer::internal::system::spawn(async move {
                     cluster.ready().await; // the wills may have subscribers at other nodes
                     publish_last_wills(&hub, wills);
                 });
@@ -181,11 +183,13 @@ impl Broker {
         hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
         let watched = Arc::clone(&front);
         let tasks = vec![
-            primer::system::spawn(readiness::watch(Arc::clone(&front))),
-            primer::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
-            primer::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
-            primer::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
-            primer::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || watched.listeners.all())),
+            primer::internal::system::spawn(readiness::watch(Arc::clone(&front))),
+            primer::internal::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
+            primer::internal::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
+            primer::internal::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
+            primer::internal::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || {
+                watched.listeners.all()
+            })),
         ];
         let program_listener = Arc::new(Listener::of_the_program());
         Ok(Self { hub, front, program_listener, tasks, inspector })
@@ -389,7 +393,7 @@ impl Broker {
             task.abort();
         }
         let hub = self.hub;
-        let closed = primer::system::spawn_blocking(move || {
+        let closed = primer::internal::system::spawn_blocking(move || {
             if let Some(journal) = hub.plane.journal() {
                 journal.close();
             }

@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::{self, Caller, Commands};
+use primer::internal::frontend::{self, Caller, Commands};
 use primer_core::{
     address::{CONTROL, rule_topic},
     commit::Refused,
@@ -81,7 +81,7 @@ pub(crate) fn take_in(
     if may_end_connection {
         answering.direct.set_awaits_answer(true);
     }
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
         let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
         if audit(&hub, &identity, &*commands, &body, &answers) {

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use primer::{
+use primer::internal::{
     cluster::Confirmation,
     frontend::{RetainedMessage, RetainedPage},
 };
@@ -94,8 +94,8 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     /// `None` for wills and delayed messages.
     fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> Handling;
 
-    /// Passes the service's own retained messages to `take`, like [`primer::frontend::RetainedStore::look_up`]. `after`
-    /// is the service's result of the last call.
+    /// Passes the service's own retained messages to `take`, like
+    /// [`primer::internal::frontend::RetainedStore::look_up`]. `after` is the service's result of the last call.
     fn look_up(&self, filter: &str, after: Option<&str>, steps: &mut usize, take: &mut Take<'_>) -> RetainedPage;
 }
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{Node, error::TableError, frontend::RetainedMessage};
+use primer::{Node, error::TableError, internal::frontend::RetainedMessage};
 use primer_mqtt::ReasonCode;
 
 pub use crate::device_port::{Departure, DeviceLogin, DeviceService, Handling, Take, Totals};

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use primer::system::host_name;
+use primer::internal::system::host_name;
 
 /// Returns a text that tells this broker from a clone of the data: the name of the machine, the address of the first
 /// network adapter, and the path of the data directory.

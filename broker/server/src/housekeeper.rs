@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use primer::frontend::RetainedMessage;
+use primer::internal::frontend::RetainedMessage;
 use primer_core::message::Message;
 use tokio::time::{Instant, sleep_until};
 
@@ -33,7 +33,7 @@ const TURN_MAX: usize = 1024;
 /// depend on it.
 pub(crate) async fn supervise(hub: Arc<Hub>) {
     while !hub.is_stopping() {
-        if let Err(error) = primer::system::spawn(run(Arc::clone(&hub))).await {
+        if let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub))).await {
             tracing::error!(%error, "the housekeeper ended and is started again");
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
@@ -92,7 +92,7 @@ async fn run(hub: Arc<Hub>) {
             accounts::files::announce(&hub);
             if hub.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
-                primer::system::spawn(async move { hub.audit.save(&hub.plane.node).await });
+                primer::internal::system::spawn(async move { hub.audit.save(&hub.plane.node).await });
             }
             hub.quotas.tidy(batch.now_ms);
             hub.parties.delayed.release(batch.now_ms);

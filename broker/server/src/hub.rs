@@ -13,7 +13,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use primer::{
+use primer::internal::{
     cluster::NodeId,
     frontend::{DataPlane, name},
     journal::{Report, Sync},
@@ -107,7 +107,7 @@ pub(crate) struct Hub {
     pub(crate) decider: Box<dyn Decider>,
     /// Hasher with one seed per process. The fast variant is not suitable: with every fiftieth seed, neighbouring keys
     /// get the same bits, and a sticky share group sent the messages of all publishers to one member.
-    pub(crate) hasher: primer::system::HashState,
+    pub(crate) hasher: primer::internal::system::HashState,
     /// Secret for the salts of unknown users.
     pub(crate) secret: [u8; 32],
     pub(crate) denials: Denials,
@@ -183,7 +183,7 @@ impl Hub {
             timers_changed: Notify::new(),
             authenticator,
             decider,
-            hasher: primer::system::hash_state(),
+            hasher: primer::internal::system::hash_state(),
             secret,
             denials: Denials::default(),
             incidents: Incidents::default(),

@@ -55,7 +55,7 @@ pub mod schema;
 mod session;
 mod sys;
 
-pub use primer::{self, journal};
+pub use primer::{self, internal::journal};
 
 pub use self::{
     broker::{Broker, StartError},

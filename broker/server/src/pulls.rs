@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{
+use primer::internal::{
     cluster::NodeId,
     frontend::{Lease, WorkerAnswer},
 };
@@ -85,7 +85,7 @@ impl Pulls {
         }
         let mut pulls = self.0.lock();
         let mut secret = [0; 8];
-        let number = primer::system::fill_secret(&mut secret).ok().map(|()| u64::from_le_bytes(secret));
+        let number = primer::internal::system::fill_secret(&mut secret).ok().map(|()| u64::from_le_bytes(secret));
         let number = number.filter(|number| pulls.len() < PULLS_OPEN_MAX && !pulls.contains_key(number));
         let Some(number) = number else {
             drop(pulls);

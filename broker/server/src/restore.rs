@@ -7,19 +7,21 @@ use std::{
 };
 
 use primer::{
-    cluster::{
-        RunMap,
-        replica::{
-            MessageId, MessageIdSet,
-            exchanges::ExchangeReplica,
-            in_sending_order,
-            wire::{Exchanges, Message as _, Runs},
-        },
-    },
     drops::Reason,
-    frontend::{Clock, FoundQueues, Journal, RetainedMessage},
-    journal::{
-        self, Change, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored, Whereabouts,
+    internal::{
+        cluster::{
+            RunMap,
+            replica::{
+                MessageId, MessageIdSet,
+                exchanges::ExchangeReplica,
+                in_sending_order,
+                wire::{Exchanges, Message as _, Runs},
+            },
+        },
+        frontend::{Clock, FoundQueues, Journal, RetainedMessage},
+        journal::{
+            self, Change, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored, Whereabouts,
+        },
     },
 };
 use primer_core::{
@@ -327,7 +329,7 @@ impl Found {
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
-        state.active.machine.set_last_packet_id(primer::system::random() as u16);
+        state.active.machine.set_last_packet_id(primer::internal::system::random() as u16);
         let absent_ms = hub.plane.clock.stamp().steady_ms.saturating_sub(gone_at);
         replica.ownership.handle_disconnect(hub.plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());

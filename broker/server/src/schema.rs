@@ -5,7 +5,8 @@
 //!
 //! An entry with several fields is a struct in the encoding of Protocol Buffers, whose readers skip unknown fields.
 //! Notes are packed by hand, because each message has one. Their numbers are little-endian, and the length of a text
-//! (u32) precedes the text, except in the last field. Steady milliseconds are those of `primer::frontend::Clock`.
+//! (u32) precedes the text, except in the last field. Steady milliseconds are those of
+//! `primer::internal::frontend::Clock`.
 //!
 //! ```text
 //! queue name   "s" client identifier    a session
@@ -36,7 +37,7 @@
 //!
 //! key in the queue `$delayed`: flags; identity of the publisher, if its rights are checked when the message is due
 //!
-//! content          as `primer::journal::content`
+//! content          as `primer::internal::journal::content`
 //! flags            QoS in the two lowest bits, 4 retain
 //! ```
 
@@ -46,7 +47,7 @@ mod will;
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     cluster::{Stamp, replica::MessageId},
     frontend::Clock,
     journal::LoadedMessage,
@@ -62,7 +63,7 @@ pub use self::{
     subscription::{LogPosition, SubscriptionRecord},
     will::WillRecord,
 };
-pub use primer::journal::content::{head as content_head, message, parts};
+pub use primer::internal::journal::content::{head as content_head, message, parts};
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
 /// First byte of the name of a queue that holds a will whose session ends with the connection.
@@ -405,7 +406,7 @@ pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
 /// is due.
 #[must_use]
 pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<u8> {
-    let mut note = primer::frontend::delayed_note(qos as u8, retain);
+    let mut note = primer::internal::frontend::delayed_note(qos as u8, retain);
     if let Some(identity) = identity {
         note.extend_from_slice(&self::identity(identity));
     }

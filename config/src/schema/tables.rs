@@ -9,7 +9,7 @@
 #![expect(unused_qualifications, reason = "confique derives them for nested structs")]
 
 use confique::Config;
-use primer::{
+use primer::internal::{
     cluster::{CopySync, UnderReplicated},
     journal::BUDGET_BYTES_MIN,
 };

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{ClusterOptions as NodeOptions, Redundancy, UnderReplicated};
+use primer::internal::cluster::{ClusterOptions as NodeOptions, Redundancy, UnderReplicated};
 use primer_bridge::BridgeDefinition;
 use primer_broker::{
     DataOptions, Options,

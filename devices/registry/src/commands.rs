@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::status::{ClaimRow, DeviceCounts, DeviceDetails, DevicePage, DeviceSecret, TwinAnswer};
 
-primer::commands! {
+primer::internal::commands! {
     handler "device";
     Reads "listDevices": ListDevices => DevicePage;
     Reads "statDevices": StatDevices => DeviceCounts;
@@ -34,7 +34,7 @@ primer::commands! {
     Reads "listAlarms": ListAlarms => Vec<Finding>;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Counts the devices.
     StatDevices {}
     /// Returns a device with all details. The counters are those of the cluster, or of one `node`.

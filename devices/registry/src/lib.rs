@@ -60,7 +60,7 @@ impl DeviceRegistry {
         service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
         handler::activity::serve(&service);
         handler::devices::serve_removals(&service);
-        Self { task: primer::system::spawn(task::run(Arc::clone(&service))), service }
+        Self { task: primer::internal::system::spawn(task::run(Arc::clone(&service))), service }
     }
 
     /// Changes [`RegistryOptions::remembered_max`] and [`RegistryOptions::grace`]. The other options are fixed at the

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::{frontend::KeyedTable, journal::PackedMap};
+use primer::internal::{frontend::KeyedTable, journal::PackedMap};
 use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
@@ -146,7 +146,7 @@ impl Registry {
         for (id, is_removed) in changed.into_iter().flatten() {
             if is_removed {
                 let host = self.host.clone();
-                primer::system::spawn(async move {
+                primer::internal::system::spawn(async move {
                     host.end_session(&id).await; // first, because any other end would publish the will
                     host.check_again(&id);
                 });
@@ -251,7 +251,7 @@ pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
 /// Returns random bytes of the system.
 pub(crate) fn random() -> Result<[u8; 32], String> {
     let mut bytes = [0; 32];
-    primer::system::fill_secret(&mut bytes).map_err(|_| "the system gives no random bytes".to_owned())?;
+    primer::internal::system::fill_secret(&mut bytes).map_err(|_| "the system gives no random bytes".to_owned())?;
     Ok(bytes)
 }
 

@@ -4,8 +4,10 @@ use std::{sync::Arc, task::Poll, time::Duration};
 
 use primer::{
     Message, Node,
-    cluster::Confirmation,
-    frontend::{KeyedTable, Saving},
+    internal::{
+        cluster::Confirmation,
+        frontend::{KeyedTable, Saving},
+    },
 };
 use primer_core::commit::Refused;
 use tokio::time::{MissedTickBehavior, interval};
@@ -171,7 +173,7 @@ async fn publish_all(node: &Node, messages: Vec<Message>) -> Arc<Confirmation> {
 async fn start(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if std::future::poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await.is_pending() {
-        primer::system::spawn(future);
+        primer::internal::system::spawn(future);
     }
 }
 

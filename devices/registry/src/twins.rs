@@ -8,8 +8,10 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use parking_lot::Mutex;
 use primer::{
     Message,
-    cluster::Confirmation,
-    frontend::{KeyedTable, RetainedPage},
+    internal::{
+        cluster::Confirmation,
+        frontend::{KeyedTable, RetainedPage},
+    },
 };
 use primer_broker::devices::{DeviceHost, Handling, Take};
 use primer_core::{

@@ -329,7 +329,7 @@ impl Runner {
                 let node = shared.node.clone();
                 let own = place.clone();
                 let rule = queued::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
-                primer::system::spawn_on(&shared.runtime, async move {
+                primer::internal::system::spawn_on(&shared.runtime, async move {
                     tokio::select! {
                         biased;
                         () = rule => {}
@@ -343,7 +343,7 @@ impl Runner {
                 if before.as_ref() != Some(&why) {
                     tracing::error!(rule = &*member.id, "{why}"); // logged once, because the start is repeated
                 }
-                primer::system::spawn_on(&shared.runtime, std::future::ready(()))
+                primer::internal::system::spawn_on(&shared.runtime, std::future::ready(()))
             }
         };
         Self { place, member, stop, task }

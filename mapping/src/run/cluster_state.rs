@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     cluster::{Call, Replies},
     frontend::{self, CommandError, stored},
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     cluster::{Call, Replies},
     frontend::CommandError,
 };

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::frontend::{Call, CommandError, Empty, Router, stored, within};
+use primer::internal::frontend::{Call, CommandError, Empty, Router, stored, within};
 use primer_core::topic;
 
 use super::{
@@ -55,7 +55,7 @@ pub(super) async fn beside<R: Send + 'static>(
     act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
 ) -> Result<R, CommandError> {
     let its = Arc::clone(shared);
-    let done = primer::system::spawn_blocking(move || act(&its)).await;
+    let done = primer::internal::system::spawn_blocking(move || act(&its)).await;
     done.map_err(|_| "it ended in a panic".into())
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
         let name = changes.next().await.key;
         let Some(shared) = shared.upgrade() else { return };
         // Compiling may take a while.
-        if primer::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
+        if primer::internal::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
             tracing::error!("taking over a script of another node has panicked");
         }
     }

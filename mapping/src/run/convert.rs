@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{
     Delivery, Message,
-    frontend::{Arriving, Product},
+    internal::frontend::{Arriving, Product},
 };
 use primer_core::address::DELAYED;
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::frontend::within;
+use primer::internal::frontend::within;
 use tokio::time::Instant;
 
 use super::{

@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use parking_lot::RwLock;
-use primer::{
+use primer::internal::{
     frontend::{Admission, Arriving, Clock, Ingress, Undo},
     journal::Draft,
 };

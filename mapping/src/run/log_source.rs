@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use primer::{GroupOptions, Message, Mode, Node, Order, Start, frontend::unix_ms_of, log::Record};
+use primer::{GroupOptions, Message, Mode, Node, Order, Start, internal::frontend::unix_ms_of, log::Record};
 use tokio::time::{sleep, timeout};
 
 /// Maximum number of records that are moved at a time.

@@ -37,7 +37,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, frontend::CommandError};
+use primer::{Node, internal::frontend::CommandError};
 use tokio::runtime::Handle;
 
 use self::{
@@ -161,8 +161,8 @@ impl Mapping {
         cluster_state::serve(&shared);
         cluster_trace::serve(&shared);
         let changes = common_scripts::table(node).watch("");
-        let follower = primer::system::spawn(common_scripts::follow(Arc::downgrade(&shared), changes));
-        let watch = primer::system::spawn(watch(Arc::downgrade(&shared)));
+        let follower = primer::internal::system::spawn(common_scripts::follow(Arc::downgrade(&shared), changes));
+        let watch = primer::internal::system::spawn(watch(Arc::downgrade(&shared)));
         Self { shared, watch, follower }
     }
 
@@ -211,7 +211,7 @@ async fn watch(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };
-        let looked = primer::system::spawn_blocking(move || {
+        let looked = primer::internal::system::spawn_blocking(move || {
             if shared.node.backend().is_stopping() {
                 return;
             }

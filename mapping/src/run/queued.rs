@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, frontend::Product};
+use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, internal::frontend::Product};
 use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
@@ -97,7 +97,7 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(member);
     let batch = std::mem::take(backlog);
-    let worked = primer::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
+    let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
         tracing::error!(rule = &*member.id, "a batch ended in a panic: its messages come again");
         return Some(AGAIN);

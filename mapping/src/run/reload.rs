@@ -59,7 +59,7 @@ pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> Reloaded {
 /// Reads tables and scripts on a thread where this delays no other task. Scripts with errors are tried again.
 pub(crate) async fn beside(shared: &Arc<Shared>) -> Reloaded {
     let its = Arc::clone(shared);
-    let reloaded = primer::system::spawn_blocking(move || {
+    let reloaded = primer::internal::system::spawn_blocking(move || {
         tables(&its);
         let mut reloaded = now(&its, true);
         reloaded.failed.extend(its.table_errors.lock().clone());

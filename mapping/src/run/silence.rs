@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{Consumer, frontend::Product};
+use primer::{Consumer, internal::frontend::Product};
 use tokio::time::Instant;
 
 use super::{
@@ -111,7 +111,7 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(member);
     let Ok(Looked { calls, noted, has_more, ticked_unix_ms }) =
-        primer::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
+        primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
         tracing::error!(rule = &*member.id, "a look for silent topics ended in a panic");
         return RETRY;

@@ -13,7 +13,10 @@ mod sim;
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{Consumer, Delivery, Message, Node, frontend::Call, journal};
+use primer::{
+    Consumer, Delivery, Message, Node,
+    internal::{frontend::Call, journal},
+};
 use primer_mapping::{Host, Mapping};
 use serde_json::{Value, json};
 

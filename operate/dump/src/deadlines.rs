@@ -1,7 +1,7 @@
-//! Conversion of deadlines. Stores use steady time (`primer::frontend::Clock`), which has no meaning outside the store;
-//! dumps use the wall clock.
+//! Conversion of deadlines. Stores use steady time (`primer::internal::frontend::Clock`), which has no meaning outside
+//! the store; dumps use the wall clock.
 
-use primer::journal::{Stamp, StoreState, stamp_of};
+use primer::internal::journal::{Stamp, StoreState, stamp_of};
 
 use super::{
     format::{Destination, Message, Session},

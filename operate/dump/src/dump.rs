@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use primer::{
+use primer::internal::{
     journal::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
     log::offline::StoredLog,
 };

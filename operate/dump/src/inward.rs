@@ -8,7 +8,7 @@ use std::{
     thread::Thread,
 };
 
-use primer::{
+use primer::internal::{
     journal::{Change, CommitId, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
     log::offline::LogImport,
 };

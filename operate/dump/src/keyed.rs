@@ -4,8 +4,10 @@
 use std::collections::HashSet;
 
 use primer::{
-    frontend::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
-    journal::StoreState,
+    internal::{
+        frontend::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
+        journal::StoreState,
+    },
     limits::{TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX},
 };
 

@@ -33,7 +33,7 @@ mod union;
 
 use std::{io, path::PathBuf};
 
-use primer::journal::{FolderError, OpenError};
+use primer::internal::journal::{FolderError, OpenError};
 
 pub use self::{
     csv_export::CsvExport,

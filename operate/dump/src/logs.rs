@@ -3,11 +3,14 @@
 use std::borrow::Cow;
 
 use primer::{
-    frontend::unix_ms_of,
-    log::{
-        self, LogError, Origin,
-        offline::{LogHeader, LogImport, StoredLog},
+    internal::{
+        frontend::unix_ms_of,
+        log::{
+            Origin,
+            offline::{LogHeader, LogImport, StoredLog},
+        },
     },
+    log::{self, LogError},
 };
 use primer_core::message::{NEVER_MS, Parts};
 

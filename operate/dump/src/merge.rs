@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use primer::{
+use primer::internal::{
     frontend::FoundRows,
     journal::{OpenError, Reading, StoreState},
     log::FoundBatches,

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
 };
 
-use primer::{
+use primer::internal::{
     cluster::replica::MessageId,
     frontend::FoundRows,
     journal::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},

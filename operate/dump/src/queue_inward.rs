@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use primer::{
     DeadLetter,
-    frontend::name,
-    journal::{Change, Intervals, QueueId, Whereabouts, queues},
+    internal::{
+        frontend::name,
+        journal::{Change, Intervals, QueueId, Whereabouts, queues},
+    },
 };
 use primer_core::limits::{GROUPS_MAX, PRIORITY_MAX};
 
@@ -275,8 +277,8 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, Wrong> {
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {
             Some(Sent { qos: 3.., .. }) => return Err(wrong("a QoS above 2".to_owned(), "0 to 2")),
-            Some(Sent { qos, retain, hops }) => primer::frontend::Sent { qos, retain, hops },
-            None => primer::frontend::Sent::default(),
+            Some(Sent { qos, retain, hops }) => primer::internal::frontend::Sent { qos, retain, hops },
+            None => primer::internal::frontend::Sent::default(),
         },
     };
     let mut note = Vec::new();

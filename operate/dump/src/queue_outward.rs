@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::journal::{
+use primer::internal::journal::{
     Intervals, QueueId, QueueState, StoreState, Stored,
     queues::{self, GroupRecord, IdRecord},
 };
@@ -118,7 +118,7 @@ pub(super) fn place(name: &str, stored: &Stored<'_>) -> Option<QueuePlace> {
             died_unix_ms: dead.died_unix_ms,
         }),
         user: extra.user.map(|user| (*user).to_owned()),
-        sent: (extra.sent != primer::frontend::Sent::default()).then_some(Sent {
+        sent: (extra.sent != primer::internal::frontend::Sent::default()).then_some(Sent {
             qos: extra.sent.qos,
             retain: extra.sent.retain,
             hops: extra.sent.hops,

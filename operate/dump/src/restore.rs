@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::{
+use primer::internal::{
     frontend::FoundRows,
     journal::{Building, Disk, Folder, OpenError, Options, Reading},
     log::{FoundBatches, offline::LogImport},
@@ -206,7 +206,7 @@ fn new_store(
     options: &Options,
     incarnation: u64,
     existing: &Reading,
-) -> Result<primer::journal::Store, OpenError> {
+) -> Result<primer::internal::journal::Store, OpenError> {
     let incarnation = incarnation.max(existing.report().incarnation).saturating_add(1);
     building.store(Options { evicts: false, ..options.clone() }, incarnation)
 }

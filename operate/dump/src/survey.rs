@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, path::Path};
 
-use primer::{
+use primer::internal::{
     frontend::FoundRows,
     journal::{FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
     log::FoundBatches,

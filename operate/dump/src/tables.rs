@@ -3,8 +3,10 @@
 use std::{borrow::Cow, collections::HashSet};
 
 use primer::{
-    frontend::QUEUE_DEFINITIONS,
-    journal::{Change, QueueState, StoreState, read_table_name, table_name},
+    internal::{
+        frontend::QUEUE_DEFINITIONS,
+        journal::{Change, QueueState, StoreState, read_table_name, table_name},
+    },
     limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
 use primer_broker::{accounts, restored};
@@ -111,7 +113,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
-            _ if key.first() == Some(&primer::journal::TABLE_STAMP) => {}
+            _ if key.first() == Some(&primer::internal::journal::TABLE_STAMP) => {}
             _ => left_out += 1,
         }
     }

@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use primer::journal::Intervals;
+use primer::internal::journal::Intervals;
 
 use super::{
     DumpError,

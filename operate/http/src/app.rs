@@ -13,7 +13,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::{Mutex, RwLock};
 use primer::{
     Node,
-    frontend::{self, Command},
+    internal::frontend::{self, Command},
 };
 use primer_broker::{
     access::Credential,
@@ -137,7 +137,7 @@ impl App {
     ) -> Result<T, ApiError> {
         let permit = Arc::clone(&self.walks).acquire_owned().await;
         let console = self.console.clone();
-        primer::system::spawn_blocking(move || {
+        primer::internal::system::spawn_blocking(move || {
             let _permit = permit;
             work(&console)
         })

@@ -5,7 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use primer::frontend::{CommandError, ErrorCode};
+use primer::internal::frontend::{CommandError, ErrorCode};
 use primer_broker::console::{PullError, SessionError};
 use serde::Serialize;
 use tokio::task::JoinError;

@@ -169,7 +169,7 @@ pub(crate) async fn route(
     if !caller.credential.holds() {
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "the login has ended"));
     }
-    let change = primer::system::spawn(async move {
+    let change = primer::internal::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {
             Some(Audit::Nothing) => {}

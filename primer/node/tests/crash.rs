@@ -14,7 +14,9 @@ use std::{
 };
 
 use crate::sim::{Crashes, Folder, Op, Random, SimDisk, seed};
-use primer::{Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, journal};
+use primer::{
+    Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, internal::journal,
+};
 
 const LONG: Duration = Duration::from_secs(10);
 

@@ -8,9 +8,11 @@ use crate::sim::{Error, Fault, SimDisk, What};
 use primer::{
     Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
     error::{DiskError, Refused},
-    frontend::{Offered, Offering},
-    journal,
-    journal::Ticket,
+    internal::{
+        frontend::{Offered, Offering},
+        journal,
+        journal::Ticket,
+    },
 };
 use primer_core::{
     message::{NEVER_MS, Parts},

@@ -5,7 +5,9 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::sim::{Crashes, Error, Fault, SimDisk, What};
-use primer::{Keeping, Log, LogDefinition, Message, Node, Start, error::LeaseOver, journal::Disk, log::LogError};
+use primer::{
+    Keeping, Log, LogDefinition, Message, Node, Start, error::LeaseOver, internal::journal::Disk, log::LogError,
+};
 
 async fn open(disk: &SimDisk, sync: Keeping) -> (Node, Log) {
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();

@@ -8,8 +8,7 @@ use std::{sync::Arc, time::Duration};
 use primer::{
     Consumer, Definition, Message, Node, Queue, Transaction,
     error::{PublishError, Refused},
-    frontend::Product,
-    journal,
+    internal::{frontend::Product, journal},
 };
 
 use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};

@@ -1,7 +1,7 @@
 //! Puts the faults of a schedule into effect. The state of each machine follows from the spells that are in force, so
 //! spells may overlap in any way.
 
-use primer::cluster::Peer;
+use primer::internal::cluster::Peer;
 use serde_json::{Value, json};
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     sync::Once,
 };
 
-use primer::cluster::LOST_MS;
+use primer::internal::cluster::LOST_MS;
 use serde_json::json;
 
 use crate::{

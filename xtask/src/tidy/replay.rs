@@ -4,13 +4,13 @@
 use super::Finding;
 use crate::rust_source::RustSource;
 
-/// Folders whose code the simulator runs. The store and the pure crates have no access to `primer::system`.
+/// Folders whose code the simulator runs. The store and the pure crates have no access to `primer::internal::system`.
 const SIMULATED: [&str; 5] = ["primer/node/", "broker/server/", "bridge/", "devices/registry/", "mapping/"];
 
 /// The one file that asks the operating system.
 const PORT: &str = "primer/node/src/system.rs";
 
-/// Calls, each with its replacement in `primer::system`.
+/// Calls, each with its replacement in `primer::internal::system`.
 const BANNED: [(&str, &str); 5] = [
     ("SystemTime::now", "wall_time"),
     ("RandomState::new", "random"),

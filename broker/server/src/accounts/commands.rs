@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const HANDLER: &str = "access";
 
-primer::commands! {
+primer::internal::commands! {
     handler HANDLER;
     Reads "getAccess": GetAccess => AccountList;
     Reads "getRights": GetRights => EffectiveRights;

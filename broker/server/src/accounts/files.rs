@@ -3,7 +3,7 @@
 //!
 //! Each node writes the fingerprints of its files into a shared table, and only when they change.
 
-use primer::cluster::Peer;
+use primer::internal::cluster::Peer;
 
 use crate::{
     access::Fingerprints,

@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use primer::{
+use primer::internal::{
     cluster::Call,
     frontend::{self, CommandError, Router},
     system,

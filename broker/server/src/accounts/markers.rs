@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::{Table, system};
+use primer::{Table, internal::system};
 use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
 
 use crate::hub::Hub;

@@ -46,7 +46,7 @@ pub(crate) fn follow_cluster(hub: &Arc<Hub>) {
     if guard.is_behind(&table) {
         apply(hub, guard);
         let hub = Arc::clone(hub);
-        primer::system::spawn(async move { markers::saved(&hub).await });
+        primer::internal::system::spawn(async move { markers::saved(&hub).await });
     }
 }
 

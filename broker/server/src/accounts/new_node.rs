@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::{Call, Cluster, OWN_TABLE};
+use primer::internal::cluster::{Call, Cluster, OWN_TABLE};
 use primer_access::fingerprint;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -68,7 +68,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     }
     hub.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         while !have_arrived(&hub, &cluster).await {
             if hub.is_stopping() {
                 return;

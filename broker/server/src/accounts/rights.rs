@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use primer::frontend::CommandError;
+use primer::internal::frontend::CommandError;
 use primer_core::topic;
 
 use super::commands::{Access, AccessDecision, EffectiveRights, GetRights};

@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use primer::{
+use primer::internal::{
     cluster::Confirmation,
     frontend::SubscriberKey,
     journal::{CommitId, Move},

@@ -12,7 +12,7 @@ use std::{
 
 use primer::{
     Node,
-    frontend::{RetainedMessage, RetainedPage},
+    internal::frontend::{RetainedMessage, RetainedPage},
 };
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;

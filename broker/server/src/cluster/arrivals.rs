@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     cluster::{
         Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, UnderReplicated,
         delivery::{self, Outcome},
@@ -63,7 +63,13 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     cluster.answer(&answers);
     for (messages, may_give_up) in [(needing_all_copies, false), (waiting, true)] {
         if !messages.is_empty() {
-            primer::system::spawn(answer_later(Arc::clone(hub), cluster.clone(), commit, messages, may_give_up));
+            primer::internal::system::spawn(answer_later(
+                Arc::clone(hub),
+                cluster.clone(),
+                commit,
+                messages,
+                may_give_up,
+            ));
         }
     }
 }

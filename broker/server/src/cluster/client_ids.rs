@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Cluster, Stamp,
     replica::claim::{self, Connected},
 };

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use primer::{frontend::Empty, log::ReplicaInfo};
+use primer::{internal::frontend::Empty, log::ReplicaInfo};
 use serde::{Deserialize, Serialize};
 
 /// Topic of these commands over MQTT.
 pub(crate) const TOPIC: &str = "$CONTROL/cluster/v1";
 
-primer::commands! {
+primer::internal::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
     Changes "create": Create => Invited;
@@ -24,7 +24,7 @@ primer::commands! {
     Changes "promote": Promote => Empty;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Lists all nodes as this one sees them.
     GetStatus {}
     /// Begins a cluster, or repeats its invitation.

@@ -1,7 +1,7 @@
 //! Repetition of a retained message for the subscribers that a merge has left with another value.
-//! [`LastValues`](primer::cluster::last_values::LastValues) knows them.
+//! [`LastValues`](primer::internal::cluster::last_values::LastValues) knows them.
 
-use primer::cluster::{Cluster, QUIET_MS, last_values::Recipient};
+use primer::internal::cluster::{Cluster, QUIET_MS, last_values::Recipient};
 
 use super::{replication::hash, retained};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use primer::{
+use primer::internal::{
     cluster::{Cluster, NodeId, Peer, Presence, blocked_pairs},
     frontend::{CommandError, Empty, Router, stored},
     tls,

@@ -19,12 +19,12 @@ pub(crate) mod sessions;
 
 use std::{future::ready, io, sync::Arc};
 
-use primer::{
+use primer::internal::{
     cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, replica::wire::Notice},
     frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };
-pub use primer::{
+pub use primer::internal::{
     system::host_name,
     tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
 };
@@ -116,7 +116,7 @@ fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
 }
 
 /// Prepares the node for its cluster, before the first subscription.
-/// [`Backend::run_cluster`](primer::frontend::Backend::run_cluster) connects to the other nodes.
+/// [`Backend::run_cluster`](primer::internal::frontend::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(hub) else { return Ok(()) };
     if restored::holds_cluster(&hub.plane.node) {

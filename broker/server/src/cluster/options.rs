@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{
+use primer::internal::{
     cluster::{CopySync, LOST_MS, UnderReplicated},
     tls::{CLUSTER_PORT, Secret},
 };
@@ -21,7 +21,7 @@ pub struct ClusterOptions {
     /// Address for connections from other nodes.
     pub bind: SocketAddr,
     /// Name, copies, addresses, and addresses of other nodes. The default name is that of the machine.
-    pub node: primer::cluster::ClusterOptions,
+    pub node: primer::internal::cluster::ClusterOptions,
     /// Treatment of messages for sessions with too few copies, by topic filter. The strictest matching entry counts.
     pub short_by_topic: Vec<(String, UnderReplicated)>,
     /// Topic filters whose copies for sessions count once they are on the disk.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Call, Cluster, NodeId};
+use primer::internal::cluster::{Call, Cluster, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::sessions::leaving;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Cluster, NodeId, replica::Candidate};
+use primer::internal::cluster::{Cluster, NodeId, replica::Candidate};
 use prost::Message;
 
 use super::sessions::{rows::Rows, wills};
@@ -35,7 +35,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let view = hub.replication.view();
     let sound: Vec<&Candidate> = view.staying().filter(|one| !one.is_unwritable).collect();
     // At random, so that the next attempt gets past a node that does not take the will.
-    let chosen = sound.get(primer::system::random() as usize % sound.len().max(1));
+    let chosen = sound.get(primer::internal::system::random() as usize % sound.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };
     let Some(rows) = Rows::lock(&hub) else { return };
     let waiting: Vec<Due> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
@@ -48,7 +48,13 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
         let will = due.will.take().filter(|_| !due.is_outdated(&hub));
         if let Some(will) = will {
             due.row.into_iter().for_each(|stamp| wills::release(&rows, &due.client_id, stamp));
-            primer::system::spawn(send(Arc::clone(&hub), cluster.clone(), node, Arc::clone(&due.client_id), will));
+            primer::internal::system::spawn(send(
+                Arc::clone(&hub),
+                cluster.clone(),
+                node,
+                Arc::clone(&due.client_id),
+                will,
+            ));
         }
         due.again(&hub, batch); // only the removal from the store is left
     }

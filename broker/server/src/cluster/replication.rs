@@ -13,14 +13,16 @@ use std::{
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
     Node,
-    cluster::{
-        Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
-        last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
-        replica::{View, agenda::Agenda, wills::KeptWills},
-        retained::RetainedWills,
+    internal::{
+        cluster::{
+            Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
+            last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
+            replica::{View, agenda::Agenda, wills::KeptWills},
+            retained::RetainedWills,
+        },
+        frontend::Clock,
+        journal::CommitId,
     },
-    frontend::Clock,
-    journal::CommitId,
 };
 use primer_core::message::Message;
 use tokio::sync::{Notify, Semaphore};
@@ -119,8 +121,8 @@ impl Replication {
     }
 
     /// Returns true once the broker has joined a cluster of brokers. In a cluster that the host program has formed with
-    /// [`Backend::join`](primer::frontend::Backend::join), other nodes may know nothing of sessions, and sessions stay
-    /// at their nodes.
+    /// [`Backend::join`](primer::internal::frontend::Backend::join), other nodes may know nothing of sessions, and
+    /// sessions stay at their nodes.
     pub(crate) fn is_on(&self) -> bool {
         self.cluster.get().is_some()
     }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{Cluster, Confirmation, Forwarded, last_values::Recipient, retained::Replacement};
+use primer::internal::cluster::{Cluster, Confirmation, Forwarded, last_values::Recipient, retained::Replacement};
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},

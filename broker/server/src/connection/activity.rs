@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::{cluster::Confirmation, journal::CommitId};
+use primer::internal::{cluster::Confirmation, journal::CommitId};
 use primer_core::{commit::PendingAck, pending::Pending};
 use tokio::time::Sleep;
 

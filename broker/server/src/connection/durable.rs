@@ -1,6 +1,6 @@
 //! Publishes and answers of a connection that are not durable yet.
 
-use primer::{frontend::Journal, journal::CommitId};
+use primer::internal::{frontend::Journal, journal::CommitId};
 use primer_core::{commit::Accepted, pending::Decided};
 use primer_mqtt::ReasonCode;
 use tokio::{

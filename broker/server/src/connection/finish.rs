@@ -3,7 +3,7 @@
 
 use std::task::{Context, Poll};
 
-use primer::cluster::Confirmation;
+use primer::internal::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},

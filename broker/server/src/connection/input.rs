@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use primer::frontend::Charge;
+use primer::internal::frontend::Charge;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{

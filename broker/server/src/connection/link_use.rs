@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::LinkShare;
+use primer::internal::cluster::LinkShare;
 use primer_mqtt::codec::packet::Packet;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -36,7 +36,7 @@ pub(super) struct Admission {
     is_share_spent: bool,
     /// True if the packets that would have to wait are dropped.
     pub(super) is_cut_short: bool,
-    /// [`Cluster::busy_bytes`](primer::cluster::Cluster::busy_bytes) before the read.
+    /// [`Cluster::busy_bytes`](primer::internal::cluster::Cluster::busy_bytes) before the read.
     busy_bytes: u64,
 }
 

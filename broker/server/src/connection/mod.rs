@@ -24,7 +24,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::journal::QueueId;
+use primer::internal::journal::QueueId;
 use primer_mqtt::{
     ReasonCode,
     codec::{Role, Rules},

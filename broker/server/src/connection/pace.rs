@@ -4,7 +4,7 @@
 //! A sensor publishes by a timer: a later answer shortens the pause before the next message. A waiting publisher has
 //! the same pause after each answer, however late the answer is.
 
-use primer::journal::Patience;
+use primer::internal::journal::Patience;
 use primer_core::backoff::Backoff;
 
 /// Shortest pause after an answer for a publisher to count as slow enough for any delay.

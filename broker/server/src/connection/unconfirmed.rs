@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, task::Waker};
 
-use primer::cluster::Confirmation;
+use primer::internal::cluster::Confirmation;
 use primer_core::commit::{Accepted, PendingAck};
 use tokio::{
     io::{AsyncRead, AsyncWrite},

@@ -99,7 +99,7 @@ impl WebEntrance {
         };
         let turn = self.turn(actor, password).await;
         let permit = turn.core().await;
-        let is_right = primer::system::spawn_blocking(move || {
+        let is_right = primer::internal::system::spawn_blocking(move || {
             let _permit = permit;
             check()
         })

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-primer::commands! {
+primer::internal::commands! {
     handler "logging";
     Reads "getLevel": GetLevel => LogLevels;
     Changes "setLevel": SetLevel => LogLevels;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Returns the log level of all nodes, or of one `node`.
     GetLevel { node: Option<String> }
     /// Sets the log `level` for some `seconds` at all nodes, or at one `node`.

@@ -1,6 +1,7 @@
 //! Reading and changing a running broker from another frontend, such as HTTP. The frontend decides who may do what.
 //!
-//! Queues, rules, the cluster, incidents and traces have commands instead: see [`primer::frontend::Backend::commands`].
+//! Queues, rules, the cluster, incidents and traces have commands instead: see
+//! [`primer::internal::frontend::Backend::commands`].
 
 mod entrance;
 pub mod logging;
@@ -12,8 +13,8 @@ mod sessions;
 
 use std::{net::SocketAddr, ops::Range, sync::Arc};
 
-pub use primer::cluster::Replies;
-use primer::{Node, error::TableError, frontend::CommandError};
+pub use primer::internal::cluster::Replies;
+use primer::{Node, error::TableError, internal::frontend::CommandError};
 
 pub use self::{
     entrance::WebEntrance,

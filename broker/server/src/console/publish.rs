@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::SubscriberKey;
+use primer::internal::frontend::SubscriberKey;
 use primer_core::{
     address::Address,
     backlog::Backlog,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer::{
+use primer::internal::{
     cluster::{Cluster, NodeId},
     frontend::{Lease, WorkerAnswer},
 };

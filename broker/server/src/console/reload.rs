@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-primer::commands! {
+primer::internal::commands! {
     handler "config";
     Changes "reload": Reload => Reloaded;
 }

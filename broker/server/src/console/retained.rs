@@ -1,6 +1,6 @@
 //! Retained messages as a list and as a tree.
 
-use primer::frontend::RetainedMessage;
+use primer::internal::frontend::RetainedMessage;
 
 use super::Console;
 

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
-use primer::journal::Want;
+use primer::internal::journal::Want;
 use primer_core::{
     address::FilterAddress,
     backlog::{Left, Position},
@@ -380,7 +380,7 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
             }
         };
         let stored = state.active.stub_at(Position(position)).zip(state.durable.as_ref());
-        wants.extend(stored.map(|(stub, durable)| primer::journal::want(durable.queue, &stub)));
+        wants.extend(stored.map(|(stub, durable)| primer::internal::journal::want(durable.queue, &stub)));
         bytes += cost as usize;
         if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {
             break;

@@ -69,7 +69,7 @@ impl Login {
             None => None, // without a user name, there is no password to check
         };
         let authenticator = Arc::clone(&hub.authenticator);
-        let check = primer::system::spawn_blocking(move || {
+        let check = primer::internal::system::spawn_blocking(move || {
             let _permit = permit;
             authenticator.authenticate(&self.attempt())
         });

@@ -4,7 +4,7 @@
 
 use std::{hash::BuildHasher, sync::Arc};
 
-use primer::frontend::Charge;
+use primer::internal::frontend::Charge;
 use primer_access::Guess;
 use primer_mqtt::{
     ReasonCode, Version,

@@ -17,7 +17,7 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::frontend::Clock;
+use primer::internal::frontend::Clock;
 use primer_access::{Guess, Guesses, Lane, limits::FAILURES_FREE};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},

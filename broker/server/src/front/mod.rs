@@ -18,7 +18,7 @@ pub mod transport;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::frontend::Budget;
+use primer::internal::frontend::Budget;
 
 use crate::{
     front::{arrival::Order, listener::set::Listeners, login_throttle::LoginThrottle, rate::Bucket},

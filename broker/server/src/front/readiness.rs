@@ -10,9 +10,11 @@ use std::{
 };
 
 use primer::{
-    cluster::{Cluster, Peer},
     error::Refused,
-    frontend::{CommandError, Router},
+    internal::{
+        cluster::{Cluster, Peer},
+        frontend::{CommandError, Router},
+    },
 };
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
@@ -36,12 +38,12 @@ const LASTING_LOOKS: u32 = 5;
 const NO_LOGINS: &str =
     "no device can log in: add a user with `primer user create`, or join a cluster with `primer cluster join`";
 
-primer::commands! {
+primer::internal::commands! {
     handler "health";
     Reads "check": CheckHealth => Health;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Says whether a device that connects to this node now is served.
     CheckHealth {}
 }

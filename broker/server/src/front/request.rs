@@ -178,7 +178,7 @@ fn answer_to(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
 pub(super) fn assigned_id() -> Result<Arc<str>, ReasonCode> {
     let mut random = [0_u8; ASSIGNED_ID_BYTES];
     // Without random bytes from the system, the identifier could be in use, and its session would be taken over.
-    primer::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
+    primer::internal::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
     let mut id = String::from("auto-");
     for byte in random {
         id.push_str(&format!("{byte:02x}"));

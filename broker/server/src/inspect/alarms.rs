@@ -6,9 +6,11 @@ use std::{
 };
 
 use primer::{
-    cluster::{Cluster, Peer},
-    frontend::{Call, name::DEAD},
     info::QueueInfo,
+    internal::{
+        cluster::{Cluster, Peer},
+        frontend::{Call, name::DEAD},
+    },
     log::{LogInfo, ReplicaInfo},
 };
 use primer_core::{queue::name::OF_RULES, readable::span};

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Node,
-    frontend::{KeyedTable, Saving},
+    internal::frontend::{KeyedTable, Saving},
 };
 use tokio::time::timeout;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     frontend::{CommandError, Router, within},
     system::random,
 };
@@ -17,7 +17,7 @@ use super::{
 /// Default and maximum number of rows of a list.
 const ROWS: (usize, usize) = (100, 1_000);
 
-primer::commands! {
+primer::internal::commands! {
     handler "broker";
     Reads "getOverview": GetOverview => Overview;
     Reads "why": AskWhy => Why;
@@ -27,7 +27,7 @@ primer::commands! {
     Changes "disconnect": Disconnect => Disconnected;
 }
 
-primer::requests! {
+primer::internal::requests! {
     /// Returns the figures and the first rows of the cluster, or of one `node`. `filter` is a part of a name.
     GetOverview { sort: Option<Sort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
     /// Follows a message of `topic` to a client.

@@ -8,9 +8,11 @@ use std::{
 
 use primer::{
     Keeping,
-    frontend::{SubscriberKey, unix_ms_of},
     info::{GroupInfo, QueueInfo},
-    journal::Figures,
+    internal::{
+        frontend::{SubscriberKey, unix_ms_of},
+        journal::Figures,
+    },
 };
 use primer_core::{
     address::{Dialect, FilterAddress},
@@ -92,7 +94,7 @@ impl Observer {
         let shared = Arc::clone(&self.0);
         let at_ms = walk.at_ms;
         let end = clock.instant(walk.next_ms + WATCH_LEASE_MS);
-        primer::system::spawn(async move {
+        primer::internal::system::spawn(async move {
             tokio::time::sleep_until(end.into()).await;
             shared.lock().await.take_if(|walk| walk.at_ms == at_ms);
         });

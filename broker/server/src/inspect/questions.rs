@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer::{cluster::Call, system::spawn_blocking};
+use primer::internal::{cluster::Call, system::spawn_blocking};
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 

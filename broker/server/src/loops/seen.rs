@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashSet;
-use primer::{Node, journal::Draft};
+use primer::{Node, internal::journal::Draft};
 use primer_core::recent::Recent;
 
 const TABLE: &str = "$seen";

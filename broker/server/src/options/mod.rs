@@ -5,10 +5,13 @@ pub(crate) mod quota;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use primer::{LogDefinition, cluster::Transport, journal};
+use primer::{
+    LogDefinition,
+    internal::{cluster::Transport, journal},
+};
 
 pub use ipnet::IpNet;
-pub use primer::{Definition, StoreOptions, frontend::NodeOptions};
+pub use primer::{Definition, StoreOptions, internal::frontend::NodeOptions};
 pub use primer_core::backlog::{Bounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 

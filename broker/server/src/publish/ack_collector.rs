@@ -1,7 +1,7 @@
 //! Answers of the destinations to the publishes of a burst. The notifier gets an answer at once, or from the store
 //! after the commit.
 
-use primer::journal::{CommitId, Sync};
+use primer::internal::journal::{CommitId, Sync};
 use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
 use primer_mqtt::session::PublishToken;
 

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use primer::{
     Message,
-    cluster::Receivers,
     drops::reason_of,
-    log::{Appender, Origin},
+    internal::{
+        cluster::Receivers,
+        log::{Appender, Origin},
+    },
 };
 use primer_core::{commit::Refused, message::Parts};
 use primer_mqtt::codec::packet::QoS;

@@ -10,7 +10,7 @@ mod frames;
 use std::{sync::Arc, task::Waker};
 
 use arc_swap::Guard;
-use primer::{
+use primer::internal::{
     cluster::{Cluster, Confirmation, Forwarded, LinkShare, Reach, Receivers, UnderReplicated},
     frontend::Along,
     journal::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},

@@ -3,9 +3,11 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use primer::{
-    cluster::Confirmation,
     drops::Reason,
-    frontend::{Deferral, InTransit},
+    internal::{
+        cluster::Confirmation,
+        frontend::{Deferral, InTransit},
+    },
 };
 use primer_core::{
     limits::PRIORITY_DEFAULT,
@@ -223,7 +225,7 @@ pub(super) fn hold_output(hub: &Hub, session: &SharedSession, now_ms: u64) {
     let left = Duration::from_millis(hub.loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
     let gate = Confirmation::of(1);
     session.lock().attachment.add_gate([gate.clone()]);
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         tokio::time::sleep(left).await;
         gate.confirm(Ok(()));
     });

@@ -7,10 +7,9 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{
     ConsumeOptions, Consumer, Delivery, Queue, Transaction,
-    cluster::Cluster,
     drops::{Reason, reason_of},
     error::QueueError,
-    frontend::name,
+    internal::{cluster::Cluster, frontend::name},
 };
 use primer_core::commit::Refused;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::Offering;
+use primer::internal::frontend::Offering;
 use primer_core::commit::Refused;
 
 use crate::{

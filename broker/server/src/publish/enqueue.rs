@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use primer::{
     DeadLetter, Message, Queue,
-    cluster::Receivers,
     drops::reason_of,
-    frontend::{InTransit, Offered, Offering, Sent},
+    internal::{
+        cluster::Receivers,
+        frontend::{InTransit, Offered, Offering, Sent},
+    },
 };
 use primer_core::{
     address::{Address, LOG, queue_topic},

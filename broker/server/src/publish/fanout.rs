@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use primer::{
+use primer::internal::{
     cluster::{Audience, replica::bundles::Addressing},
     frontend::SubscriberKey,
 };

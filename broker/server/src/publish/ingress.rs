@@ -7,7 +7,7 @@ use std::sync::Arc;
 use primer::{
     Message,
     drops::Reason,
-    frontend::{Admission, Arriving, Ingress, Product},
+    internal::frontend::{Admission, Arriving, Ingress, Product},
 };
 use primer_core::{address::Target, commit::Refused};
 

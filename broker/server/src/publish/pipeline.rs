@@ -5,9 +5,11 @@
 use std::{borrow::Cow, sync::Arc};
 
 use primer::{
-    cluster::{Cluster, Reach, last_values::Recipient},
     drops::reason_of,
-    journal::{Change, QueueId},
+    internal::{
+        cluster::{Cluster, Reach, last_values::Recipient},
+        journal::{Change, QueueId},
+    },
 };
 use primer_core::{
     address::{Address, Target},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{
+use primer::internal::{
     cluster::replica::claim,
     journal::{Change, Journal, Move, Whereabouts},
 };

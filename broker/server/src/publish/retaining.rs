@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{Receivers, Stamp},
     drops::reason_of,
-    frontend::RetainedMessage,
-    journal::StoredMessage,
+    internal::{
+        cluster::{Receivers, Stamp},
+        frontend::RetainedMessage,
+        journal::StoredMessage,
+    },
 };
 use primer_core::{
     address::{DEVICE, SYS},

@@ -1,6 +1,6 @@
 //! Publishes to the topics of the device service, such as those of twins.
 
-use primer::{cluster::Receivers, drops::reason_of};
+use primer::{drops::reason_of, internal::cluster::Receivers};
 use primer_core::commit::Refused;
 
 use crate::{

@@ -8,9 +8,11 @@ use std::{
 };
 
 use primer::{
-    cluster::{Audience, Reach},
     drops::Reason,
-    frontend::SubscriberKey,
+    internal::{
+        cluster::{Audience, Reach},
+        frontend::SubscriberKey,
+    },
 };
 use primer_core::trie;
 

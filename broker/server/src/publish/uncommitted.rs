@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::{
+use primer::internal::{
     cluster::Stamp,
     frontend::{RetainedMessage, Undo},
     journal::{CommitId, Journal, QueueId},

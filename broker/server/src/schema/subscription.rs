@@ -2,7 +2,7 @@
 
 use primer::{
     Start,
-    log::{Anchor, Bookmark},
+    internal::log::{Anchor, Bookmark},
 };
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use prost::{Message, Oneof};

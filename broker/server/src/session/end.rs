@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    journal::{Change, CommitId, Draft},
+    internal::journal::{Change, CommitId, Draft},
 };
 
 use crate::{

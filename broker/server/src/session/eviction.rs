@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::{Holder, Room};
+use primer::internal::frontend::{Holder, Room};
 use tokio::time::Instant;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{cluster::Confirmation, journal::CommitId};
+use primer::internal::{cluster::Confirmation, journal::CommitId};
 
 use super::{SessionState, state::retained_lookups::Replay};
 

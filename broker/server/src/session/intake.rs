@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::replica::bundles::Addressing,
     drops::Reason,
-    journal::{Store, Whereabouts},
+    internal::{
+        cluster::replica::bundles::Addressing,
+        journal::{Store, Whereabouts},
+    },
 };
 use primer_core::{
     backlog::{Bounds, OverflowPolicy},

@@ -10,7 +10,7 @@
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
-use primer::{
+use primer::internal::{
     cluster::Confirmation,
     frontend::Journal,
     journal::{Change, CommitId, Draft, QueueId},
@@ -421,7 +421,7 @@ pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     let stored = Confirmation::of(1);
     state.attachment.add_gate([Arc::clone(&stored)]);
     let hub = Arc::clone(hub);
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         if let Some(journal) = hub.plane.journal() {
             let has_other_nodes = hub.replication.view().others().next().is_some();
             tokio::select! {

@@ -11,7 +11,7 @@ use std::{
 
 use hashbrown::HashTable;
 use parking_lot::Mutex;
-use primer::frontend::SubscriberKey;
+use primer::internal::frontend::SubscriberKey;
 use primer_core::backlog::{Backlog, Bounds};
 
 use crate::{
@@ -25,14 +25,14 @@ type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 #[derive(Debug)]
 pub(crate) struct Registry {
     shards: Box<[Shard]>,
-    hasher: primer::system::HashState,
+    hasher: primer::internal::system::HashState,
     next_key: AtomicU64,
 }
 
 impl Default for Registry {
     fn default() -> Self {
         let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
-        Self { shards, hasher: primer::system::hash_state(), next_key: AtomicU64::new(0) }
+        Self { shards, hasher: primer::internal::system::hash_state(), next_key: AtomicU64::new(0) }
     }
 }
 

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::replica::MessageId,
     drops::Reason,
-    frontend::{RetainedMessage, RetainedPage},
-    journal::{Destinations, Draft, Ticket, Whereabouts},
+    internal::{
+        cluster::replica::MessageId,
+        frontend::{RetainedMessage, RetainedPage},
+        journal::{Destinations, Draft, Ticket, Whereabouts},
+    },
 };
 use primer_mqtt::{
     codec::packet::QoS,

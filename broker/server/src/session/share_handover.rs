@@ -6,7 +6,7 @@
 
 use primer::{
     drops::Reason,
-    journal::{Change, Draft, Loaded, LoadedMessage, Move, QueueId, Whereabouts, want},
+    internal::journal::{Change, Draft, Loaded, LoadedMessage, Move, QueueId, Whereabouts, want},
 };
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;

@@ -16,7 +16,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use primer::frontend::SubscriberKey;
+use primer::internal::frontend::SubscriberKey;
 use primer_core::backlog::Backlog;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 use tokio::sync::Notify;
@@ -170,7 +170,7 @@ pub(crate) struct Subscription {
 
 #[cfg(test)]
 mod tests {
-    use primer::journal::QueueId;
+    use primer::internal::journal::QueueId;
     use primer_core::backlog::Position;
     use primer_mqtt::codec::packet::PacketId;
 

@@ -22,9 +22,11 @@ mod will_slot;
 use std::{sync::Arc, task::Waker};
 
 use primer::{
-    cluster::{Stamp, last_values::Recipient, replica::intake::Dropped},
     drops::Reason,
-    journal::{self, Change, CommitId, Whereabouts},
+    internal::{
+        cluster::{Stamp, last_values::Recipient, replica::intake::Dropped},
+        journal::{self, Change, CommitId, Whereabouts},
+    },
 };
 use primer_core::{
     backlog::{Backlog, Item, Left, Position, Stubs},

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::Confirmation;
+use primer::internal::cluster::Confirmation;
 use primer_core::{
     address::{FilterAddress, PROVISION_RESPONSE, Start},
     queue::name::DEAD,

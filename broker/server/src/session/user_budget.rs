@@ -15,8 +15,10 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Node, Queue,
-    cluster::LinkShare,
-    frontend::{Budget, Charge, Deposit},
+    internal::{
+        cluster::LinkShare,
+        frontend::{Budget, Charge, Deposit},
+    },
 };
 use primer_core::shares::PartyId;
 

@@ -5,13 +5,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use primer::{
-    cluster::{
-        Stamp,
-        replica::{claim, wire::SessionRow},
-    },
     drops::reason_of,
-    frontend::SubscriberKey,
-    journal::QueueId,
+    internal::{
+        cluster::{
+            Stamp,
+            replica::{claim, wire::SessionRow},
+        },
+        frontend::SubscriberKey,
+        journal::QueueId,
+    },
 };
 use primer_core::{
     commit::Refused,

@@ -8,7 +8,7 @@ use std::{
 
 use documented::DocumentedFields;
 use parking_lot::Mutex;
-use primer::frontend::QueueCopies;
+use primer::internal::frontend::QueueCopies;
 use serde::Serialize;
 
 /// Counters without labels, since the start.

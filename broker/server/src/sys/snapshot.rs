@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use primer::{drops::Reason, info::QueueInfo, journal::Figures};
+use primer::{drops::Reason, info::QueueInfo, internal::journal::Figures};
 
 use super::store;
 use crate::{

@@ -2,7 +2,7 @@
 
 use primer::{
     drops::Reason,
-    journal::{Cause, Figures, Wear},
+    internal::journal::{Cause, Figures, Wear},
 };
 use primer_core::commit::Refused;
 

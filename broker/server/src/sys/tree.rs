@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::cluster::Cluster;
+use primer::internal::cluster::Cluster;
 use tokio::time::Instant;
 
 use super::{queues, snapshot::Snapshot, store};

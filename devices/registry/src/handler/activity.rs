@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{cluster::Call, frontend::CommandError};
+use primer::internal::{cluster::Call, frontend::CommandError};
 use serde::{Deserialize, Serialize};
 
 use crate::service::Service;

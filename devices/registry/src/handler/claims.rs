@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::CommandError;
+use primer::internal::frontend::CommandError;
 use primer_devices::{
     claim::Claim,
     registration::{Registration, SecretHash, is_id},

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use primer::{Message, cluster::Call, frontend::CommandError};
+use primer::{
+    Message,
+    internal::{cluster::Call, frontend::CommandError},
+};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_devices::registration::{Registration, Stage, is_id};

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
-use primer::{
+use primer::internal::{
     cluster::{Cluster, Peer},
     frontend::{Call, CommandError, KeyedTable, within},
 };

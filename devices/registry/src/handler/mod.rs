@@ -7,7 +7,7 @@ mod list;
 
 use std::sync::{Arc, Weak};
 
-use primer::frontend::{CommandError, Router, stored, within};
+use primer::internal::frontend::{CommandError, Router, stored, within};
 use primer_broker::{
     bans::{self, Ban, BanKind},
     inspect::model::{Finding, Severity},

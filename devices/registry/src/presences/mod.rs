@@ -20,8 +20,10 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Transaction,
-    cluster::{Cluster, Peer},
-    frontend::{KeyedTable, RetainedPage, Saving},
+    internal::{
+        cluster::{Cluster, Peer},
+        frontend::{KeyedTable, RetainedPage, Saving},
+    },
 };
 use primer_broker::devices::{Departure, DeviceHost, Take, Totals};
 use primer_core::{

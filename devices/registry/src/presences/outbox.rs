@@ -16,7 +16,7 @@ use primer::{
     Message, Node, Transaction,
     drops::{Reason, reason_of},
     error::PublishError,
-    frontend::KeyedTable,
+    internal::frontend::KeyedTable,
 };
 use primer_devices::presence::{self, Presence};
 

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use primer::frontend::{Setting, Settings};
+use primer::internal::frontend::{Setting, Settings};
 use primer_bridge::BridgeDefinition;
 use primer_config::bridges::check_key;
 use serde::Deserialize;

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
-use primer::frontend::Command;
+use primer::internal::frontend::Command;
 use primer_mqtt::{
     ReasonCode,
     codec::properties::{PropertiesBuf, Property},

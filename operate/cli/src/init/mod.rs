@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use primer::{
+use primer::internal::{
     system::host_name,
     tls::{Invitation, own_ips},
 };
@@ -90,7 +90,7 @@ impl<'i> Setup<'i> {
     fn of(init: &'i Init) -> Self {
         let name = init.node.clone().unwrap_or_else(|| match init.join {
             // Boxes from one image have one host name, and a new node with the name of a lost one would replace it.
-            Some(_) => format!("{}-{:04x}", host_name(), primer::system::random() as u16),
+            Some(_) => format!("{}-{:04x}", host_name(), primer::internal::system::random() as u16),
             None => host_name(),
         });
         if init.install {

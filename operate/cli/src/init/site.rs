@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use primer::frontend::{self, Command};
+use primer::internal::frontend::{self, Command};
 use primer_broker::{
     Broker, Options,
     access::{AccessOptions, Guard},

@@ -6,7 +6,9 @@ mod show;
 use clap::{Args, Subcommand};
 use primer::{
     LogDefinition,
-    log::commands::{self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveGroup, ResetGroup, TrimLog, UpdateLog},
+    internal::log::commands::{
+        self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveGroup, ResetGroup, TrimLog, UpdateLog,
+    },
 };
 
 pub(crate) use self::show::nodes;

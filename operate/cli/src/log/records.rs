@@ -4,7 +4,9 @@ use std::io::{BufRead, BufReader, stdin};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
-use primer::log::commands::{AppendRecords, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords};
+use primer::internal::log::commands::{
+    AppendRecords, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords,
+};
 use primer_dump::CsvExport;
 
 use super::show;

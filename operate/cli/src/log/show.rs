@@ -1,6 +1,9 @@
 //! Logs as text for people.
 
-use primer::log::{LogInfo, ReplicaInfo, commands::ListLogs};
+use primer::{
+    internal::log::commands::ListLogs,
+    log::{LogInfo, ReplicaInfo},
+};
 use serde::Serialize;
 
 use crate::{

@@ -7,7 +7,7 @@ use clap::{Args, builder::RangedU64ValueParser};
 use primer::{
     BrowseFrom,
     info::Position,
-    queue_commands::{BrowseQueue, BrowsedMessages, DeadLetterOrigin, HeaderFilter, QueuedMessage},
+    internal::queue_commands::{BrowseQueue, BrowsedMessages, DeadLetterOrigin, HeaderFilter, QueuedMessage},
 };
 
 use super::Named;

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
 use primer::Definition;
-use primer::queue_commands::{
+use primer::internal::queue_commands::{
     CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
     UpdateQueue,
 };

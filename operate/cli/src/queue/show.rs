@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 
 use primer::{
     info::Moved,
-    queue_commands::{ConsumerGroup, GetQueue, ListQueues, MovedMessages, QueueDetails, QueueSummary, QueueTotals},
+    internal::queue_commands::{
+        ConsumerGroup, GetQueue, ListQueues, MovedMessages, QueueDetails, QueueSummary, QueueTotals,
+    },
 };
 use serde::Serialize;
 

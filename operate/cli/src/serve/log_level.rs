@@ -5,8 +5,10 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::{
     Node,
-    cluster::{Call, Replies},
-    frontend::{CommandError, Router, within},
+    internal::{
+        cluster::{Call, Replies},
+        frontend::{CommandError, Router, within},
+    },
 };
 use primer_broker::console::logging::{self, GetLevel, LogLevels, SetLevel};
 use serde::{Deserialize, Serialize};
@@ -103,7 +105,7 @@ impl LogLevel {
         }
         let mut levels = self.0.lock();
         let shared = Arc::clone(&self.0);
-        let timer = primer::system::spawn(async move {
+        let timer = primer::internal::system::spawn(async move {
             sleep_until(end).await;
             let mut levels = shared.lock();
             levels.passing.take_if(|(_, known, _)| *known == end);

@@ -133,7 +133,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
         }
     };
     startup_log::tell_ready(&broker);
-    let watchdog = primer::system::spawn(systemd::feed_watchdog(broker.console()));
+    let watchdog = primer::internal::system::spawn(systemd::feed_watchdog(broker.console()));
     let mut lost_lines = pin!(log.tell_lost());
     let running =
         Running { broker: &broker, guard: &guard, memory, services: &services, log, process: &process, flags };

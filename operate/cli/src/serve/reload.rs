@@ -8,7 +8,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 #[cfg(feature = "http")]
 use anyhow::Context;
 use anyhow::bail;
-use primer::frontend::{CommandError, Router};
+use primer::internal::frontend::{CommandError, Router};
 use primer_broker::{
     Broker,
     access::{AccessFiles, Guard},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer::frontend::CommandError;
+use primer::internal::frontend::CommandError;
 use primer_broker::console::Replies;
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +35,7 @@ impl Download {
         for _ in 0..PAUSE_ATTEMPTS {
             let mut download = Self {
                 parts: Arc::clone(parts),
-                backup: format!("{:016x}", primer::system::random()),
+                backup: format!("{:016x}", primer::internal::system::random()),
                 with_secrets,
                 nodes: Vec::new(),
                 missing: Vec::new(),
@@ -149,7 +149,7 @@ impl Download {
         let parts = Arc::clone(&self.parts);
         let call = self.call(step);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            primer::system::spawn_on(&runtime, async move { drop(ask_all(&parts, call).await) });
+            primer::internal::system::spawn_on(&runtime, async move { drop(ask_all(&parts, call).await) });
         }
     }
 

@@ -11,7 +11,7 @@ mod slots;
 
 use std::sync::Arc;
 
-use primer::frontend::{CommandError, Router};
+use primer::internal::frontend::{CommandError, Router};
 use primer_broker::console::Console;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ use self::{
 };
 use super::{Redact, format::Base64};
 
-primer::commands! {
+primer::internal::commands! {
     handler HANDLER;
     Changes "startBackup": StartBackup => Started;
     Reads "readBackup": ReadBackup => Chunk;

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use primer::{
+use primer::internal::{
     cluster::Call,
     journal::{Image, ImageHandle},
 };

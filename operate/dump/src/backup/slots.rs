@@ -29,7 +29,7 @@ impl<T: Send + Sync + 'static> Slots<T> {
             return Err(format!("{BACKUPS_MAX} backups are running: try again in a minute, or when one has ended"));
         }
         map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_PATIENCE));
-        primer::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
+        primer::internal::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use primer::cluster::Call;
+use primer::internal::cluster::Call;
 use primer_broker::console::{Console, Replies};
 use serde::{Deserialize, Serialize};
 

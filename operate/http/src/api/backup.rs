@@ -9,7 +9,7 @@ use axum::{
     http::header::{CONTENT_DISPOSITION, CONTENT_TYPE},
     response::IntoResponse,
 };
-use primer::frontend::{self, CommandError};
+use primer::internal::frontend::{self, CommandError};
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
 use serde::Deserialize;
 
@@ -83,7 +83,7 @@ impl Drop for Download {
         let app = Arc::clone(&self.app);
         let request = EndBackup { backup: std::mem::take(&mut self.backup) };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            primer::system::spawn_on(&runtime, async move { drop(app.run(request).await) });
+            primer::internal::system::spawn_on(&runtime, async move { drop(app.run(request).await) });
         }
     }
 }

@@ -4,7 +4,7 @@ use axum::{
     Extension, Json,
     extract::{Path, Query},
 };
-use primer::cluster::Cluster;
+use primer::internal::cluster::Cluster;
 use primer_broker::cluster::commands::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 
 use super::{

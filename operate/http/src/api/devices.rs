@@ -6,7 +6,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::frontend::Command;
+use primer::internal::frontend::Command;
 use primer_registry::{
     commands::AddedDevices,
     status::{ClaimRow, DeviceSecret},

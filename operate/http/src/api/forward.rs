@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use primer::cluster::Call;
+use primer::internal::cluster::Call;
 use primer_broker::console::SessionError;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Extension, extract::Query};
-use primer::{
+use primer::internal::{
     cluster::Call,
     journal::{Cause, Figures, Wear},
 };

@@ -95,7 +95,8 @@ impl LastFrame {
             });
             // Viewers order the frames by the uptime, which therefore is always that of this node.
             let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
-            *last = primer::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
+            *last =
+                primer::internal::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
         }
         Arc::clone(&last)
     }

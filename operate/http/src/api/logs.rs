@@ -11,14 +11,14 @@ use axum::{
 };
 use primer::{
     Start,
-    frontend::{DefinitionChanges, unix_ms_of},
-    log::{
-        LogError, LogInfo, Reader, Record,
-        commands::{
+    internal::{
+        frontend::{DefinitionChanges, unix_ms_of},
+        log::commands::{
             CreateLog, DeleteLog, GetLog, LastRecords, LogPosition, LogRecords, ReadLastRecords, ReadRecords,
             RemoveGroup, ResetGroup, TrimLog, UpdateLog,
         },
     },
+    log::{LogError, LogInfo, Reader, Record},
 };
 use primer_dump::CsvExport;
 use serde::Deserialize;

@@ -219,7 +219,7 @@ async fn send(
     let begin = move || {
         decode(&bytes).map(|all| (all.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>(), permits))
     };
-    let (begun, _permits) = primer::system::spawn_blocking(begin).await??;
+    let (begun, _permits) = primer::internal::system::spawn_blocking(begin).await??;
     Ok(join_all(begun.into_iter().map(|one| async { one?.await })).await)
 }
 

@@ -6,7 +6,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::{
+use primer::internal::{
     frontend::DefinitionChanges,
     queue_commands::{
         BrowseQueue, BrowsedMessages, ConsumerGroup, CreateQueue, DeleteQueue, GetQueue, MoveMessages, MovedMessages,

@@ -8,7 +8,7 @@ use axum::{
     http::StatusCode,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer::{cluster::Call, frontend::RetainedMessage};
+use primer::internal::{cluster::Call, frontend::RetainedMessage};
 use primer_broker::console::{Branch, Console};
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};

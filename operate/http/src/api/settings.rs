@@ -7,7 +7,7 @@ use axum::{
     extract::{Path, Query},
     response::{IntoResponse, Response},
 };
-use primer::{cluster::Call, frontend};
+use primer::internal::{cluster::Call, frontend};
 use primer_broker::console::{
     logging::{GetLevel, LogLevel, LogLevels, SetLevel},
     reload::{Reload, Reloaded},

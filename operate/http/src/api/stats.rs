@@ -6,7 +6,7 @@ use axum::{
     Json,
     extract::{Path, Query},
 };
-use primer::cluster::{Call, Cluster};
+use primer::internal::cluster::{Call, Cluster};
 use primer_broker::{
     console::Replies,
     inspect::model::{Finding, ListenerRow},

@@ -12,7 +12,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::cluster::Call;
+use primer::internal::cluster::Call;
 use primer_broker::console::{Console, SubscriptionInfo};
 use primer_core::topic;
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};

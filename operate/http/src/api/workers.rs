@@ -6,7 +6,7 @@ use axum::{Extension, Json, body::Bytes, extract::Path, http::StatusCode};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::{
     ConsumeOptions, DEFAULT_GROUP, Delivery,
-    frontend::{
+    internal::frontend::{
         Lease, WorkerAnswer,
         name::{GROUP_OF_RULE, is_for_operators},
         unix_ms_of,

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use primer::frontend::{self, CommandError, Router};
+use primer::internal::frontend::{self, CommandError, Router};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, KeyRow};
@@ -10,7 +10,7 @@ use crate::{app::App, options::Role};
 
 pub(crate) const HANDLER: &str = "http";
 
-primer::commands! {
+primer::internal::commands! {
     handler HANDLER;
     Changes "createLink": CreateLink => Link;
     Changes "createKey": CreateKey => CreatedKey;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::{Node, frontend::CommandError};
+use primer::{Node, internal::frontend::CommandError};
 use serde::{Deserialize, Serialize};
 
 use super::tokens::{digest, secret};

@@ -76,7 +76,10 @@ impl Archive {
         loop {
             sleep(Duration::from_secs(cost * 86_400 / HISTORY_DAILY_BYTES_MAX + 1)).await;
             let file = Arc::clone(&self.0);
-            cost = primer::system::spawn_blocking(move || file.lock().save_news()).await.unwrap_or(0).max(APPEND_BYTES);
+            cost = primer::internal::system::spawn_blocking(move || file.lock().save_news())
+                .await
+                .unwrap_or(0)
+                .max(APPEND_BYTES);
         }
     }
 
@@ -84,7 +87,7 @@ impl Archive {
     pub(crate) async fn save_all(&self) {
         let file = Arc::clone(&self.0);
         // The file logs its failures.
-        let _ = primer::system::spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
+        let _ = primer::internal::system::spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod series;
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use primer::frontend;
+use primer::internal::frontend;
 use primer_bridge::commands::{BridgeList, ListBridges};
 use primer_broker::{Snapshot, console::Console};
 use primer_mapping::{RuleStats, commands::GetStats};
@@ -106,7 +106,7 @@ impl Monitor {
                     Process::read(),
                 )
             };
-            let Ok((queues, mut now, process)) = primer::system::spawn_blocking(walk).await else { return };
+            let Ok((queues, mut now, process)) = primer::internal::system::spawn_blocking(walk).await else { return };
             let alarms = console.alarms(&now, &older).await;
             let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);

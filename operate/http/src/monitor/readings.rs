@@ -1,6 +1,6 @@
 //! Figures that the charts show of the node, and of each queue, log, bridge and rule.
 
-use primer::{frontend::unix_ms_of, info::QueueInfo, log::LogInfo};
+use primer::{info::QueueInfo, internal::frontend::unix_ms_of, log::LogInfo};
 use primer_bridge::status::BridgeStatus;
 use primer_broker::{Snapshot, console::Console};
 use serde::{Deserialize, Serialize};

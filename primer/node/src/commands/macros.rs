@@ -9,7 +9,7 @@
 ///     name: String,
 /// }
 ///
-/// primer::commands! {
+/// primer::internal::commands! {
 ///     handler "lamps";
 ///     Reads "getLamp": GetLamp => bool;
 /// }
@@ -29,7 +29,7 @@ macro_rules! commands {
 /// Declares requests whose comment explains their few fields. Other requests are ordinary structs.
 ///
 /// ```
-/// primer::requests! {
+/// primer::internal::requests! {
 ///     /// Switches the lamp `name` on.
 ///     SwitchOn { name: String }
 /// }

@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{
     Definition, Node,
-    frontend::{KeyedTable, Saving},
-    journal::{BUDGET_BYTES_MIN, Options, Sync},
+    internal::{
+        frontend::{KeyedTable, Saving},
+        journal::{BUDGET_BYTES_MIN, Options, Sync},
+    },
 };
 use tokio::time::{sleep, timeout};
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::{
     Message, Node,
-    cluster::{Cluster, ClusterOptions, NodeId, Opening, Peer, PeerStream, Transport},
+    internal::cluster::{Cluster, ClusterOptions, NodeId, Opening, Peer, PeerStream, Transport},
 };
 use tokio::{io::duplex, sync::mpsc, time::timeout};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::log::PROVISIONAL_OFFSETS_FROM;
+use primer::internal::log::PROVISIONAL_OFFSETS_FROM;
 
 use super::{Evidence, Verdict};
 

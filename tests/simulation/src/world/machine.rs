@@ -12,8 +12,10 @@ use std::{
 
 use primer::{
     Node,
-    cluster::{NodeId, UnderReplicated},
-    system,
+    internal::{
+        cluster::{NodeId, UnderReplicated},
+        system,
+    },
 };
 use primer_broker::{Broker, StartError};
 use tokio::runtime::{Builder, Runtime};

@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, cluster};
+use primer::{Node, internal::cluster};
 use primer_broker::access::COMMAND_LINE_PREFIX;
 use primer_harness::wire::{self, Connect, Packet, Version};
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::cluster::{NodeId, Opening, PeerStream, Transport};
+use primer::internal::cluster::{NodeId, Opening, PeerStream, Transport};
 use primer_bridge::Dialer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex},

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use primer::{
     Definition, LogDefinition,
-    cluster::{self, Transport},
-    journal::Disk,
+    internal::{
+        cluster::{self, Transport},
+        journal::Disk,
+    },
 };
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
@@ -146,7 +148,7 @@ impl Parts {
         if workloads.contains(&Workload::Bridge) {
             let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}]});
             let configured = vec![("uplink".to_owned(), serde_json::from_value(uplink).unwrap())];
-            parts.bridges = Some(Bridges::start_with(bridging, configured, dialer, primer::system::random()));
+            parts.bridges = Some(Bridges::start_with(bridging, configured, dialer, primer::internal::system::random()));
         }
         if workloads.contains(&Workload::Devices) {
             parts.registry = Some(DeviceRegistry::start(bridging, &RegistryOptions::default(), None));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::{drops::Reason, journal};
+use primer::{drops::Reason, internal::journal};
 use primer_harness::ScratchDir;
 use primer_mqtt::{
     Version,

@@ -1,6 +1,6 @@
 //! Durability by topic: publishes wait for nothing, for the group commit, or for a commit of their own.
 
-use primer::journal::{self, Sync};
+use primer::internal::journal::{self, Sync};
 use primer_harness::ScratchDir;
 
 use super::*;

@@ -2,8 +2,10 @@
 
 use primer::{
     Message,
-    frontend::{Admission, Arriving, Ingress, Product, Undo},
-    journal,
+    internal::{
+        frontend::{Admission, Arriving, Ingress, Product, Undo},
+        journal,
+    },
 };
 use primer_core::commit::Refused;
 use primer_harness::ScratchDir;

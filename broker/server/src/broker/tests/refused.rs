@@ -4,7 +4,7 @@
 
 use std::{path::Path, time::Instant};
 
-use primer::{
+use primer::internal::{
     frontend::Offering,
     journal::{self, Change, Destinations, Draft, QueueId, Ticket, Want},
 };

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Confirmation,
     replica::{
         MessageIdSet, ownership, wills,
@@ -101,7 +101,11 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
             claim,
         );
         // A task of its own, because the client may give up.
-        primer::system::spawn(finish_move(Arc::clone(hub), Arc::clone(&session), rows.barrier([client_id.to_owned()])));
+        primer::internal::system::spawn(finish_move(
+            Arc::clone(hub),
+            Arc::clone(&session),
+            rows.barrier([client_id.to_owned()]),
+        ));
     }
     drop(state);
     reconcile::session(&rows, client_id);
@@ -227,7 +231,7 @@ fn when_stored(hub: &Hub) -> Arc<Confirmation> {
     let node = hub.plane.node.clone();
     let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         // If the commit fails, a later commit repeats its changes.
         let _ = node.sync().await;
         stored.confirm(Ok(()));

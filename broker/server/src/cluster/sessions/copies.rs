@@ -7,7 +7,7 @@
 //! 3. [`settle`], when a holder has answered: releases the acknowledgement. If the holder falls silent or has no room,
 //!    the local node first [holds the message instead](stand_in), and offers it until the holders have it.
 //!
-//! [`primer::cluster::replica::intake`] makes the decisions.
+//! [`primer::internal::cluster::replica::intake`] makes the decisions.
 
 use std::{
     ops::Range,
@@ -16,17 +16,19 @@ use std::{
 };
 
 use primer::{
-    cluster::{
-        Confirmation, NodeId, Receivers, UnderReplicated,
-        replica::{
-            MessageId, Purpose, Report, Supply,
-            bundles::{self, Addressing, Bundles, Piece},
-            intake::Reaction,
-            wire::{Addressee, Addressees, Notice, SessionReport},
-        },
-    },
     drops::{Reason, reason_of},
-    journal::CommitId,
+    internal::{
+        cluster::{
+            Confirmation, NodeId, Receivers, UnderReplicated,
+            replica::{
+                MessageId, Purpose, Report, Supply,
+                bundles::{self, Addressing, Bundles, Piece},
+                intake::Reaction,
+                wire::{Addressee, Addressees, Notice, SessionReport},
+            },
+        },
+        journal::CommitId,
+    },
 };
 use primer_core::{
     commit::{Durable as _, Refused},

@@ -3,15 +3,17 @@
 use std::{sync::Arc, task::Waker};
 
 use primer::{
-    cluster::{
-        NodeId,
-        replica::{
-            MessageId, MessageIdSet, Purpose,
-            wire::{Addressee, Addressees, Notice},
-        },
-    },
     drops::Reason,
-    journal::{Loaded, QueueId},
+    internal::{
+        cluster::{
+            NodeId,
+            replica::{
+                MessageId, MessageIdSet, Purpose,
+                wire::{Addressee, Addressees, Notice},
+            },
+        },
+        journal::{Loaded, QueueId},
+    },
 };
 use primer_core::{
     backlog::{Left, Position, Stub},
@@ -120,7 +122,7 @@ async fn read(
     page: Vec<(MessageId, Source)>,
 ) -> Vec<(MessageId, Message, Vec<u8>)> {
     let want = |(_, source): &(MessageId, Source)| match source {
-        Source::Store(queue, stub) => Some(primer::journal::want(*queue, stub)),
+        Source::Store(queue, stub) => Some(primer::internal::journal::want(*queue, stub)),
         Source::Memory(..) => None,
     };
     let wants = page.iter().filter_map(want).collect::<Vec<_>>();

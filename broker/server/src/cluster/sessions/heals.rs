@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Cluster,
     replica::absences::{Absences, Heal},
 };

@@ -5,20 +5,22 @@
 //! 3. [`hold`] adds one message to the queue of one session, and to the batch for the store.
 //!
 //! `cluster/arrivals.rs` then commits the batch and answers. The publisher's node enters at step 3 if it is a holder
-//! itself, and at step 2 if it stands in for one. [`primer::cluster::replica::intake`] makes the decisions.
+//! itself, and at step 2 if it stands in for one. [`primer::internal::cluster::replica::intake`] makes the decisions.
 
 use std::sync::Arc;
 
 use primer::{
-    cluster::{
-        last_values::Recipient,
-        replica::{
-            MessageId, Supply,
-            intake::{Arrival, Holding, Intake, Storage},
-            wire::{Addressee, Addressees, Message as _},
+    internal::{
+        cluster::{
+            last_values::Recipient,
+            replica::{
+                MessageId, Supply,
+                intake::{Arrival, Holding, Intake, Storage},
+                wire::{Addressee, Addressees, Message as _},
+            },
         },
+        journal::Whereabouts,
     },
-    journal::Whereabouts,
     limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{

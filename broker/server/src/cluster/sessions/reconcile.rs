@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{
+use primer::internal::cluster::{
     NodeId, Stamp,
     replica::{
         MessageIdSet, claim,

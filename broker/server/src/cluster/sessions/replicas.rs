@@ -7,17 +7,19 @@
 use std::sync::Arc;
 
 use primer::{
-    cluster::{
-        Confirmation, NodeId,
-        replica::{
-            MessageId, MessageIdSet, Purpose, Replica, Report, claim,
-            intake::DiskHealth,
-            new_writer,
-            ownership::{Moving, Ownership},
-            wire::{Notice, SessionReport},
+    internal::{
+        cluster::{
+            Confirmation, NodeId,
+            replica::{
+                MessageId, MessageIdSet, Purpose, Replica, Report, claim,
+                intake::DiskHealth,
+                new_writer,
+                ownership::{Moving, Ownership},
+                wire::{Notice, SessionReport},
+            },
         },
+        journal::Change,
     },
-    journal::Change,
     limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{
@@ -51,7 +53,7 @@ pub(crate) fn replicate(
     message_id_of: impl Fn(u64) -> Option<MessageId>,
 ) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let writer = || new_writer(cluster.stamp().unix_ms, cluster.node(), primer::system::random());
+    let writer = || new_writer(cluster.stamp().unix_ms, cluster.node(), primer::internal::system::random());
     let is_new = note.is_none();
     let note = note.unwrap_or_else(|| ReplicaNote {
         epoch: 0,
@@ -215,7 +217,7 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
 /// While a member is away, the node keeps everything: that member may hold messages that only this node knows to be
 /// done, and the node may have to stand in again.
 pub(crate) fn retire(hub: &Hub, state: &mut SessionState) {
-    let is_whole = || hub.plane.node.cluster().is_some_and(primer::cluster::Cluster::is_whole);
+    let is_whole = || hub.plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
     if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
         return;
     }

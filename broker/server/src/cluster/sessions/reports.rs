@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Confirmation, NodeId, Stamp,
     replica::{
         Purpose, Report,
@@ -54,7 +54,7 @@ pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>
         let Some(report) = one.report() else { continue };
         match merge(hub, from, &one, &report) {
             Some(session) if report.purpose == Purpose::Fetch => {
-                drop(primer::system::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
+                drop(primer::internal::system::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
             }
             Some(session) => merged.push(session),
             None => unknown.extend(answer_for_nothing(&one, report.purpose)),
@@ -121,7 +121,7 @@ fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
     let hub = Arc::clone(hub);
     let released = Confirmation::of(1);
     let confirmation = Arc::clone(&released);
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         if let Some(session) = hub.registry.get(&client_id) {
             // State that does not arrive in time is merged later.
             let _ = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use parking_lot::ReentrantMutexGuard;
-use primer::cluster::{
+use primer::internal::cluster::{
     Cluster, Confirmation, NodeId, Stamp,
     replica::{
         claim,

@@ -1,6 +1,6 @@
 //! Carries out the take-over of sessions and wills, which [`Situation`] decides.
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Stamp,
     replica::{
         take_over::{LocalSession, Situation, TakeOver},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::{
+use primer::internal::cluster::{
     Cluster,
     replica::{absences::Absences, agenda::UnderReplicationAlarm, packet_ids},
 };
@@ -23,9 +23,9 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     update_packet_ids(hub, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         cluster.ready().await; // other nodes may have taken over since the last process
-        while let Err(error) = primer::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
+        while let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
             && error.is_panic()
         {
             tracing::error!(%error, "the replication of sessions ended and is started again");

@@ -48,7 +48,7 @@ impl Endpoint {
     pub(super) fn start(front: &Arc<Front>, listener: Arc<Listener>, socket: Option<Listening>) -> Arc<Self> {
         let state = Mutex::new(socket.map_or(SocketState::Awaited, SocketState::Open));
         let endpoint = Arc::new(Self { listener: Mutex::new(listener), state, closed: Notify::new() });
-        primer::system::spawn(Arc::clone(&endpoint).run(Arc::clone(front)));
+        primer::internal::system::spawn(Arc::clone(&endpoint).run(Arc::clone(front)));
         endpoint
     }
 

@@ -37,7 +37,7 @@ const DAY_S: u64 = 24 * 3600;
 
 /// Logs a warning if the listener's certificate expires soon.
 fn warn_of_end(listener: &Listener) {
-    let now = primer::system::wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let now = primer::internal::system::wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let days = listener.tls().map(|tls| (tls.expires_at_s() - now_s) / DAY_S.cast_signed());
     if let Some(days) = days.filter(|days| (0..limits::CERTIFICATE_DAYS_WARNED).contains(days)) {
@@ -58,7 +58,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in present() {
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
-            let outcome = primer::system::spawn_blocking(move || tls.reload()).await;
+            let outcome = primer::internal::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
                 Ok(Ok(true)) => {
                     tracing::info!(listener = listener.name(), "serves new certificates");
@@ -90,7 +90,7 @@ where
     let front = Arc::clone(front);
     let heard = Heard::default();
     let stream = Listened::new(stream, heard.clone());
-    primer::system::spawn(async move {
+    primer::internal::system::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
         let entering = arrival.note_in(async {
             tokio::select! {

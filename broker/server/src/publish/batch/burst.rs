@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::SubscriberKey;
+use primer::internal::frontend::SubscriberKey;
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::{codec::packet::QoS, session::Delivery};
 

@@ -7,7 +7,7 @@ use std::{
 
 use primer::{
     ConsumeOptions, Consumer, Delivery, Node, Start,
-    frontend::{self, Budget, Clock},
+    internal::frontend::{self, Budget, Clock},
     log::LogError,
 };
 use primer_core::{

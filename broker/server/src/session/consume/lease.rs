@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::frontend::{self, WorkerAnswer};
+use primer::internal::frontend::{self, WorkerAnswer};
 use primer_core::{
     commit::Refused,
     queue::{Attempts, Verdict},
@@ -109,7 +109,7 @@ impl OpenLeases {
     /// Returns the number of the next delivery. A connection begins at a random number, because a client may repeat an
     /// answer of its last connection, and that answer must not settle another message.
     pub(crate) fn next_number(&mut self) -> u64 {
-        let random = || primer::system::random() >> 1;
+        let random = || primer::internal::system::random() >> 1;
         *self.last_number.insert(self.last_number.unwrap_or_else(random) + 1)
     }
 

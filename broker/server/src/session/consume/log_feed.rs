@@ -8,8 +8,11 @@ use std::{
 
 use primer::{
     ConsumeOptions, Log, Node, Start,
-    cluster::Confirmation,
-    log::{Bookmark, LogConsumer, LogDelivery, LogError, PROVISIONAL_OFFSETS_FROM, Reader, Record, SeenRecords},
+    internal::{
+        cluster::Confirmation,
+        log::{Bookmark, PROVISIONAL_OFFSETS_FROM, SeenRecords},
+    },
+    log::{LogConsumer, LogDelivery, LogError, Reader, Record},
 };
 
 use super::lease::Unacknowledged;

@@ -1,7 +1,7 @@
 //! Messages of queues and logs as a subscription receives them: under a topic that matches its filter, and with user
 //! properties about the delivery.
 
-use primer::{DeadLetter, frontend::unix_ms_of, log::Record};
+use primer::{DeadLetter, internal::frontend::unix_ms_of, log::Record};
 use primer_core::{
     address::{ACK, DeliveryForm},
     message::{Message, Parts},

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use primer::cluster::Confirmation;
+use primer::internal::cluster::Confirmation;
 use primer_mqtt::ReasonCode;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::cluster::Interest;
+use primer::internal::cluster::Interest;
 
 use crate::{
     access::Scope,

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, task::Context};
 
-use primer::{Start, cluster::Confirmation};
+use primer::{Start, internal::cluster::Confirmation};
 use primer_core::{address::DeliveryForm, backlog::Backlog, queue::Verdict};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use primer::{
+use primer::internal::{
     cluster::replica::intake::DiskHealth,
     frontend::Journal,
     journal::{Change, CommitId, Draft, Promptness, QueueId, Store, Whereabouts},

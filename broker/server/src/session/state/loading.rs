@@ -1,6 +1,6 @@
 //! Loading of queued messages whose content is only in the store, and the loss of those that cannot be read.
 
-use primer::{
+use primer::internal::{
     frontend::Clock,
     journal::{Loaded, LoadedMessage, Positions, Whereabouts, want},
 };

@@ -1,6 +1,6 @@
 //! Memory of a session, as charged to the budgets of the node and of the session's party.
 
-use primer::frontend::{Budget, Charge};
+use primer::internal::frontend::{Budget, Charge};
 
 use crate::{
     access::Identity,

@@ -2,7 +2,7 @@
 
 use std::{mem::take, sync::Arc};
 
-use primer::{
+use primer::internal::{
     cluster::{
         NodeId,
         replica::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::journal::QueueId;
+use primer::internal::journal::QueueId;
 
 use crate::{
     access::Identity,

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::{Budget, Deposit};
+use primer::internal::frontend::{Budget, Deposit};
 use primer_core::commit::Refused;
 
 use super::Party;
