@@ -32,7 +32,9 @@ pub use crate::{
     message::QUEUE_PROPERTIES,
     node::Backend,
     publish::Frontend,
-    queue::{Deferral, FoundQueues, InTransit, Offered, Offering, Sent, cluster::replicator::QueueCopies},
+    queue::{
+        Deferral, FoundQueues, InTransit, Offered, Offering, QueueBackend, Sent, cluster::replicator::QueueCopies,
+    },
     retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
     room::Holder,
     routes::{Routes, SubscriberKey},

@@ -195,6 +195,7 @@ fn offer_and_forget(queue: &primer::Queue, id: &str) {
     let parts = Parts { topic: "$queue/jobs", properties: &properties, payload: b"lost", expires_at_ms: NEVER_MS };
     let ticket = Arc::new(Ticket::new());
     let offered = queue
+        .backend()
         .offer(&primer_core::message::Message::new(&parts), Offering { ticket: Some(&ticket), ..Offering::default() })
         .unwrap();
     assert!(matches!(offered, Offered::ToStore { .. }));

@@ -298,11 +298,11 @@ async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
     let node = Node::builder().start().await.unwrap();
     let one = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
-    assert!(small.check_room(None, [10].into_iter()).is_ok());
+    assert!(small.backend().check_room(None, [10].into_iter()).is_ok());
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();
-    assert!(small.check_room(None, [10].into_iter()).is_err());
+    assert!(small.backend().check_room(None, [10].into_iter()).is_err());
     tokio::time::sleep(Duration::from_millis(40)).await;
-    assert!(small.check_room(None, [10].into_iter()).is_ok());
+    assert!(small.backend().check_room(None, [10].into_iter()).is_ok());
     small.push("2").await.unwrap();
 }
 

@@ -235,7 +235,7 @@ impl Console {
             && let Ok(queue) = hub.plane.node.queue(name)
         {
             queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
-            if let Some(known) = queue.known_everywhere() {
+            if let Some(known) = queue.backend().known_everywhere() {
                 // Absent nodes learn of the change when they return.
                 let _ = known.wait().await;
             }

@@ -78,7 +78,7 @@ pub(crate) fn enqueue(
             if let Err(Refused::Deleted) = delivered {
                 // Deleted after the look-up: a bound queue is no destination any more, a queue that the topic names is
                 // created again.
-                let Some(next) = is_queue(topic).then(|| queue.successor()).flatten() else { break };
+                let Some(next) = is_queue(topic).then(|| queue.backend().successor()).flatten() else { break };
                 queue = next;
                 delivered = give(hub, batch, burst, index, &queue, how());
             }
@@ -114,7 +114,7 @@ pub(crate) fn enqueue_in_transit(
     };
     let offers: Vec<_> = (0..burst.len()).map(offer).collect();
     let mut accepted = 0;
-    for (index, offered) in queue.offer_all(offers.into_iter()).into_iter().enumerate() {
+    for (index, offered) in queue.backend().offer_all(offers.into_iter()).into_iter().enumerate() {
         let given = offered.map(|offered| take(batch, index, offered));
         accepted += u64::from(given.is_ok());
         // The bridge creates a deleted outbox again within a second, so the publisher is told to try again.
@@ -129,7 +129,13 @@ pub(crate) fn enqueue_in_transit(
 /// Returns the answer that makes an acknowledgement wait until the last messages of a queue have their copies.
 fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> Delivered {
     let copied = (qos != QoS::AtMostOnce && messages > 0)
-        .then(|| if batch.has_publisher() { queue.await_copies(messages) } else { queue.known_everywhere() })
+        .then(|| {
+            if batch.has_publisher() {
+                queue.backend().await_copies(messages)
+            } else {
+                queue.backend().known_everywhere()
+            }
+        })
         .flatten();
     batch.elsewhere(copied.map_or(Receivers::None, Receivers::Awaited))
 }
@@ -171,7 +177,7 @@ pub(crate) fn enqueue_delayed(
 
 /// Returns true if a publish may go to this queue. A queue that the publish creates is charged to the publisher.
 fn may_begin(hub: &Hub, publication: &Publication<'_>, queue: &Queue) -> bool {
-    if !queue.takes_begun() {
+    if !queue.backend().takes_begun() {
         return true;
     }
     let publisher = publication.publisher.and_then(|client_id| hub.registry.get(client_id));
@@ -227,7 +233,7 @@ fn offer_product(
     let built = message.stored(batch.now_ms, &default_topic).map_err(|_| Refused::InvalidTopic)?;
     let publication = of_program(&built, message, batch.now_ms);
     let ticket = hub.plane.journal().map(|_| batch.ticket(0));
-    let offered = queue.offer_message(message, &built, ticket.as_ref());
+    let offered = queue.backend().offer_message(message, &built, ticket.as_ref());
     let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
     batch.store(hub, Burst::one(&publication));
     delivered
@@ -278,7 +284,7 @@ fn give(
     let message = batch.own_message(burst, index);
     let ticket = hub.plane.journal().map(|_| batch.ticket(index));
     let how = with_sender(batch, burst.get(index), Offering { ticket: ticket.as_ref(), ..how });
-    Ok(take(batch, index, queue.offer(&message, how)?))
+    Ok(take(batch, index, queue.backend().offer(&message, how)?))
 }
 
 /// Adds the sender and the publish options of a publication to an offering.

@@ -103,7 +103,9 @@ fn check_room(hub: &Hub, message: Option<&Message>, products: &[Product]) -> Res
             Some(name) => node.find_queue(name).into_iter().collect(),
             None => message.topic_name().and_then(|topic| node.backend().queues_of(topic).ok()).unwrap_or_default(),
         };
-        queues.iter().try_for_each(|queue| queue.check_room(message.origin().user, std::iter::once(message.len())))
+        queues
+            .iter()
+            .try_for_each(|queue| queue.backend().check_room(message.origin().user, std::iter::once(message.len())))
     })
 }
 

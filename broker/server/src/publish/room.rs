@@ -45,5 +45,5 @@ fn check_queues(hub: &Hub, burst: Burst<'_, '_>) -> Result<(), Refused> {
         queues.extend(onward.filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
     }
     let lens = || (0..burst.len()).map(|index| burst.get(index).len());
-    queues.iter().try_for_each(|queue| queue.check_room(user.map(|user| &**user), lens()))
+    queues.iter().try_for_each(|queue| queue.backend().check_room(user.map(|user| &**user), lens()))
 }

@@ -77,7 +77,7 @@ impl Wanted<'_> {
         let Some(FilterAddress::Queue { name, .. }) = self.address.filter(|_| self.refused.is_none()) else {
             return None;
         };
-        hub.plane.node.queue(name).ok()?.known_everywhere()
+        hub.plane.node.queue(name).ok()?.backend().known_everywhere()
     }
 
     /// Applies the user properties of SUBSCRIBE to a subscription to a log. A position cannot promise QoS 2.

@@ -95,7 +95,7 @@ impl Party {
         let begun = Arc::strong_count(&self.queues) - 1;
         let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || !budget.is_short());
         if may {
-            queue.begun_by(&self.queues);
+            queue.backend().begun_by(&self.queues);
         }
         may
     }
@@ -233,7 +233,7 @@ impl Membership {
 
     /// Returns false if `queue` was just created by the use of its name, and the party may not create another queue.
     pub(crate) fn may_begin(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
-        !queue.takes_begun() || self.begins(node, budget, queue)
+        !queue.backend().takes_begun() || self.begins(node, budget, queue)
     }
 
     /// Like [`Self::may_begin`], for a queue that was certainly just created.

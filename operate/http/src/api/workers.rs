@@ -182,7 +182,7 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
     }
     let messages_max = request.max()? as usize;
     let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
-    let group = queue.group_for(request.group()?, party_of(&caller)).map_err(ApiError::of_node)?;
+    let group = queue.backend().group_for(request.group()?, party_of(&caller)).map_err(ApiError::of_node)?;
     let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::of_node)?;
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
 }

@@ -45,7 +45,7 @@ pub use self::{
     moving::Moved,
     options::ConsumeOptions,
     publisher::Publisher,
-    push::{InTransit, Offered, Offering, PushError, Receipt},
+    push::{InTransit, Offered, Offering, PushError, QueueBackend, Receipt},
     registry::QueueError,
     restore::FoundQueues,
 };
@@ -60,7 +60,7 @@ pub(crate) use self::{
     timers::{Timers, run},
 };
 use crate::{
-    cluster::{Confirmation, NodeId},
+    cluster::NodeId,
     definition::{Definition, DefinitionError},
     node::Node,
 };
@@ -221,15 +221,7 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group(&self, name: &str) -> Result<Group, QueueError> {
-        self.group_for(name, PartyId::NOBODY)
-    }
-
-    /// Like [`group`](Self::group), for a frontend whose user may create only a share of the groups.
-    ///
-    /// # Errors
-    /// Fails if the name is invalid, or if the queue or the party has too many groups.
-    pub fn group_for(&self, name: &str, party: PartyId) -> Result<Group, QueueError> {
-        self.join(name, None, false, party)
+        self.join(name, None, false, PartyId::NOBODY)
     }
 
     /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
@@ -327,14 +319,6 @@ impl Queue {
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.shared_queue.state.lock().is_ended
-    }
-
-    /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
-    /// queue; `None` without a cluster. Left out are messages whose results still lack copies.
-    #[must_use]
-    pub fn known_everywhere(&self) -> Option<Arc<Confirmation>> {
-        let inner = &self.node.inner;
-        inner.replicator.is_on().then(|| self.shared_queue.with(inner, |state, _| state.await_summary(inner)))?
     }
 
     /// Returns the node of the queue.

@@ -10,7 +10,7 @@ use primer_core::{
 };
 
 use super::{
-    Queue,
+    Group, Queue, QueueError,
     dead_letter::with_reason,
     deferred::{Deferral, Unwritten},
     item::{DeadLetter, Extra, PushOptions, Sent},
@@ -385,26 +385,13 @@ impl Queue {
     }
 }
 
-/// # For frontends
+/// Not public API: see [`internal`](crate::internal).
+#[doc(hidden)]
 impl Queue {
-    /// Returns true at the first call for a queue that was created by the mere use of its name.
+    /// Returns the functions for frontends.
     #[must_use]
-    pub fn takes_begun(&self) -> bool {
-        self.shared_queue.is_begun.load(Ordering::Relaxed) && self.shared_queue.is_begun.swap(false, Ordering::Relaxed)
-    }
-
-    /// Charges the queue to the party that created it, for as long as the queue exists. Each such queue holds a clone
-    /// of `party`.
-    pub fn begun_by(&self, party: &Arc<Budget>) {
-        self.shared_queue
-            .with(&self.node.inner, |state, _| state.begun_by = Some((Arc::clone(party), Charge::default())));
-    }
-
-    /// Returns the present queue with the name of a deleted queue. Creates the queue if necessary.
-    #[must_use]
-    pub fn successor(&self) -> Option<Self> {
-        self.node.inner.registry.await_changes();
-        self.node.queue(&self.shared_queue.name).ok()
+    pub const fn backend(&self) -> QueueBackend<'_> {
+        QueueBackend { queue: self }
     }
 
     /// Drops the handle. Forgets the queue's name if the queue is empty and has no other handle.
@@ -412,33 +399,83 @@ impl Queue {
         let Self { node, shared_queue } = self;
         node.inner.registry.forget(&node.inner, &shared_queue);
     }
+}
+
+/// Side of a queue that frontends use, from [`Queue::backend`].
+#[derive(Debug, Clone, Copy)]
+pub struct QueueBackend<'q> {
+    queue: &'q Queue,
+}
+
+impl QueueBackend<'_> {
+    /// Like [`group`](Queue::group), for a frontend whose user may create only a share of the groups.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid, or if the queue or the party has too many groups.
+    pub fn group_for(self, name: &str, party: PartyId) -> Result<Group, QueueError> {
+        self.queue.join(name, None, false, party)
+    }
+
+    /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
+    /// queue; `None` without a cluster. Left out are messages whose results still lack copies.
+    #[must_use]
+    pub fn known_everywhere(self) -> Option<Arc<Confirmation>> {
+        let inner = &self.queue.node.inner;
+        inner.replicator.is_on().then(|| self.queue.shared_queue.with(inner, |state, _| state.await_summary(inner)))?
+    }
+
+    /// Returns true at the first call for a queue that was created by the mere use of its name.
+    #[must_use]
+    pub fn takes_begun(self) -> bool {
+        self.queue.shared_queue.is_begun.load(Ordering::Relaxed)
+            && self.queue.shared_queue.is_begun.swap(false, Ordering::Relaxed)
+    }
+
+    /// Charges the queue to the party that created it, for as long as the queue exists. Each such queue holds a clone
+    /// of `party`.
+    pub fn begun_by(self, party: &Arc<Budget>) {
+        self.queue
+            .shared_queue
+            .with(&self.queue.node.inner, |state, _| state.begun_by = Some((Arc::clone(party), Charge::default())));
+    }
+
+    /// Returns the present queue with the name of a deleted queue. Creates the queue if necessary.
+    #[must_use]
+    pub fn successor(self) -> Option<Queue> {
+        self.queue.node.inner.registry.await_changes();
+        self.queue.node.queue(&self.queue.shared_queue.name).ok()
+    }
 
     /// Accepts a message from a frontend, which writes it to the store together with the other destinations. Priority,
     /// key, identifier and delay come from the message's properties ([`crate::frontend::QUEUE_PROPERTIES`]).
     ///
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
-    pub fn offer(&self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
-        let inner = &self.node.inner;
-        self.shared_queue.with(inner, |state, now_ms| {
+    pub fn offer(self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
+        let inner = &self.queue.node.inner;
+        self.queue.shared_queue.with(inner, |state, now_ms| {
             self.offer_locked(state, now_ms, inner.clock.unix_ms(), message.compact(), how)
         })
     }
 
     /// Calls [`offer`](Self::offer) for each message, but locks only once.
     pub fn offer_all<'h>(
-        &self,
+        self,
         messages: impl ExactSizeIterator<Item = (Stored, Offering<'h>)>,
     ) -> Vec<Result<Offered, Refused>> {
         let mut results = Vec::with_capacity(messages.len());
-        self.shared_queue.with_each(&self.node.inner, messages, |state, (now_ms, unix_ms), (message, how)| {
-            results.push(self.offer_locked(state, now_ms, unix_ms, message.compact(), how));
-        });
+        self.queue.shared_queue.with_each(
+            &self.queue.node.inner,
+            messages,
+            |state, (now_ms, unix_ms), (message, how)| {
+                results.push(self.offer_locked(state, now_ms, unix_ms, message.compact(), how));
+            },
+        );
         results
     }
 
     fn offer_locked(
-        &self,
+        self,
         state: &mut QueueState,
         now_ms: u64,
         unix_ms: u64,
@@ -459,7 +496,7 @@ impl Queue {
             is_tapped,
             is_unpromised,
         } = how;
-        let own_deferral = || self.shared_queue.deferral_of_qos_0().filter(|_| is_unpromised);
+        let own_deferral = || self.queue.shared_queue.deferral_of_qos_0().filter(|_| is_unpromised);
         let deferral = in_transit.map_or_else(own_deferral, |terms| terms.deferral);
         let mut options = match in_transit {
             Some(terms) => {
@@ -500,13 +537,13 @@ impl Queue {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer_message(
-        &self,
+        self,
         message: &Message,
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
     ) -> Result<Offered, Refused> {
-        let inner = &self.node.inner;
-        self.shared_queue.with(inner, |state, now_ms| {
+        let inner = &self.queue.node.inner;
+        self.queue.shared_queue.with(inner, |state, now_ms| {
             let offer = Offer {
                 message: built.compact(),
                 options: message.push_options(built, &state.definition).tapped(true),
@@ -522,19 +559,19 @@ impl Queue {
     }
 
     fn offer_as(
-        &self,
+        self,
         state: &mut QueueState,
         now_ms: u64,
         offer: Offer<'_>,
         deferral: Option<Deferral>,
     ) -> Result<Offered, Refused> {
-        let inner = &self.node.inner;
+        let inner = &self.queue.node.inner;
         let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
         let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(inner));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
         let Taken { position, accepted, note, is_at_once, is_duplicate } =
-            self.shared_queue.accept(inner, state, now_ms, offer)?;
+            self.queue.shared_queue.accept(inner, state, now_ms, offer)?;
         Ok(match (note, own.zip(copy)) {
             (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
                 let due_ms = now_ms.saturating_add(delay_ms);
@@ -555,8 +592,8 @@ impl Queue {
     /// Returns the confirmation that the messages offered so far have their copies; `None` without a cluster. The
     /// confirmation stands for the last `messages` messages.
     #[must_use]
-    pub fn await_copies(&self, messages: u64) -> Option<Arc<Confirmation>> {
-        self.shared_queue.await_copies(&self.node.inner, messages)
+    pub fn await_copies(self, messages: u64) -> Option<Arc<Confirmation>> {
+        self.queue.shared_queue.await_copies(&self.queue.node.inner, messages)
     }
 
     /// Checks that the queue takes copies of a user's publishes to a topic, so that a frontend can refuse a publish
@@ -564,15 +601,15 @@ impl Queue {
     ///
     /// # Errors
     /// The queue rejects when it is full, and lacks the room. The refusal of a single message is counted.
-    pub fn check_room(&self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
-        if self.shared_queue.state.lock().definition.overflow != Full::Reject {
+    pub fn check_room(self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
+        if self.queue.shared_queue.state.lock().definition.overflow != Full::Reject {
             return Ok(());
         }
-        let inner = &self.node.inner;
+        let inner = &self.queue.node.inner;
         let party = PartyId::of_user(user);
         let messages = lens.len();
         let cost = lens.map(super::item::cost).sum();
-        self.shared_queue.with(inner, |state, now_ms| {
+        self.queue.shared_queue.with(inner, |state, now_ms| {
             state.check_memory(inner, party, cost)?;
             if let Some(journal) = inner.journal().filter(|_| state.kept.is_some()) {
                 journal.admits_kept(&inner.budget)?;
@@ -589,8 +626,8 @@ impl Queue {
 
     /// Returns true if a group, which need not exist yet, delivers at least once and goes by the PUBACK.
     #[must_use]
-    pub fn relies_on_puback(&self, group: &str) -> bool {
-        let state = self.shared_queue.state.lock();
+    pub fn relies_on_puback(self, group: &str) -> bool {
+        let state = self.queue.shared_queue.state.lock();
         let known = state.machine.groups().find(|(_, name, _)| *name == group);
         let options = known.map_or_else(|| state.definition.group(), |(.., options)| options);
         options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()

@@ -220,7 +220,8 @@ fn registered(node: &Node, name: &str) -> Option<Queue> {
 
 /// Waits until the figures of these queues have all acknowledged messages, also at a node that does not hold them.
 async fn catch_up(queues: &[Queue]) {
-    let asked: Vec<_> = queues.iter().filter(|one| !one.info().is_holder).filter_map(Queue::known_everywhere).collect();
+    let asked: Vec<_> =
+        queues.iter().filter(|one| !one.info().is_holder).filter_map(|one| one.backend().known_everywhere()).collect();
     for answer in asked {
         // The answer of the leader brings its figures. Without one, the last figures have to do.
         let _ = answer.wait().await;
@@ -229,7 +230,7 @@ async fn catch_up(queues: &[Queue]) {
 
 /// Waits until the other nodes know the change of a queue, and the disk has it.
 async fn settle(node: &Node, name: &str) -> Outcome<()> {
-    if let Some(known) = registered(node, name).and_then(|queue| queue.known_everywhere()) {
+    if let Some(known) = registered(node, name).and_then(|queue| queue.backend().known_everywhere()) {
         // Absent nodes learn of the change when they return.
         let _ = known.wait().await;
     }

@@ -138,6 +138,6 @@ async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
     disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio }));
     from.move_to(Some(&to), 1).await.unwrap();
     until("the refused message is gone", || to.info().messages == 0).await;
-    from.known_everywhere().unwrap().wait().await.unwrap();
+    from.backend().known_everywhere().unwrap().wait().await.unwrap();
     assert_eq!(other.queue(from.name()).unwrap().info().messages, 1);
 }

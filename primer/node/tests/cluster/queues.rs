@@ -57,7 +57,7 @@ async fn a_move_ends_only_when_the_other_node_has_let_the_messages_go() {
     away.push_all(&["1".into(), "2".into(), "3".into()]).await;
     assert_eq!(leader.info().messages, 3);
     assert_eq!(away.move_to(Some(&later), 2).await.unwrap().moved, 2);
-    away.known_everywhere().unwrap().wait().await.unwrap();
+    away.backend().known_everywhere().unwrap().wait().await.unwrap();
     assert_eq!(leader.info().messages, 1);
 }
 
@@ -69,7 +69,7 @@ async fn a_key_has_one_message_in_flight_in_the_whole_cluster() {
     let first = next(&mut far).await;
     let mut near = leader.consume(10).unwrap();
     drop(far);
-    away.known_everywhere().unwrap().wait().await.unwrap();
+    away.backend().known_everywhere().unwrap().wait().await.unwrap();
     assert!(near.try_next().is_none());
     first.ack().unwrap();
     assert_eq!(next(&mut near).await.text(), Some("2"));
@@ -125,7 +125,7 @@ async fn a_group_does_not_expire_while_a_node_is_missing() {
     let [leader, away] =
         pair(Definition { group_expiry: Some(Duration::from_millis(1)), ..Definition::default() }).await;
     let _worker = away.consume(1).unwrap();
-    away.known_everywhere().unwrap().wait().await.unwrap();
+    away.backend().known_everywhere().unwrap().wait().await.unwrap();
     away.node().backend().begin_stop();
     tokio::time::sleep(Duration::from_secs(11)).await; // two sweeps
     assert_eq!(leader.info().groups.len(), 1);

@@ -126,7 +126,7 @@ fn a_purge_also_holds_for_hidden_jobs() {
     outage.at_leader(async |node| {
         let jobs = node.queue(JOBS).unwrap();
         jobs.purge().await.unwrap();
-        jobs.known_everywhere().unwrap().wait().await.unwrap();
+        jobs.backend().known_everywhere().unwrap().wait().await.unwrap();
     });
     assert_eq!(outage.jobs_after_death(0), 0);
 }

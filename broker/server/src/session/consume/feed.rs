@@ -202,7 +202,7 @@ impl Feed {
         }
         match FilterAddress::of(&self.whole, dialect) {
             Some(FilterAddress::Queue { name, group, .. }) => node.queue(name).is_ok_and(|queue| {
-                let relies = queue.relies_on_puback(group);
+                let relies = queue.backend().relies_on_puback(group);
                 queue.forget_unless_used();
                 relies
             }),
@@ -351,6 +351,6 @@ fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserve
         queue.forget_unless_used();
         return Err(no_room(&"the client has created too many queues"));
     }
-    let group = queue.group_for(group, worker.options.party);
+    let group = queue.backend().group_for(group, worker.options.party);
     group.and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
 }

@@ -118,7 +118,7 @@ impl Queue {
                 }
             }
         };
-        if let Some(known) = self.known_everywhere() {
+        if let Some(known) = self.backend().known_everywhere() {
             // Absent nodes learn of the change when they return.
             let _ = known.wait().await;
         }
