@@ -94,6 +94,9 @@ pub struct Drops {
 
 impl Drops {
     /// Counts `messages` dropped for `reason`.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub fn add(&self, reason: Reason, messages: u64) {
         if messages > 0
             && let Some(count) = self.counts.get(reason as usize)

@@ -25,6 +25,9 @@ use crate::{
 
 impl Node {
     /// Returns the cluster that the node has joined.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
         self.inner.cluster()

@@ -184,16 +184,15 @@ impl Message {
         self
     }
 
-    /// Sets whether a published message is retained for later subscribers of its topic. Only a
-    /// [frontend](crate::frontend), such as an MQTT server, retains messages.
+    /// Sets whether a published message is retained for later subscribers of its topic. Only an MQTT broker
+    /// retains messages: one around this node, or one in its cluster.
     #[must_use]
     pub const fn retain(mut self, retain: bool) -> Self {
         self.sent.retain = retain;
         self
     }
 
-    /// Sets the quality of service, 0 to 2, with which subscribers of a [frontend](crate::frontend) receive a published
-    /// message. Default: 1.
+    /// Sets the quality of service, 0 to 2, with which MQTT subscribers receive a published message. Default: 1.
     #[must_use]
     pub const fn qos(mut self, qos: u8) -> Self {
         self.sent.qos = if qos > 2 { 2 } else { qos };
@@ -326,7 +325,8 @@ impl Message {
     }
 }
 
-/// # For frontends
+/// Not public API: see [`internal`](crate::internal).
+#[doc(hidden)]
 impl Message {
     /// Sets the client identifier and the user name on whose behalf the message is sent.
     #[must_use]

@@ -180,6 +180,9 @@ impl Node {
     }
 
     /// Returns the functions for servers that put a network protocol in front of the node.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub const fn backend(&self) -> Backend<'_> {
         Backend { node: self }

@@ -76,7 +76,7 @@ pub enum PublishError {
     /// The topic names a queue that cannot exist.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// A queue, or a subscriber of the frontend, refused the message.
+    /// A queue, or a subscriber of a broker, refused the message.
     #[error("{topic:?} was not published: {why}")]
     Refused {
         /// Topic of the message.
@@ -102,7 +102,7 @@ pub(crate) struct Destinations {
 }
 
 impl Node {
-    /// Publishes a message to its topic: to the subscribers of the program and of the frontend, and to the queues that
+    /// Publishes a message to its topic: to the subscribers of the program and of a broker, and to the queues that
     /// are bound to the topic. A message to `$queue/NAME` goes to this queue. Returns when the queues have accepted the
     /// message under their definitions. The result is true if the message had a destination.
     ///

@@ -319,7 +319,8 @@ impl Stream for TableWatcher {
     }
 }
 
-/// # For frontends
+/// Not public API: see [`internal`](crate::internal).
+#[doc(hidden)]
 impl Table {
     /// Checks that an entry could be set now.
     ///
@@ -401,6 +402,9 @@ impl Backend<'_> {
 
 impl Table {
     /// Returns a number that rises whenever another node has changed an entry.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn foreign_changes(&self) -> u64 {
         self.shared.content.lock().foreign_changes

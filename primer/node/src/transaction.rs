@@ -153,6 +153,9 @@ impl Transaction {
     /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so that a crash may lose
     /// their results too. With [`commit_lazily`](Self::commit_lazily), results that leave through an outbox soon then
     /// cost no write, and the messages do not come back if the commit fails. Call this before anything is added.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub const fn give_up_atomicity(&mut self) {
         self.along.is_from_qos_0 = true;
     }
@@ -178,6 +181,9 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if a message is invalid or if a queue refuses it. No message of this call stays in a queue.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub fn produce(&mut self, products: &[Product]) -> Result<(), PublishError> {
         self.take(products, None, false)
     }
@@ -187,6 +193,9 @@ impl Transaction {
     ///
     /// # Errors
     /// Fails if a queue refuses a message. No message of this call stays in a queue, and the delivery is returned.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn finish(
         &mut self,
@@ -258,6 +267,9 @@ impl Transaction {
     }
 
     /// Returns the changes of a frontend that join the commit.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub const fn along(&mut self) -> &mut Along {
         &mut self.along
     }

@@ -93,6 +93,9 @@ impl Builder {
     }
 
     /// Stores queues on a [`Disk`] that the program implements, such as a simulated disk for tests.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
         self.data = Some(Data::Disk(disk));

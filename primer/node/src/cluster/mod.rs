@@ -92,6 +92,7 @@ pub struct ClusterOptions {
     /// Addresses at which other nodes reach this one. If empty, the node uses the addresses of its own connections.
     pub addresses: Vec<String>,
     /// Addresses of nodes of the cluster. One that works is enough, and an address of this node does no harm.
+    /// `Builder::join` replaces them by those of its line.
     pub seeds: Vec<String>,
     /// True for the node that has created the cluster. Its values from before the cluster replace those of the nodes
     /// that join.
@@ -340,7 +341,6 @@ impl Cluster {
 
     /// Lets the other nodes [forget](Self::forget) this one. The caller must have handed over all that the node has,
     /// and stops it next. This is the last step of the broker's command `leave`.
-    #[doc(hidden)]
     pub async fn leave(&self) {
         self.0.host.set_departure(self.node(), Some(Departure::Removed));
         if let Some(known) = self.routes_known() {

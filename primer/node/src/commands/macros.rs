@@ -14,6 +14,7 @@
 ///     Reads "getLamp": GetLamp => bool;
 /// }
 /// ```
+#[doc(hidden)]
 #[macro_export]
 macro_rules! commands {
     (handler $handler:expr; $($effect:ident $name:literal: $request:ty => $answer:ty;)+) => {
@@ -34,6 +35,7 @@ macro_rules! commands {
 ///     SwitchOn { name: String }
 /// }
 /// ```
+#[doc(hidden)]
 #[macro_export]
 macro_rules! requests {
     ($($(#[doc = $doc:literal])+ $request:ident { $($field:ident: $kind:ty),* })+) => {$(

@@ -168,6 +168,9 @@ impl LogGroup {
 
     /// Returns true if the group, which need not exist yet, delivers at least once and goes by the PUBACK. For
     /// frontends. A node without a replica of the log answers by the definition.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn relies_on_puback(&self) -> bool {
         let Some(log) = self.logs.catalog.borrow().named(&self.log) else { return true };
@@ -429,6 +432,9 @@ impl LogConsumer {
 
     /// Returns true if the definition of the log asks for explicit acknowledgements in this group. For frontends: a
     /// program always acknowledges explicitly.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn needs_explicit_ack(&self) -> bool {
         let group = &self.member.group;
@@ -443,6 +449,9 @@ impl LogConsumer {
     }
 
     /// Returns a confirmation that is complete once the group misses no later record.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn opened(&self) -> Arc<Confirmation> {
         Arc::clone(&self.member.joined)

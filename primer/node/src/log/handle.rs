@@ -195,6 +195,9 @@ impl Log {
     }
 
     /// Follows the log from a stored position.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn resume(&self, bookmark: Bookmark) -> Reader {
         self.resume_after(bookmark, None)
@@ -202,6 +205,9 @@ impl Log {
 
     /// Follows the log from a stored position, without the provisional records that an earlier reader has
     /// [seen](Reader::seen).
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn resume_after(&self, bookmark: Bookmark, seen: Option<SeenRecords>) -> Reader {
         Reader::new(self, bookmark, seen, None)
@@ -238,6 +244,9 @@ impl Log {
     }
 
     /// Returns a position for `start` that means the same later. Asks no other node.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn bookmark(&self, start: Start) -> Bookmark {
         let log = self.logs().catalog.borrow().named(&self.name);

@@ -2,7 +2,7 @@
 
 pub(crate) mod appender;
 pub(crate) mod bookmark;
-pub mod commands;
+pub(crate) mod commands;
 mod copies;
 mod definition;
 mod delivery;
@@ -17,7 +17,7 @@ mod info;
 mod last;
 mod limits;
 mod logs;
-pub mod offline;
+pub(crate) mod offline;
 mod operating;
 mod outbox;
 mod provisional;
@@ -33,16 +33,8 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use primer_core::address::Start;
-pub use primer_mesh::log::{
-    fork::Anchor,
-    provisional::{PROVISIONAL_OFFSETS_FROM, SeenRecords},
-};
-
-pub use crate::log_port::Origin;
 
 pub use self::{
-    appender::{Appender, Appending},
-    bookmark::Bookmark,
     definition::{LogDefinition, Replication, WhenBlocked},
     delivery::LogDelivery,
     error::LogError,
@@ -51,10 +43,12 @@ pub use self::{
     info::{LogGroupInfo, LogInfo, ReplicaInfo},
     reader::Reader,
     record::Record,
-    stored::FoundBatches,
 };
 pub(crate) use self::{delivery::LogLease, queries::serve};
-use self::{driver::Driver, stored::Restored};
+use self::{
+    driver::Driver,
+    stored::{FoundBatches, Restored},
+};
 use crate::{journal::StoreState, node::Node};
 
 /// Restores the logs from the store.

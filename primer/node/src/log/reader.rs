@@ -172,6 +172,9 @@ impl Reader {
     }
 
     /// Returns the provisional records that have been returned or passed over.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub const fn seen(&self) -> Option<&SeenRecords> {
         self.seen.as_ref()
@@ -186,6 +189,9 @@ impl Reader {
 
     /// Returns the bookmark from which a later reader gets the record at `offset` again, or, without an offset, the
     /// next record of this reader. Returns `None` until the reader has found its log, and for a provisional record.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
         let first = *self.opening.first.get().filter(|_| !offset.is_some_and(is_offset))?;
@@ -196,6 +202,9 @@ impl Reader {
     }
 
     /// Returns a confirmation that is complete once the reader misses no later record.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn opened(&self) -> Arc<Confirmation> {
         Arc::clone(&self.opening.tried)

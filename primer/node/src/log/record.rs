@@ -95,12 +95,18 @@ impl Record {
     }
 
     /// Returns the publisher and the key.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn origin(&self) -> Origin<'_> {
         Origin { publisher: self.publisher.as_deref(), key: self.key.as_deref(), user: None, hops: self.hops }
     }
 
     /// Returns the message with its encoded properties.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub const fn message(&self) -> &Message {
         &self.message

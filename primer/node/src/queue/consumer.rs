@@ -180,6 +180,9 @@ impl Consumer {
 
     /// Returns true if the definition of the queue asks for explicit acknowledgements in this group. For frontends: a
     /// program always acknowledges explicitly.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn needs_explicit_ack(&self) -> bool {
         self.place.inbox.needs_explicit_ack.load(Ordering::Relaxed)
@@ -474,6 +477,9 @@ impl Delivery {
 
     /// Returns true for a message that is in memory only, and for which no publisher has got or awaits an
     /// acknowledgement. That is one at QoS 0 in the queue of a rule or a bridge.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn is_unpromised(&self) -> bool {
         let Some((_, position)) = self.in_store() else { return false };

@@ -145,12 +145,18 @@ impl Envelope {
 
     /// Returns the time at which a delayed message is due, in milliseconds since 1970. Changes of the wall clock since
     /// the creation of the store shift this time.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn due_unix_ms(&self) -> Option<u64> {
         self.item.due_unix_ms()
     }
 
     /// Returns true if the expiry of the [message](Self::message) is that of its queue, and not of its publisher.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn expires_by_queue(&self) -> bool {
         self.item.rare.as_ref().is_some_and(|rare| rare.expires_unix_ms.is_some())
@@ -206,6 +212,9 @@ impl Envelope {
     }
 
     /// Returns the core's message type, for use by frontends.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     #[must_use]
     pub fn message(&self) -> &primer_core::message::Message {
         &self.item.message

@@ -28,6 +28,9 @@ pub struct ConsumeOptions {
     pub is_adaptive: bool,
     /// True if an adaptive consumer answers each message explicitly. Such a worker does real work, whose time no
     /// earlier message predicts, so it holds one message unless the definition has a number. For frontends.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub is_explicit: bool,
     /// Time for which the consumer may work on a message before another consumer gets it. The time begins when the
     /// consumer has settled all earlier messages. `None` for the lease in the definition, or else one minute.
@@ -39,6 +42,9 @@ pub struct ConsumeOptions {
     /// nodes stand by, and take over when that node is lost. Each side of a network partition has an active node.
     pub is_exclusive: bool,
     /// User in whose share a group counts that is created for the consumer. For frontends.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
     pub party: PartyId,
 }
 

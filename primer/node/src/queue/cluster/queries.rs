@@ -164,6 +164,7 @@ fn decode_seen(now_ms: u64, seen: &SeenMessage) -> Option<Seen> {
     Some(Seen { envelope: Envelope::new(Arc::new(item), Position(seen.position)), standing })
 }
 
+#[doc(hidden)]
 impl From<&Browse> for BrowseQuery {
     fn from(browse: &Browse) -> Self {
         let (header, header_value) = browse.header.clone().unzip();
@@ -179,6 +180,7 @@ impl From<&Browse> for BrowseQuery {
     }
 }
 
+#[doc(hidden)]
 impl From<BrowseQuery> for Browse {
     fn from(query: BrowseQuery) -> Self {
         Self {
@@ -192,6 +194,7 @@ impl From<BrowseQuery> for Browse {
     }
 }
 
+#[doc(hidden)]
 impl From<BrowseFrom> for Cursor {
     fn from(from: BrowseFrom) -> Self {
         match from {
@@ -203,6 +206,7 @@ impl From<BrowseFrom> for Cursor {
     }
 }
 
+#[doc(hidden)]
 impl From<Cursor> for BrowseFrom {
     fn from(Cursor { position, is_backward }: Cursor) -> Self {
         if is_backward { Self::Before(Position(position)) } else { Self::Position(Position(position)) }
