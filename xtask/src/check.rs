@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 
 use crate::workspace::Workspace;
-use crate::{advisories, conformance, embeddable, tidy};
+use crate::{advisories, api, conformance, embeddable, tidy};
 
 /// A step, and the command that repeats only this step.
 struct Step {
@@ -22,6 +22,8 @@ const STEPS: &[Step] = &[
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },
     Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
     Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
+    // Last, because it reads the library that the tests have built.
+    Step { name: "api", repeat: "cargo xtask api", run: api::check },
 ];
 
 /// Runs the steps.

@@ -5,6 +5,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod advisories;
+mod api;
 mod book;
 mod build;
 mod check;
@@ -27,10 +28,11 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check                the gate: formatting, tidy, conformance, deny, clippy, the quick tests
+cargo xtask check                the gate: formatting, tidy, conformance, deny, clippy, the quick tests, the API
 cargo xtask tidy                 edges between crates, layers of modules, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
+cargo xtask api [--record]       the public API of the crate primer is as listed; --record writes the listing
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
 cargo xtask slow [NAME...]       the tests that `cargo test` ignores; needs root, and the tools of .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
@@ -61,6 +63,8 @@ fn run(args: &[String]) -> Result<()> {
         ["conformance"] => conformance::run(&Workspace::find()?),
         ["slow", ref filters @ ..] => slow::run(&Workspace::find()?, filters),
         ["embeddable"] => embeddable::check(&Workspace::find()?),
+        ["api"] => api::check(&Workspace::find()?),
+        ["api", "--record"] => api::record(&Workspace::find()?),
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),
