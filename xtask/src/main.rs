@@ -10,6 +10,7 @@ mod book;
 mod build;
 mod check;
 mod conformance;
+mod crates;
 mod embeddable;
 mod licences;
 mod package;
@@ -41,6 +42,7 @@ cargo xtask sim --seed N         the story of one seed, and the smallest schedul
 cargo xtask perf [--record]      instructions a message on the main paths, beside the recorded ones (needs valgrind)
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped
+cargo xtask crates               the packages of the crates, and programs that are built from them alone
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
                                  a package for Debian, a static program, an image and a wheel for each processor";
 
@@ -69,6 +71,7 @@ fn run(args: &[String]) -> Result<()> {
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),
         ["package", ref options @ ..] => package::run(&Workspace::find()?, options),
+        ["crates"] => crates::run(&Workspace::find()?),
         ["release", ref options @ ..] => release::run(&Workspace::find()?, options),
         ["book-links"] => book::preprocess(),
         ["book-links", "supports", _renderer] => Ok(()),

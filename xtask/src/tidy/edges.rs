@@ -138,6 +138,7 @@ mod tests {
             name: name.to_owned(),
             manifest_path: "Cargo.toml".into(),
             dependencies: dependencies.iter().map(dependency).collect(),
+            ..Package::default()
         }
     }
 

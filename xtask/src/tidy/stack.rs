@@ -38,7 +38,8 @@ mod tests {
     fn is_allowed(from: &str, to: &str, kind: Option<&str>) -> bool {
         let dependency = json!({"name": "b", "kind": kind, "path": format!("/w/{to}")});
         let package = json!({
-            "name": "a", "manifest_path": format!("/w/{from}/Cargo.toml"), "dependencies": [dependency],
+            "name": "a", "version": "0.1.0",
+            "manifest_path": format!("/w/{from}/Cargo.toml"), "dependencies": [dependency],
         });
         check(Path::new("/w"), &[serde_json::from_value(package).expect("a package")]).is_empty()
     }
