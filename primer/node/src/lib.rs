@@ -63,6 +63,7 @@ pub use self::{
     builder::Builder,
     definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
+    members::ClusterMembers,
     message::Message,
     node::{Node, ShutdownReport},
     queue::{

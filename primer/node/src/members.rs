@@ -1,4 +1,5 @@
-//! Members of the cluster in the store, so that a node knows the others from its start on, also those that stay off.
+//! Members of the cluster, as a program sees them. They are in the store, so that a node knows the others from its
+//! start on, also those that stay off.
 //!
 //! ```text
 //! shared table "$cluster-members"     identifier in hexadecimal: name
@@ -19,6 +20,75 @@ use crate::{
 const NAMES: &str = "$cluster-members";
 const ADDRESSES: &str = "$cluster-addresses";
 const PROGRAMS: &str = "$cluster-programs";
+
+/// Member of a cluster, as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberInfo {
+    /// Identifier of the node.
+    pub id: NodeId,
+    /// Name of the node, for people.
+    pub name: String,
+    /// Site of the node.
+    pub zone: String,
+    /// Addresses at which other nodes reach the node.
+    pub addresses: Vec<String>,
+    /// True if the node answers, or is this one.
+    pub is_up: bool,
+}
+
+/// Members of the cluster that a node has joined, from [`Node::members`]. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ClusterMembers(Cluster);
+
+impl Node {
+    /// Returns the members of the node's cluster; `None` without a cluster.
+    #[must_use]
+    pub fn members(&self) -> Option<ClusterMembers> {
+        self.cluster().cloned().map(ClusterMembers)
+    }
+}
+
+impl ClusterMembers {
+    /// Returns the identifier of this node.
+    #[must_use]
+    pub fn own_id(&self) -> NodeId {
+        self.0.node()
+    }
+
+    /// Returns the present members, this node first.
+    #[must_use]
+    pub fn list(&self) -> Vec<MemberInfo> {
+        let info = |peer: Peer| MemberInfo {
+            id: peer.id,
+            is_up: peer.is_steady(),
+            name: peer.member.name,
+            zone: peer.member.zone,
+            addresses: peer.member.addresses,
+        };
+        self.0.peers().into_iter().map(info).collect()
+    }
+
+    /// Takes another member out of the cluster for good. All nodes close its connections, and refuse it from then on.
+    pub fn forget(&self, member: NodeId) {
+        self.0.forget(member);
+    }
+
+    /// Lets a [forgotten](Self::forget) node in again. Returns false if the node was not forgotten.
+    #[must_use]
+    pub fn readmit(&self, member: NodeId) -> bool {
+        self.0.readmit(member)
+    }
+
+    /// Waits until another node says that the cluster has [forgotten](Self::forget) this one. The program should then
+    /// stop the node.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn removed(&self) {
+        self.0.removed().await;
+    }
+}
 
 /// Keeps the stored members and those of the running cluster equal.
 #[derive(Debug, Default)]

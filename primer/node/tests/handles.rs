@@ -356,22 +356,11 @@ async fn errors_speak_of_what_is_there() {
     }
 }
 
-/// Returns the number of public methods of `Node` in the files below a folder.
-fn methods_of_node(folder: &Path) -> usize {
-    let in_file = |source: String| {
-        let blocks = source.split("\nimpl Node {").skip(1).filter_map(|rest| rest.split("\n}\n").next());
-        blocks.map(|block| block.matches("\n    pub ").count()).sum()
-    };
-    let in_entry = |path: std::path::PathBuf| match path.is_dir() {
-        true => methods_of_node(&path),
-        false => in_file(std::fs::read_to_string(path).unwrap()),
-    };
-    std::fs::read_dir(folder).unwrap().map(|entry| in_entry(entry.unwrap().path())).sum()
-}
-
 /// Users once had to find `queue` among 64 methods, most of them for frontends. Those belong to `frontend::Backend`.
 #[test]
 fn a_node_shows_programs_at_most_25_methods() {
-    let count = methods_of_node(concat!(env!("CARGO_MANIFEST_DIR"), "/src").as_ref());
+    let listing = include_str!("../public-api.txt");
+    let of_node = listing.split("\n\n").find(|item| item.starts_with("// primer::Node\n")).unwrap();
+    let count = of_node.matches(" fn ").count();
     assert!((20..=25).contains(&count), "{count} methods");
 }

@@ -186,3 +186,19 @@ async fn a_broadcast_of_each_node_reaches_a_node_that_joins_later() {
     let expected = BTreeMap::from([((1, "today".to_owned()), 3), ((2, "today".to_owned()), 4)]);
     until("both counts are merged", || *counts.lock() == expected).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_lists_forgets_and_readmits_members() {
+    let nodes = start(&Listeners::default(), 1..=2).await;
+    whole(&nodes[0].1, 2).await;
+    let [first, second] = [0, 1].map(|at| nodes[at].0.members().unwrap());
+    let listed: Vec<_> = first.list().into_iter().map(|member| (member.name, member.is_up)).collect();
+    assert_eq!(listed, [("box 1".to_owned(), true), ("box 2".to_owned(), true)]);
+
+    let id = second.own_id();
+    assert!(!first.readmit(id));
+    first.forget(id);
+    timeout(PATIENCE, second.removed()).await.unwrap();
+    assert!(first.list().iter().all(|member| member.id != id));
+    assert!(first.readmit(id));
+}
