@@ -51,6 +51,6 @@ cargo() {
 check_spooler() {
     diff src/main.rs "$WORKSPACE/examples/src/bin/spooler.rs" || return
     local crate
-    crate=$(sed -n 's|^primer = { path = "../primer/\(.*\)" }$|\1|p' Cargo.toml)
-    grep -qx 'name = "primer"' "$WORKSPACE/$crate/Cargo.toml"
+    crate=$(sed -n 's|^primer-mq = { path = "../primer/\(.*\)" }$|\1|p' Cargo.toml)
+    grep -qx 'name = "primer-mq"' "$WORKSPACE/$crate/Cargo.toml"
 }

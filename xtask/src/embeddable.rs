@@ -13,7 +13,8 @@ const DECLARES_ONLY: &[&str] = &["windows-sys", "linux-raw-sys"];
 
 /// Checks the dependency tree of `primer` for all platforms.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
-    let args = ["tree", "-p", "primer", "-e", "normal,build", "--prefix", "none", "--format", "{p}", "--target", "all"];
+    let args =
+        ["tree", "-p", "primer-mq", "-e", "normal,build", "--prefix", "none", "--format", "{p}", "--target", "all"];
     let output = workspace.cargo(&args).output().context("cargo does not start")?;
     if !output.status.success() {
         bail!("cargo {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
@@ -22,7 +23,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let found = banned(&tree);
     if !found.is_empty() {
         bail!(
-            "the crate primer has to do without {}: see who brings it with cargo tree -p primer -i",
+            "the crate primer has to do without {}: see who brings it with cargo tree -p primer-mq -i",
             found.join(", ")
         );
     }
@@ -44,9 +45,9 @@ mod tests {
 
     #[test]
     fn what_compiles_or_links_c_or_speaks_mqtt_is_found() {
-        let tree = "primer v0.1.0 (x)\nredb v4.6.0\nlibc v0.2.1\nwindows-sys v0.60.0\nzstd-sys v2.0.0\ncc v1.0.0\n\
+        let tree = "primer-mq v0.1.0 (x)\nredb v4.6.0\nlibc v0.2.1\nwindows-sys v0.60.0\nzstd-sys v2.0.0\ncc v1.0.0\n\
                     primer-mqtt v0.1.0 (x)\ncc v1.0.0\n";
         assert_eq!(banned(tree), ["cc", "primer-mqtt", "zstd-sys"]);
-        assert!(banned("primer v0.1.0 (x)\nredb v4.6.0\n").is_empty());
+        assert!(banned("primer-mq v0.1.0 (x)\nredb v4.6.0\n").is_empty());
     }
 }

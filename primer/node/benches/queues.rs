@@ -1,5 +1,5 @@
-//! Benchmarks of embedded queues: `cargo bench -p primer --bench queues`. The results are printed and not checked,
-//! because they depend on the machine.
+//! Benchmarks of embedded queues: `cargo bench -p primer-mq --bench queues`. The results are printed and not
+//! checked, because they depend on the machine.
 //!
 //! - push, consume and acknowledge messages of 100 bytes with 1 and 8 producers and consumers, one by one and in
 //!   batches, in memory and in a directory (`PRIMER_BENCH_DIR`, or the system's temporary directory);

@@ -21,23 +21,23 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-mesh", These(&["primer-core"])),
     ("primer-mqtt", These(&["primer-core"])),
     ("primer-storage", These(&[])),
-    ("primer", These(&["primer-core", "primer-mesh", "primer-storage"])),
+    ("primer-mq", These(&["primer-core", "primer-mesh", "primer-storage"])),
     ("primer-payload", These(&[])),
-    ("primer-mapping", These(&["primer", "primer-core", "primer-payload"])),
+    ("primer-mapping", These(&["primer-mq", "primer-core", "primer-payload"])),
     ("primer-access", These(&["primer-core"])),
     ("primer-devices", These(&["primer-access", "primer-core"])),
     (
         "primer-broker",
-        These(&["primer", "primer-access", "primer-core", "primer-dial", "primer-mapping", "primer-mqtt"]),
+        These(&["primer-mq", "primer-access", "primer-core", "primer-dial", "primer-mapping", "primer-mqtt"]),
     ),
     (
         "primer-bridge",
-        These(&["primer", "primer-broker", "primer-core", "primer-dial", "primer-mqtt", "primer-payload"]),
+        These(&["primer-mq", "primer-broker", "primer-core", "primer-dial", "primer-mqtt", "primer-payload"]),
     ),
     (
         "primer-admin",
         These(&[
-            "primer",
+            "primer-mq",
             "primer-bridge",
             "primer-broker",
             "primer-core",
@@ -47,17 +47,17 @@ const TABLE: &[(&str, Allowed)] = &[
             "primer-registry",
         ]),
     ),
-    ("primer-dump", These(&["primer", "primer-broker", "primer-core", "primer-mqtt"])),
+    ("primer-dump", These(&["primer-mq", "primer-broker", "primer-core", "primer-mqtt"])),
     ("primer-bench", These(&["primer-core", "primer-mqtt"])),
     ("primer-dial", These(&[])),
     ("primer-demo", These(&["primer-core"])),
     ("primer-client", These(&["primer-core", "primer-dial", "primer-mqtt"])),
-    ("primer-registry", These(&["primer", "primer-access", "primer-broker", "primer-core", "primer-devices"])),
-    ("primer-login", These(&["primer", "primer-access", "primer-broker", "primer-dial"])),
+    ("primer-registry", These(&["primer-mq", "primer-access", "primer-broker", "primer-core", "primer-devices"])),
+    ("primer-login", These(&["primer-mq", "primer-access", "primer-broker", "primer-dial"])),
     (
         "primer-config",
         These(&[
-            "primer",
+            "primer-mq",
             "primer-access",
             "primer-bridge",
             "primer-broker",
@@ -69,7 +69,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ),
     ("primer-cli", Anything),
     ("primer-daemon", These(&["primer-cli"])),
-    ("primer-examples", These(&["primer", "primer-broker"])),
+    ("primer-examples", These(&["primer-mq", "primer-broker"])),
     ("primer-tests", Anything),
     ("primer-simulation", These(&[])),
     // The harness cross-checks Primer's codec, so it must not share code with Primer.
@@ -160,7 +160,7 @@ mod tests {
         let found = findings("primer-core", &[("primer-mqtt", None)]);
         assert_eq!(found.len(), 1);
         assert!(found[0].contains("primer-core: depends on primer-mqtt") && found[0].contains("edges.rs"));
-        assert_eq!(findings("primer", &[("primer-mqtt", Some("build"))]).len(), 1);
+        assert_eq!(findings("primer-mq", &[("primer-mqtt", Some("build"))]).len(), 1);
     }
 
     #[test]
