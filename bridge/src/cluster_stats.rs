@@ -1,5 +1,5 @@
-//! Figures of bridges for the whole cluster (docs/decisions/0079): the state from the node that runs a bridge, and the
-//! sum of the counters of all nodes.
+//! Figures of bridges for the whole cluster (docs/design/operation.md#cluster-wide-answers): the state from the node
+//! that runs a bridge, and the sum of the counters of all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Retained messages across outages, and definitions that change under load: scenarios 6 and 10.
+//! Retained messages across outages, and definitions that change under load.
 
 use std::collections::BTreeMap;
 

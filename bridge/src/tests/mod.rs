@@ -1,7 +1,7 @@
 //! Real brokers and bridges on a simulated network, in simulated time. The seed decides each pause and each fault.
 //!
-//! `PRIMER_SEED=N` replays one seed, and `PRIMER_SEEDS=N` runs more seeds. Decision 0046 lists the scenarios by
-//! number. Disks and processes are real in tests/tests/bridge.
+//! `PRIMER_SEED=N` replays one seed, and `PRIMER_SEEDS=N` runs more seeds. Disks and processes are real in
+//! tests/tests/bridge. See docs/design/bridges.md#tests.
 
 mod changes;
 mod network;

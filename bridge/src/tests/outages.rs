@@ -1,4 +1,4 @@
-//! Links that are away, silent or cut: scenarios 2 to 5 and 8.
+//! Links that are away, silent or cut.
 
 use primer_harness::wire::{self, Version, prop};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Messages that a remote or an outbox does not take: scenario 9.
+//! Messages that a remote or an outbox does not take.
 
 use std::collections::BTreeMap;
 

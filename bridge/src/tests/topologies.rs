@@ -1,4 +1,4 @@
-//! Rings, stars and meshes of two-way bridges: scenario 1.
+//! Rings, stars and meshes of two-way bridges.
 
 use primer_harness::Publish;
 use serde_json::{Map, json};

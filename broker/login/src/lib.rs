@@ -1,4 +1,5 @@
-//! Authorities that admit clients which the broker's password file does not know (decision 0047).
+//! Authorities that admit clients which the broker's password file does not know
+//! (docs/design/access.md#tokens-and-the-hook).
 //!
 //! The crate verifies logins. `primer-access` reads and checks the rights, and `primer-broker` stores them with the
 //! session. No log line and no error contains a password, a token, a secret or the body of an answer.

@@ -1,4 +1,4 @@
-//! New limits for a running broker (docs/decisions/0081). `front::listener` changes the listeners.
+//! New limits for a running broker (docs/design/operation.md#reload). `front::listener` changes the listeners.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Last messages of a rule in the whole cluster (docs/decisions/0079). Only the node that has run a rule on a message
-//! has that message in its history.
+//! Last messages of a rule in the whole cluster (docs/design/operation.md#cluster-wide-answers). Only the node that has
+//! run a rule on a message has that message in its history.
 
 use std::sync::Arc;
 

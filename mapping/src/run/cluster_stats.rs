@@ -1,4 +1,4 @@
-//! Rules with their figures, of this node and of the whole cluster (docs/decisions/0079).
+//! Rules with their figures, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-answers).
 
 use std::sync::Arc;
 

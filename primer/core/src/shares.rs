@@ -1,4 +1,4 @@
-//! Shares of parties in a room that they fill together (docs/decisions/0037).
+//! Shares of parties in a room that they fill together (docs/design/access.md#fair-shares).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Retained topics of which subscribers have last heard another value than the retained one (docs/decisions/0058).
+//! Retained topics of which subscribers have last heard another value than the retained one
+//! (docs/design/cluster.md#retained-messages-after-a-merge).
 //!
 //! Rows merge by their stamps, while messages arrive in the order of their links. After a cut, the losing value of a
 //! topic can therefore arrive last, and a winning value at QoS 0 does not arrive at all. A node notes each such topic.

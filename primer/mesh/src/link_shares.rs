@@ -1,4 +1,4 @@
-//! Shares of users in the links between nodes (docs/decisions/0068).
+//! Shares of users in the links between nodes (docs/design/access.md#between-nodes).
 //!
 //! Frames pass a link in order, so each byte that waits there delays the messages of everybody. A link is *busy* while
 //! [`BUSY_LINK_BYTES`] wait for it. No user is limited while no link is busy. A *busy period* lasts until the bytes

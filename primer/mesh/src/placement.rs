@@ -1,4 +1,4 @@
-//! Choice of the nodes that hold a session, a queue or a log (docs/decisions/0088).
+//! Choice of the nodes that hold a session, a queue or a log (docs/design/cluster.md#placement).
 //!
 //! The choice depends only on the name and on the nodes, so data returns to the same places after each change. New
 //! messages follow a change at once. A large backlog waits for a node that is [briefly away](View::backlog_holders).

@@ -7,7 +7,7 @@
 //! The paper begins with a flood, and prunes it to a tree. Here every node knows all members, so the trees begin in a
 //! shape that needs no pruning, as those of `riak_core` do. The writer pushes to one node of each other zone. Within a
 //! zone, each node pushes to [`FANOUT`] others. Nodes with different views build different trees, which grafts and
-//! prunes then mend (docs/decisions/0070).
+//! prunes then mend (docs/design/cluster.md#gossip).
 //!
 //! The trees only make rows fast. The comparison of [feeds](crate::feed) makes sure that they arrive.
 

@@ -6,7 +6,7 @@
 //! which starts in 1970. The wall clock only tells how long no process has run ([`Clock::newly_missed_ms`]).
 //!
 //! The *cluster time* orders the writes of all nodes. It runs like steady time, and also moves forward to the cluster
-//! time of another node (docs/decisions/0057).
+//! time of another node (docs/design/cluster.md#time).
 
 use std::{
     sync::{

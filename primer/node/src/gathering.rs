@@ -1,4 +1,5 @@
-//! One call to all brokers of a cluster, for an answer about the whole cluster (docs/decisions/0079).
+//! One call to all brokers of a cluster, for an answer about the whole cluster
+//! (docs/design/operation.md#cluster-wide-answers).
 
 use std::sync::Arc;
 

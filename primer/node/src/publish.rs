@@ -6,7 +6,7 @@
 //!
 //! A program without a frontend knows no sessions, retained messages or bridges. If its cluster has a broker, the
 //! message therefore goes to the queue of the delayed messages, from which one broker publishes it
-//! (docs/decisions/0071).
+//! (docs/design/cluster.md#programs).
 
 use std::{borrow::Cow, sync::Arc, task::Waker};
 

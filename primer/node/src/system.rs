@@ -3,8 +3,8 @@
 //!
 //! All code of a node and of its frontends calls the functions of this module. A simulator that runs nodes on one
 //! thread [enters](enter) a [`System`] of its own before each step of a node. The course of the node then depends on
-//! the simulator's seed alone (decision 0056). Like the paused clock of tokio, the replacement belongs to the thread,
-//! so no function has to pass it on.
+//! the simulator's seed alone (docs/design/cluster.md#simulation). Like the paused clock of tokio, the replacement
+//! belongs to the thread, so no function has to pass it on.
 
 use std::{
     any::Any,

@@ -1,4 +1,5 @@
-//! Runs: neighbours in a queue that a start shows together, without reading their records (decision 0091).
+//! Runs: neighbours in a queue that a start shows together, without reading their records
+//! (docs/design/storage.md#summaries).
 
 use std::ops::Range;
 

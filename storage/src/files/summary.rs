@@ -1,4 +1,5 @@
-//! Summaries: a small file beside a sealed segment, which a start reads in place of the segment (decision 0091).
+//! Summaries: a small file beside a sealed segment, which a start reads in place of the segment
+//! (docs/design/storage.md#summaries).
 //!
 //! A summary has the messages that were live when it was made: [runs](Run), and copies of those records that a start
 //! needs whole. No data depends on a summary. If it is missing or damaged, the start reads the segment.

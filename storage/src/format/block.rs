@@ -1,4 +1,4 @@
-//! Blocks: short rows that a segment stores together, compressed, as one row (decision 0090).
+//! Blocks: short rows that a segment stores together, compressed, as one row (docs/design/storage.md#long-backlogs).
 //!
 //! ```text
 //! LEB128  sequence number of the last row, which is that of the block, minus that of the first

@@ -1,4 +1,5 @@
-//! Ledger of the live records: says which segment has each position that a queue holds (decision 0090).
+//! Ledger of the live records: says which segment has each position that a queue holds
+//! (docs/design/storage.md#long-backlogs).
 //!
 //! A record is live while the [state](crate::StoreState) holds one of its destinations. The ledger follows the same
 //! changes as the state, and keeps consecutive positions as one *extent*. Its memory therefore does not grow with a

@@ -1,4 +1,4 @@
-//! Images: the content of a running store at one moment, for a backup (decision 0080).
+//! Images: the content of a running store at one moment, for a backup (docs/design/storage.md#backups).
 //!
 //! Nothing is copied on the disk. The writer copies the state and the journal's rows between two commits. All other
 //! rows never change, so the image reads them from the store's own files, in short transactions. A file that the store

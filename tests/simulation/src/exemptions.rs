@@ -26,7 +26,7 @@ pub(crate) enum Reason {
     /// log.
     OnlyReplica,
     /// The same disk goes back to an image, so that the log has two histories. The records of the one that loses come
-    /// behind newer ones (decision 0061).
+    /// behind newer ones (docs/design/logs.md#old-disks).
     TwoHistories,
     /// The only other node could not store anything since its start, so nobody notices that this disk has gone back.
     /// The log gives out offsets again, and a reader that has had the lost records passes over as many new ones.
@@ -37,7 +37,7 @@ pub(crate) enum Reason {
     /// Two nodes have failed: one has lost its disk, and the other has not written the copies of its last moments.
     Unwritten,
     /// The node's disk took no writes, and another node lost its power just after this CONNECT. The CONNACK waits for
-    /// no other disk, so the will was in memory at both (decision 0066).
+    /// no other disk, so the will was in memory at both (docs/design/replication.md#wills).
     ConnectUnwritten,
     /// The node's disk took no writes, so a will of its clients waited in memory, where a restart has ended it.
     WillInMemory,

@@ -1,5 +1,5 @@
-//! Deterministic simulator of whole brokers in a cluster (decisions 0049 and 0056). The shipped code runs on one
-//! thread, with simulated disks, cables and clocks. A seed decides everything.
+//! Deterministic simulator of whole brokers in a cluster (docs/design/cluster.md#simulation). The shipped code runs on
+//! one thread, with simulated disks, cables and clocks. A seed decides everything.
 //!
 //! A seed gives a `schedule`. A `run` starts the `world`, and lets the `load` work while the `nemesis` puts the faults
 //! into effect. Then a `survey` asks all nodes for their state, and the `checks` judge. `sweep` has the tests that run

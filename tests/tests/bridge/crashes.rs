@@ -1,4 +1,4 @@
-//! kill -9 of either side while a backlog drains: scenario 2.
+//! kill -9 of either side while a backlog drains.
 //!
 //! `PRIMER_BACKLOG=750000 PRIMER_FAULTS=100` gives the full size, and `-- --nocapture` shows the figures.
 

@@ -1,4 +1,4 @@
-//! The outbox and the disk, rules and rights, and local clients beside a dead uplink: scenarios 7 and 9.
+//! The outbox and the disk, rules and rights, and local clients beside a dead uplink.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
 //! Check that the code of a broker takes nothing from the operating system that the simulator cannot replace, so that
-//! a seed replays (decision 0056).
+//! a seed replays (docs/design/cluster.md#simulation).
 
 use super::Finding;
 use crate::rust_source::RustSource;

@@ -1,5 +1,6 @@
-//! Users and ACL rules that commands manage at run time, once for the whole cluster (docs/decisions/0083).
-//! They are the entries of a shared table, which this module passes to the broker's [`Guard`].
+//! Users and ACL rules that commands manage at run time, once for the whole cluster
+//! (docs/design/access.md#users-and-rules). They are the entries of a shared table, which this module passes to the
+//! broker's [`Guard`].
 
 pub mod commands;
 pub(crate) mod files;

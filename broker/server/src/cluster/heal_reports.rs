@@ -1,4 +1,4 @@
-//! Reports about network partitions, from all nodes (docs/decisions/0079).
+//! Reports about network partitions, from all nodes (docs/design/operation.md#cluster-wide-answers).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Input, output and answers that a connection has in progress. An idle connection has none, and no memory for them
-//! (docs/decisions/0086).
+//! (docs/design/broker.md#idle-connections).
 
 use std::{
     ops::{Deref, DerefMut},

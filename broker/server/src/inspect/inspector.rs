@@ -1,4 +1,5 @@
-//! Answers about the whole cluster (docs/decisions/0079). A broker that is alone is a cluster of one.
+//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-answers). A broker that is alone is a cluster
+//! of one.
 
 use std::{
     cmp::Reverse,

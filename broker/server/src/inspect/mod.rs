@@ -1,4 +1,5 @@
-//! Looking into a running broker (docs/decisions/0043). [`model`] has the answers of `$CONTROL/broker/v1`.
+//! Looking into a running broker (docs/design/operation.md#inspection). [`model`] has the answers of
+//! `$CONTROL/broker/v1`.
 //!
 //! Connections write to `incidents`, `topics`, `traffic` and `watch`. `alarm_topics` runs at an interval, and the
 //! other modules only when an operator asks.

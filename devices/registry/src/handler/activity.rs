@@ -1,4 +1,5 @@
-//! Counters of a device in the whole cluster (docs/decisions/0079). Each node counts what the device does there.
+//! Counters of a device in the whole cluster (docs/design/operation.md#cluster-wide-answers). Each node counts what the
+//! device does there.
 
 use std::sync::Arc;
 

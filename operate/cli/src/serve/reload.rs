@@ -1,4 +1,4 @@
-//! Reload on SIGHUP or by command: reads all files again, and applies the changes (docs/decisions/0081).
+//! Reload on SIGHUP or by command: reads all files again, and applies the changes (docs/design/operation.md#reload).
 //!
 //! An invalid configuration changes nothing. A valid one has [parts](Part), and each part changes as a whole or stays
 //! as it was.

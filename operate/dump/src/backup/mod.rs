@@ -1,4 +1,4 @@
-//! Backups of running brokers: the commands of `$CONTROL/backup/v1` (decision 0080).
+//! Backups of running brokers: the commands of `$CONTROL/backup/v1` (docs/design/storage.md#backups).
 //!
 //! A backup is a compressed dump of an image of the store. In a cluster, the dumps of all nodes follow each other.
 //! `download` is the side of the node that was asked, and `part` that of each node. Nothing is written to a disk, and

@@ -1,5 +1,5 @@
-//! Answers about the whole cluster (docs/decisions/0082). The parameter `node` narrows an answer to one node, and the
-//! header `x-missing-nodes` names the nodes that have not answered.
+//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-answers). The parameter `node` narrows an
+//! answer to one node, and the header `x-missing-nodes` names the nodes that have not answered.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! The file `HISTORY` in the data directory, which keeps charts, past alarms and incidents over a restart
-//! (docs/decisions/0082). Each save is followed by a pause in proportion to its cost for the card.
+//! (docs/design/operation.md#history). Each save is followed by a pause in proportion to its cost for the card.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,4 +1,5 @@
-//! Stored messages as memory knows them: one [`Span`] stands for many neighbours (docs/decisions/0090).
+//! Stored messages as memory knows them: one [`Span`] stands for many neighbours
+//! (docs/design/storage.md#long-backlogs).
 //!
 //! A span keeps sums and bounds. The [`Stub`] of a single message is derived from these, so it has the mean size, and
 //! a [`Tolerance`] for its place and its deadline. The record in the store has the exact values.

@@ -1,4 +1,4 @@
-//! When the records of logs have come to this node, by its steady time (docs/decisions/0064).
+//! When the records of logs have come to this node, by its steady time (docs/design/logs.md#retention).
 //!
 //! A late clock dates records too early, and they look old once it is set right. A record therefore stays until it has
 //! also been at this node for the maximum age of its log. Some *marks* for each log tell that roughly.

@@ -1,5 +1,5 @@
 //! Provisional records: those in the outbox of this node, which its readers and groups get while the log is out of
-//! reach (docs/decisions/0061).
+//! reach (docs/design/logs.md#provisional-records).
 //!
 //! The log keeps its one order, and takes the records later. Each record then carries its place in the outbox, so that
 //! readers and groups pass over what they have had. That knowledge is in memory. If it is lost, records come twice.

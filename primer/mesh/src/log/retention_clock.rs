@@ -1,4 +1,4 @@
-//! The time by which records of logs become too old (docs/decisions/0064).
+//! The time by which records of logs become too old (docs/design/logs.md#retention).
 //!
 //! That is the time of day, unless it has leapt forward by more than a week. A box may have been off for so long, or
 //! have a wrong date from a bad source, and cannot tell which. Records therefore age as if there had been no leap,

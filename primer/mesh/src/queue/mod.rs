@@ -1,4 +1,4 @@
-//! Replicas of a queue with consumer groups (docs/decisions/0042).
+//! Replicas of a queue with consumer groups (docs/design/replication.md#queues).
 //!
 //! Every node has a replica, and accepts messages. The host keeps the messages, and passes only their positions, which
 //! differ between nodes. A [`QueueReplica`] exchanges updates with the other replicas, chooses the node that

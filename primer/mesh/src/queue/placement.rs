@@ -1,4 +1,4 @@
-//! Nodes that hold the messages of a queue (docs/decisions/0072).
+//! Nodes that hold the messages of a queue (docs/design/replication.md#holders).
 //!
 //! Each node chooses `copies` nodes from its own view. These and the leader are the *holders*, and get all messages.
 //! Any other node keeps only what was published at it, until that is done. Its copies of other nodes' messages are

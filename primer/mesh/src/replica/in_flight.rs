@@ -5,7 +5,7 @@
 //!
 //! Done messages do merge by union, and a message is done at its PUBREC. Without its PUBREL, a client never gets the
 //! message from its library, or takes a later message with the same packet identifier for a repetition. Two rules
-//! prevent both (docs/decisions/0049):
+//! prevent both (docs/design/replication.md#qos-2):
 //!
 //! - An exchange whose message is done at another node continues with the PUBREL.
 //! - A former leader reports its open packet identifiers as *orphans* until a later leader has *settled* them. That

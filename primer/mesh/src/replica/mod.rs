@@ -1,4 +1,4 @@
-//! Replicas of the messages of a session (docs/decisions/0041).
+//! Replicas of the messages of a session (docs/design/replication.md#sessions).
 //!
 //! The publisher's node gives each message a [`MessageId`], and sends the message to the [holders](View::holders) of
 //! the session. A replica consists of two sets: the messages that the node *holds*, and the messages that are *done*.
@@ -7,7 +7,7 @@
 //! partition are all the same merge.
 //!
 //! The host keeps the messages in a queue, and passes only their positions. The replica says where each message goes,
-//! and which one the client gets next (docs/decisions/0065).
+//! and which one the client gets next (docs/design/replication.md#order).
 
 pub mod absences;
 pub mod admission;
@@ -68,7 +68,7 @@ pub enum Supply {
     /// Later, from a node that holds the message.
     Repaired,
     /// From a local publisher, although the node was no holder: in a cut, or in place of a holder that has not taken
-    /// the message (docs/decisions/0069).
+    /// the message (docs/design/replication.md#spare-copies).
     Spare,
 }
 

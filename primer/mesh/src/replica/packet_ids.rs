@@ -1,4 +1,5 @@
-//! Division of the packet identifiers for QoS 2 among the members of a cluster (decision 0051).
+//! Division of the packet identifiers for QoS 2 among the members of a cluster
+//! (docs/design/replication.md#packet-identifiers).
 //!
 //! A client drops a PUBLISH whose identifier it still holds. A node knows its own open identifiers from its disk, but
 //! not those of a node that is out of reach. No two members therefore assign the same identifier.

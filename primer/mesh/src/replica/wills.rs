@@ -1,4 +1,4 @@
-//! Wills on their way to their destinations (docs/decisions/0066).
+//! Wills on their way to their destinations (docs/design/replication.md#wills).
 //!
 //! No client repeats a will. At QoS 1 and 2, the will therefore stays in the row of its session for as long as a
 //! publisher would wait for its acknowledgement. If the node dies before, its successor or its next process finds the

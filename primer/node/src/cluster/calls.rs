@@ -1,4 +1,4 @@
-//! Calls: the one way in which a node gets a result from another node (docs/decisions/0059).
+//! Calls: the one way in which a node gets a result from another node (docs/design/cluster.md#calls).
 //!
 //! A call and its reply each have a body of bytes, and keep their order among the messages of their sender. A [`Call`]
 //! gives both a type, in JSON. The wait for a reply ends when the other node falls silent or restarts.

@@ -129,7 +129,8 @@ fn restart(world: &mut World, at: usize) {
 }
 
 /// Regression: the client held an identifier of the other side, and its present leader restarted. That leader began
-/// with the same identifier, so the client took the new message for a repetition, and dropped it (decision 0051).
+/// with the same identifier, so the client took the new message for a repetition, and dropped it
+/// (docs/design/replication.md#packet-identifiers).
 #[test]
 #[ignore = "slow"]
 fn a_leader_never_uses_a_packet_identifier_of_a_former_leader_that_is_out_of_reach() {

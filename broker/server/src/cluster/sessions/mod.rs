@@ -1,4 +1,4 @@
-//! Persistent sessions in a cluster (docs/decisions/0041).
+//! Persistent sessions in a cluster (docs/design/replication.md#sessions).
 //!
 //! Every node knows each session and its subscriptions from `rows`, and `reconcile` keeps the node's sessions equal to
 //! the rows. `copies` sends each message to the holders of its sessions, and `holder` queues it there. `reports`

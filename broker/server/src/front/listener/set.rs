@@ -1,4 +1,4 @@
-//! All listeners of a broker, and the change from one set of listeners to another (docs/decisions/0081).
+//! All listeners of a broker, and the change from one set of listeners to another (docs/design/operation.md#reload).
 //!
 //! A change has two steps. The first does everything that can fail: it reads the files and binds the sockets. The
 //! second cannot fail. The start of a broker is the change from no listeners to the first ones.

@@ -1,4 +1,4 @@
-//! Queues in a cluster (docs/decisions/0042): carries out [`primer_mesh::queue::replicated`].
+//! Queues in a cluster (docs/design/replication.md#queues): carries out [`primer_mesh::queue::replicated`].
 //!
 //! `changes` passes the events of a queue to that machine. `copies` and `proxies` encode and decode the parts of
 //! packets, for messages and for consumers. `task` moves the packets and keeps the time. `figures` and `queries` let a
