@@ -1,7 +1,7 @@
 //! `cargo xtask book-links`: the preprocessor that mdBook runs for `docs`.
 //!
-//! The pages link to source files and decisions, which works in the source tree. The book does not contain these files,
-//! so there such a link becomes its text, followed by the path of the file.
+//! The pages link to source files, which works in the source tree. The book does not contain these files, so there such
+//! a link becomes its text, followed by the path of the file.
 
 use std::io;
 
@@ -22,7 +22,7 @@ pub(crate) fn preprocess() -> Result<()> {
 
 /// Returns true if the book contains the file with this path in the workspace.
 pub(crate) fn contains(path: &str) -> bool {
-    path.starts_with("docs/") && !path.starts_with("docs/decisions") && path != "docs/SUMMARY.md"
+    path.starts_with("docs/") && path != "docs/SUMMARY.md"
 }
 
 /// Returns the path in the workspace to which a relative link of a page leads.

@@ -1,4 +1,4 @@
-//! Checks of the documents: links lead to existing files and headings, and all pages and decisions are listed.
+//! Checks of the documents: links lead to existing files and headings, and the book lists all pages.
 
 use anyhow::Result;
 
@@ -6,8 +6,7 @@ use super::Finding;
 use crate::{book, workspace::Workspace};
 
 const CONTENTS: &str = "docs/SUMMARY.md";
-const DECISIONS: &str = "docs/decisions/";
-const DECISION_LIST: &str = "docs/decisions/README.md";
+const DESIGN: &str = "docs/design/";
 
 pub(super) fn check(workspace: &Workspace) -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
@@ -19,9 +18,10 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Finding>> {
             findings.push(Finding::new(CONTENTS, 0, format!("does not list {file}, so the book lacks that page")));
         }
     }
-    if workspace.files().any(|file| file == DECISION_LIST) {
-        let list = workspace.read(DECISION_LIST)?;
-        findings.extend(unlisted(workspace.files(), &list));
+    for file in workspace.files_ending(".rs").chain(workspace.files_ending(".toml")) {
+        let text = workspace.read(file)?;
+        // Code names a page by its path from the root, as a link in the README would.
+        findings.extend(dead_references(file, &text, |target| exists(workspace, "README.md", target)));
     }
     Ok(findings)
 }
@@ -82,18 +82,21 @@ fn link_targets(line: &str) -> Vec<String> {
         .collect()
 }
 
-/// Finds decisions that are missing from the list.
-fn unlisted<'a>(files: impl Iterator<Item = &'a str>, list: &str) -> Vec<Finding> {
-    let is_decision = |name: &&str| {
-        let mut chars = name.chars();
-        chars.by_ref().take(4).filter(char::is_ascii_digit).count() == 4 && chars.next() == Some('-')
-    };
-    files
-        .filter_map(|file| file.strip_prefix(DECISIONS))
-        .filter(is_decision)
-        .filter(|name| !list.contains(&format!("({name})")))
-        .map(|name| Finding::new(DECISION_LIST, 0, format!("does not list {name} as a link")))
-        .collect()
+/// Finds references in code to missing design pages, or to missing headings in them.
+fn dead_references(file: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Finding> {
+    let ends_target = |char: char| !char.is_alphanumeric() && !"/.#-_".contains(char);
+    let mut findings = Vec::new();
+    for (index, line) in text.lines().enumerate() {
+        for (start, _) in line.match_indices(DESIGN) {
+            let rest = &line[start..];
+            let end = rest.find(ends_target).unwrap_or(rest.len());
+            let target = rest[..end].trim_end_matches('.');
+            if !exists(target) {
+                findings.push(Finding::new(file, index + 1, format!("the reference leads nowhere: {target}")));
+            }
+        }
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -119,11 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_that_is_not_listed_is_found() {
-        let files =
-            ["docs/decisions/0001-a.md", "docs/decisions/0002-b.md", "docs/decisions/README.md", "docs/0003-c.md"];
-        let found = unlisted(files.into_iter(), "- [One](0001-a.md)\n");
-        assert_eq!(found.len(), 1);
-        assert!(found[0].to_string().contains("0002-b.md"));
+    fn a_comment_that_names_a_missing_heading_is_found() {
+        let text = format!("//! See {DESIGN}a.md#here.\n//! Reasons ({DESIGN}a.md#gone).\n");
+        let found = dead_references("x.rs", &text, |target| target.ends_with("/a.md#here"));
+        assert_eq!(found, [Finding::new("x.rs", 2, format!("the reference leads nowhere: {DESIGN}a.md#gone"))]);
     }
 }
