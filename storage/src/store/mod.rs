@@ -33,7 +33,6 @@ use crate::{
         pending::Urgency,
     },
     disk::Disk,
-    disk_error::DiskError,
     files::run::{Outliner, Shown},
     format::{
         change::{Change, QueueId, Whereabouts},

@@ -580,7 +580,7 @@ impl<V: RowValue> Feed<V> {
     }
 }
 
-/// New stamps for the rows that a node has written before it knew the time (docs/decisions/0057).
+/// New stamps for the rows that a node has written before it knew the time (docs/design/cluster.md#time).
 ///
 /// A box without a battery clock goes on from the time of its power cut. Its new rows would lose against all that the
 /// other nodes have written while it was off. When another node first tells its time, the box therefore writes these

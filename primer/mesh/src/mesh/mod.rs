@@ -571,7 +571,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 }
 
 /// The times that nodes tell each other: the *cluster time*, which orders writes and which the [`Feed`] keeps, and
-/// their wall clocks (docs/decisions/0057).
+/// their wall clocks (docs/design/cluster.md#time).
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a reading of the local wall clock. The driver calls this before each tick.
     pub fn handle_wall_clock(&mut self, now_ms: u64, wall_ms: u64) {

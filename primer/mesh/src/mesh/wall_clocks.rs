@@ -1,4 +1,4 @@
-//! Agreement of the members on the time of day (docs/decisions/0057).
+//! Agreement of the members on the time of day (docs/design/cluster.md#time).
 //!
 //! A wall clock orders nothing. It gives records the time that people read, and it counts only while most members have
 //! the same time.

@@ -805,7 +805,7 @@ impl Replica {
     }
 }
 
-/// Change into a [`ReplicaStub`], the small form of a replica that holds no message (docs/decisions/0073).
+/// Change into a [`ReplicaStub`], the small form of a replica that holds no message (docs/design/replication.md#stubs).
 impl Replica {
     /// Returns true if the replica knows no message, and has nothing to do.
     #[must_use]

@@ -1,4 +1,4 @@
-use std::{collections::HashSet, fs, mem::discriminant, sync::Arc};
+use std::{fs, mem::discriminant, sync::Arc};
 
 use primer_core::scope::{Scope, ScopeRule};
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
@@ -304,9 +304,14 @@ fn unknown_frames_are_skipped() {
 /// Returns a frame of each kind.
 fn one_of_each_kind() -> Vec<Wire> {
     let mut runner = TestRunner::deterministic();
-    let mut kinds = HashSet::new();
-    let samples = (0..1_000).map(|_| frames().new_tree(&mut runner).unwrap().current());
-    samples.filter(|frame| kinds.insert(discriminant(frame))).collect()
+    let mut found: Vec<Wire> = Vec::new();
+    for _ in 0..1_000 {
+        let frame = frames().new_tree(&mut runner).unwrap().current();
+        if !found.iter().any(|known| discriminant(known) == discriminant(&frame)) {
+            found.push(frame);
+        }
+    }
+    found
 }
 
 /// The recorded bytes of a connection keep their meaning (docs/reference/stability.md). `PRIMER_WRITE_GOLDEN=1` records

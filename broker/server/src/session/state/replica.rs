@@ -173,7 +173,7 @@ impl SessionReplica {
     }
 
     /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
-    /// (decision 0051). Returns false if all identifiers of the local node are in use.
+    /// (docs/design/replication.md#packet-identifiers). Returns false if all identifiers of the local node are in use.
     pub(crate) fn choose_id(&self, hub: &Hub, qos: QoS, machine: &mut Session) -> bool {
         let is_resumed = |id: PacketId| self.exchanges.resumed().any(|one| one.packet_id == u32::from(id.get()));
         qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
