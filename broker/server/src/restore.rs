@@ -11,9 +11,9 @@ use primer::{
     internal::{
         cluster::{
             RunMap,
-            replica::{
+            session::{
                 MessageId, MessageIdSet,
-                exchanges::ExchangeReplica,
+                in_flight::ExchangeReplica,
                 in_sending_order,
                 wire::{Exchanges, Message as _, Runs},
             },

@@ -48,7 +48,7 @@ mod will;
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::{Stamp, replica::MessageId},
+    cluster::{Stamp, session::MessageId},
     frontend::Clock,
     journal::LoadedMessage,
 };

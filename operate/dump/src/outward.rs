@@ -6,7 +6,7 @@ use std::{
 };
 
 use primer::internal::{
-    cluster::replica::MessageId,
+    cluster::session::MessageId,
     frontend::FoundRows,
     journal::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,

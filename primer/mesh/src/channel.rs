@@ -10,13 +10,12 @@ use primer_core::message::{Message, NEVER_MS, Parts};
 use prost::{Message as _, bytes::Bytes};
 
 use crate::{
-    endpoint::content::Forwarded,
-    forwards::Parcel,
     id::Stamp,
+    link::{endpoint::content::Forwarded, forwards::Parcel},
     log::query::Frame,
     queue::wire::Packet,
-    replica::{claim::Connected, wire::Notice},
     routes::Audience,
+    session::{claim::Connected, wire::Notice},
 };
 
 /// Request of a node to another. Each type has a channel of its own.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{forwards::Reply, replica::admission::NOT_HELD_CODE, routes::Audience};
+use crate::{link::forwards::Reply, routes::Audience, session::admission::NOT_HELD_CODE};
 
 /// Result of a delivery so far. Refusals are reason codes of MQTT 5.0. `W` stands for the answer of a further node.
 #[derive(Debug, Clone)]

@@ -36,7 +36,7 @@ pub struct Mark {
 ///
 /// Stamps are totally ordered, so nodes that keep the highest one agree in whatever order the writes arrive. A new
 /// stamp is above the stamp of the value that it replaces. Between writes that do not know of each other, the cluster
-/// time decides ([`Feed::time_ms`](crate::feed::Feed::time_ms)).
+/// time decides ([`Feed::time_ms`](crate::table::Feed::time_ms)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
     /// Cluster time of the write, in milliseconds. It is near the time since 1970 unless a wall clock was once wrong.

@@ -4,42 +4,34 @@
 //!
 //! # Layers
 //!
-//! A module imports only modules that come before it in this list.
+//! Each module imports only those before it.
 //!
-//! 1. Basics: [`limits`], [`id`], [`run_map`], [`wall_clock`], [`stall`], [`window`], [`last_values`], `placement` and
-//!    `redundancy`.
-//! 2. [`membership`]: the nodes that answer.
-//! 3. The replicated table: [`feed`] and [`plumtree`].
-//! 4. [`routes`]: the nodes with subscribers for a topic.
-//! 5. Links between nodes: [`forwards`], [`frame`], [`mesh`], [`wire`], [`link_shares`] and [`endpoint`].
-//! 6. Sessions and their messages: [`retained`], [`replica`] and [`delivery`].
-//! 7. [`queue`]: replicated queues.
-//! 8. [`log`]: replicated logs.
-//! 9. [`channel`]: typed requests of one node to another.
+//! 1. `limits`, `id`, `run_map`, `wall_clock`, `disk_stall`: constants and small types.
+//! 2. `copies`: the nodes that hold a session, a queue or a log.
+//! 3. `membership`: the nodes that answer.
+//! 4. `table`: the rows that every node has, and their gossip.
+//! 5. `routes`: the nodes with subscribers for a topic.
+//! 6. `link`: connections between nodes, their frames, and the bytes of these.
+//! 7. `retained`, `session`, `delivery`: retained messages, replicated sessions, and the answer to a message.
+//! 8. `queue`: replicated queues.
+//! 9. `log`: replicated logs.
+//! 10. `channel`: typed requests of one node to another.
+
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod channel;
+mod copies;
 pub mod delivery;
-pub mod endpoint;
-pub mod feed;
-pub mod forwards;
-pub mod frame;
+pub mod disk_stall;
 pub mod id;
-pub mod last_values;
 pub mod limits;
-pub mod link_shares;
+pub mod link;
 pub mod log;
 pub mod membership;
-pub mod mesh;
-mod placement;
-pub mod plumtree;
 pub mod queue;
-mod redundancy;
-pub mod replica;
 pub mod retained;
 pub mod routes;
 pub mod run_map;
-pub mod stall;
+pub mod session;
+pub mod table;
 pub mod wall_clock;
-pub mod window;
-pub mod wire;

@@ -13,12 +13,12 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    copies::placement::{Candidate, View},
     id::NodeId,
     limits::{
         ASLEEP_MS, GRACE_PERIOD_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS,
         SLOW_MS, WAKING_MS, WAKING_MS_MAX,
     },
-    placement::{Candidate, View},
 };
 
 /// Data about the logs of a node that all other nodes have.

@@ -155,7 +155,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::replica::MessageId;
+    use crate::session::MessageId;
 
     proptest! {
         #[test]

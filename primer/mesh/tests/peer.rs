@@ -5,10 +5,12 @@
 mod peer;
 
 use primer_mesh::{
-    frame::Frame,
-    mesh::{ConnectionId, Mesh, Output, Value, Weight},
+    link::{
+        frame::Frame,
+        mesh::{ConnectionId, Mesh, Output, Value, Weight},
+        wire::Encoder,
+    },
     routes::Reach,
-    wire::Encoder,
 };
 use proptest::prelude::*;
 
@@ -74,7 +76,7 @@ proptest! {
 fn the_undamaged_frames_are_understood() {
     let bytes = conversation();
     let mut frames: Vec<Frame<Value<Text>, Text>> = Vec::new();
-    primer_mesh::wire::Decoder::default().read(0, &bytes, &mut frames).expect("valid frames");
+    primer_mesh::link::wire::Decoder::default().read(0, &bytes, &mut frames).expect("valid frames");
     let kinds = |is_it: fn(&Frame<Value<Text>, Text>) -> bool| frames.iter().filter(|frame| is_it(frame)).count();
     assert!(kinds(|frame| matches!(frame, Frame::Forward(_))) > 5);
     assert!(kinds(|frame| matches!(frame, Frame::Rows(_))) > 5);

@@ -3,7 +3,7 @@
 #[doc(inline)]
 pub use primer_core::{commit::Refused, queue::name::NameError, topic::TopicError};
 #[doc(inline)]
-pub use primer_storage::{DiskError, OpenError, folder::FolderError};
+pub use primer_storage::{DiskError, FolderError, OpenError};
 
 #[cfg(feature = "cluster")]
 pub use crate::tls::{PublishedSecret, ShortSecret};

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 pub use primer_core::queue::name;
-pub use primer_mesh::endpoint::content::QUEUE_DEFINITIONS;
+pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 use serde_json::{Map, Value};
 
 pub use crate::{

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::replica::View;
+use primer_mesh::session::View;
 
 use crate::{
     budget::Budget,

@@ -13,7 +13,7 @@ use primer_core::{
     backlog::{Position, Span, Stub, Tolerance},
     commit::{Durable, Refused},
 };
-use primer_mesh::stall::StallDetector;
+use primer_mesh::disk_stall::StallDetector;
 use primer_storage::Refusal;
 use prost::Message as _;
 

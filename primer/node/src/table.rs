@@ -14,7 +14,7 @@ use std::{
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use primer_mesh::endpoint::content::{TABLES, table_key};
+use primer_mesh::link::endpoint::content::{TABLES, table_key};
 
 use crate::{
     cluster::{Cluster, Stamp},

@@ -2,11 +2,13 @@
 //! number of cases.
 
 use primer_mesh::{
-    feed::RowValue,
     id::{NodeId, Origin},
-    mesh::{ConnectionId, Event, Mesh, Output, Weight},
+    link::{
+        mesh::{ConnectionId, Event, Mesh, Output, Weight},
+        wire::{Content, Decoder},
+    },
     routes::Reach,
-    wire::{Content, Decoder},
+    table::RowValue,
 };
 
 /// Value and message of the fuzzed node.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use primer::internal::cluster::{
     Cluster, Stamp,
-    replica::claim::{self, Connected},
+    session::claim::{self, Connected},
 };
 use tokio::{task::JoinSet, time::timeout};
 

@@ -20,7 +20,7 @@ pub(crate) mod sessions;
 use std::{future::ready, io, sync::Arc};
 
 use primer::internal::{
-    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, replica::wire::Notice},
+    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, session::wire::Notice},
     frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };

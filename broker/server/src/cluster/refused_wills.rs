@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, NodeId, replica::Candidate};
+use primer::internal::cluster::{Cluster, NodeId, session::Candidate};
 use prost::Message;
 
 use super::sessions::{rows::Rows, wills};

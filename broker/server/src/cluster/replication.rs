@@ -17,8 +17,8 @@ use primer::{
         cluster::{
             Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
             last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
-            replica::{View, agenda::Agenda, wills::KeptWills},
             retained::RetainedWills,
+            session::{View, pending_work::Agenda, wills::KeptWills},
         },
         frontend::Clock,
         journal::CommitId,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use primer::internal::{
-    cluster::{Audience, replica::bundles::Addressing},
+    cluster::{Audience, session::bundles::Addressing},
     frontend::SubscriberKey,
 };
 use primer_core::trie::Subscribers;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::replica::claim,
+    cluster::session::claim,
     journal::{Change, Journal, Move, Whereabouts},
 };
 

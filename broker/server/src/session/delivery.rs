@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::replica::MessageId,
+    cluster::session::MessageId,
     journal::{Ticket, Whereabouts},
 };
 use primer_core::{

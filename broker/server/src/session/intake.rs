@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer::{
     drops::Reason,
     internal::{
-        cluster::replica::bundles::Addressing,
+        cluster::session::bundles::Addressing,
         journal::{Store, Whereabouts},
     },
 };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use primer::{
     drops::Reason,
     internal::{
-        cluster::replica::MessageId,
+        cluster::session::MessageId,
         frontend::{RetainedMessage, RetainedPage},
         journal::{Destinations, Draft, Ticket, Whereabouts},
     },

@@ -24,7 +24,7 @@ use std::{sync::Arc, task::Waker};
 use primer::{
     drops::Reason,
     internal::{
-        cluster::{Stamp, last_values::Recipient, replica::intake::Dropped},
+        cluster::{Stamp, last_values::Recipient, session::admission::Dropped},
         journal::{self, Change, CommitId, Whereabouts},
     },
 };

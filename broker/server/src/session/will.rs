@@ -9,7 +9,7 @@ use primer::{
     internal::{
         cluster::{
             Stamp,
-            replica::{claim, wire::SessionRow},
+            session::{claim, wire::SessionRow},
         },
         frontend::SubscriberKey,
         journal::QueueId,

@@ -17,10 +17,10 @@ use super::{
     wire::{Identity, Incarnation, KnownIncarnation},
 };
 use crate::{
+    copies::placement::Candidate,
     id::NodeId,
     limits::LOST_MS,
     membership::{LogMember, ObservedMember},
-    placement::Candidate,
 };
 
 /// Cluster of a node at one moment.

@@ -41,9 +41,3 @@ pub use self::{
     replica::{Admitted, Rejection, Replica, ReplicaWrite, StoredReplica},
 };
 pub use crate::membership::LogMember;
-
-// Former names, which other crates still use.
-pub use self::{
-    arrival_times as arrivals, consumer_group as dispatching, last_index as last, retention_clock as aging,
-    write_schedule as pace,
-};

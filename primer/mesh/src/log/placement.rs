@@ -2,9 +2,9 @@
 
 use super::wire::{Directory, Incarnation, Layout};
 use crate::{
+    copies::placement::{Candidate, View},
     id::NodeId,
     limits::{GRACE_PERIOD_MS, LARGE_BACKLOG_MESSAGES},
-    placement::{Candidate, View},
 };
 
 /// Node that answers.

@@ -7,7 +7,7 @@ use super::{
     limits::EVICTED_PATIENCE_MS,
     query::{Answer, Page, Status},
 };
-use crate::endpoint::Peer;
+use crate::link::endpoint::Peer;
 
 /// Search for one offset.
 #[derive(Debug)]

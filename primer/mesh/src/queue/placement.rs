@@ -13,9 +13,9 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use crate::{
+    copies::placement::{Candidate, View},
     id::NodeId,
-    placement::{Candidate, View},
-    replica::MessageId,
+    session::MessageId,
 };
 
 /// Choice of one node.

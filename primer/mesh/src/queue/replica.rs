@@ -15,14 +15,14 @@ use super::{
     wire::{Figures, Outline, Update},
 };
 use crate::{
+    copies::placement::{Candidate, View},
     id::NodeId,
     limits::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
         PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_PATIENCE_MS,
     },
-    placement::{Candidate, View},
-    replica::{MessageId, MessageIdSet},
     run_map::{Run, RunMap},
+    session::{MessageId, MessageIdSet},
 };
 
 /// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
@@ -98,7 +98,7 @@ pub struct QueueReplica<W> {
 }
 
 impl<W> QueueReplica<W> {
-    /// Creates a replica without messages. The `writer` comes from [`new_writer`](crate::replica::new_writer), is not
+    /// Creates a replica without messages. The `writer` comes from [`new_writer`](crate::session::new_writer), is not
     /// 0, and is never used again.
     #[must_use]
     pub fn new(writer: u64) -> Self {
@@ -1138,7 +1138,7 @@ struct HiddenEnds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::{Candidate, View};
+    use crate::copies::placement::{Candidate, View};
 
     type Replica = QueueReplica<()>;
 

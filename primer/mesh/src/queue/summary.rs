@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use crate::{id::NodeId, replica::MessageIdSet};
+use crate::{id::NodeId, session::MessageIdSet};
 
 /// Node with a role. The highest term is valid; term 0 means that no node has the role.
 ///

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     id::NodeId,
     limits::{BACKLOG_PATIENCE_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_PATIENCE_MS, WINDOW_BYTES_MAX},
-    replica::MessageIdSet,
+    session::MessageIdSet,
 };
 
 /// Progress of a stream: all changes before a wait, and all messages before a position.

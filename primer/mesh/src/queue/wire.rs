@@ -9,7 +9,7 @@ pub use prost::{
 };
 
 use super::summary::Summary;
-use crate::replica::MessageIdSet;
+use crate::session::MessageIdSet;
 
 /// Message from one node to another. Packets arrive once and in order while both processes live.
 #[derive(Clone, PartialEq, Eq, Message)]

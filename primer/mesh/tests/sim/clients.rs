@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::{feed::RowValue, wire::Content};
+use primer_mesh::{link::wire::Content, table::RowValue};
 
 use crate::world::World;
 

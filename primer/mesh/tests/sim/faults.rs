@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::{frame::Frame, mesh::Presence};
+use primer_mesh::link::{frame::Frame, mesh::Presence};
 
 use crate::{
     clients::Subscription,

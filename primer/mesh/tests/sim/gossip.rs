@@ -1,7 +1,7 @@
 //! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the figures of
 //! docs/performance.md.
 
-use primer_mesh::{frame::Frame, limits::EXCHANGE_MS};
+use primer_mesh::{limits::EXCHANGE_MS, link::frame::Frame};
 
 use crate::{
     LARGE,

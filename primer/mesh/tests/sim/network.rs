@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use primer_mesh::{frame::Frame, mesh::Value};
+use primer_mesh::link::{frame::Frame, mesh::Value};
 
 use crate::{
     clients::{Message, Number},

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::topic;
 use primer_mesh::{
-    forwards::{NO_MEMBERS, Reply},
-    frame::Frame,
     id::{NodeId, Origin},
     limits::OUTGOING_BYTES_MAX,
-    mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Weight},
+    link::{
+        forwards::{NO_MEMBERS, Reply},
+        frame::Frame,
+        mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Weight},
+        wire::{Decoder, Encoder},
+    },
     routes::Reach,
-    wire::{Decoder, Encoder},
 };
 
 use crate::{

@@ -9,8 +9,8 @@ use parking_lot::RwLock;
 use primer_core::message::Message;
 use primer_mesh::{
     channel::{CallReply, CallRequest, Encoded, Request, own_parcel},
-    forwards::Parcel,
     id::NodeId,
+    link::forwards::Parcel,
 };
 
 use super::{Cluster, ReplyTo, calls::CallHandler, confirmation::Confirmation};

@@ -8,9 +8,11 @@ use std::{
 };
 
 use primer_mesh::{
-    endpoint::{NodeFrame, Target},
     limits::{LOST_MS, MESH_TICK_MS},
-    wire::Encoder,
+    link::{
+        endpoint::{NodeFrame, Target},
+        wire::Encoder,
+    },
 };
 use tokio::{
     io::AsyncWriteExt,

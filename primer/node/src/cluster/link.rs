@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use primer_mesh::{
+use primer_mesh::link::{
     endpoint::{BadFrames, LinkState, NodeFrame},
     mesh::ConnectionId,
     wire::Decoder,

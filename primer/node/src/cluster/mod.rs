@@ -31,26 +31,27 @@ pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::Request,
     delivery,
-    endpoint::{
-        Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
-        content::{Forwarded, Member},
-    },
-    forwards::Reply,
     id::Stamp,
-    last_values,
     limits::{HEAL_PATIENCE_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
+    link::{
+        endpoint::{
+            Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
+            content::{Forwarded, Member},
+        },
+        forwards::Reply,
+        mesh::{PeerInfo, Presence},
+    },
     log::LogMember,
     membership::Membership,
-    mesh::{PeerInfo, Presence},
-    replica::{self, intake::UnderReplicated},
-    retained,
+    retained::{self, last_values},
     routes::{Audience, Interest, Reach},
     run_map::RunMap,
+    session::{self, admission::UnderReplicated},
     wall_clock::Skew,
 };
 use primer_mesh::{
-    endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
     id::Origin,
+    link::endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
 };
 use tokio::sync::Notify;
 

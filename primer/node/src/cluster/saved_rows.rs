@@ -4,13 +4,13 @@
 //! nothing. The rows are the entries of one queue of the store, in the format of [`SavedRow`].
 
 use primer_mesh::{
-    endpoint::{
+    id::Stamp,
+    link::endpoint::{
         SavedRow,
         content::{Common, RETAINED, common_key},
         read_writer, writer_entry,
     },
-    feed::{SavedWriter, Unsaved},
-    id::Stamp,
+    table::{SavedWriter, Unsaved},
 };
 
 use crate::journal::{Change, Draft, Journal, QueueId, StoreState};

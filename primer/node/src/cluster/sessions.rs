@@ -4,11 +4,13 @@ use std::{sync::Arc, task::Waker};
 
 use primer_core::{message::Message, scope::Scope};
 use primer_mesh::{
-    endpoint::content::{Forwarded, Member},
-    forwards::Parcel,
     id::NodeId,
-    replica::wire::{Addressees, Message as _, Notice},
+    link::{
+        endpoint::content::{Forwarded, Member},
+        forwards::Parcel,
+    },
     routes::{Audience, Interest},
+    session::wire::{Addressees, Message as _, Notice},
 };
 
 use super::{Cluster, confirmation::Confirmation};

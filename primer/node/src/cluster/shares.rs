@@ -1,4 +1,4 @@
-//! Shares of the users in the links to other nodes. [`primer_mesh::link_shares`] makes the decisions.
+//! Shares of the users in the links to other nodes. [`primer_mesh::link::shares`] makes the decisions.
 
 use std::{
     ops::DerefMut,
@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::shares::PartyId;
-use primer_mesh::{endpoint::Publisher, link_shares::Usage};
+use primer_mesh::link::{endpoint::Publisher, shares::Usage};
 
 use super::{Cluster, confirmation::Confirmation};
 

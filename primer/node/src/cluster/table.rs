@@ -1,7 +1,7 @@
 //! The replicated table: rows that every node has, of which the last change counts.
 //!
 //! Retained messages, sessions, shared tables (queues, rules, keys, bans, bridges) and keyed tables
-//! (devices) are all rows of this table. `primer_mesh::feed` merges the rows and forgets deletions, and `saved_rows`
+//! (devices) are all rows of this table. `primer_mesh::table` merges the rows and forgets deletions, and `saved_rows`
 //! keeps them over a restart. The owner of a row only follows it, and stores no deletion. An owner that has the value
 //! in the store anyway stores the stamp with it, and writes the row again at each start.
 
@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use primer_mesh::{
-    endpoint::{
+    id::Stamp,
+    limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
+    link::endpoint::{
         SavedRow,
         content::{Common, Forwarded, TABLES, common_key, retained_key, session_key, table_key},
     },
-    id::Stamp,
-    limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
-    replica::claim,
+    session::claim,
 };
 
 use super::{Cluster, confirmation::Confirmation, saved_rows::SavedRows};

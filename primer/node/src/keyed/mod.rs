@@ -10,7 +10,7 @@ pub(crate) mod row;
 use std::{ops::Bound, sync::Arc};
 
 use parking_lot::Mutex;
-use primer_mesh::endpoint::content::KEYED;
+use primer_mesh::link::endpoint::content::KEYED;
 
 use self::{content::Content, row::KeyedRow};
 use crate::{

@@ -16,8 +16,8 @@ use primer_core::{
     queue::name::DEAD_OF_LOG,
 };
 use primer_mesh::log::{
+    consumer_group::{Dispatching, Keeping, Source, split_key},
     dispatcher::Death,
-    dispatching::{Dispatching, Keeping, Source, split_key},
     encoded::Row,
     query::{Answer, Dispatch, Page, Pull, fault},
     wire::{Progress, Put},

@@ -9,9 +9,9 @@ use std::{
 use primer_mesh::log::{
     Admitted, Incarnations, LogNode, Rejection,
     limits::{BLOCKED_MS, STALL_MS},
-    pace::{Pace, Turn},
     query::{Answer, Frame, Query, fault},
     wire::{Layout, LogId, Message},
+    write_schedule::{Pace, Turn},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{

@@ -17,7 +17,7 @@ use primer_core::{
 };
 use primer_mesh::log::{
     GROUP,
-    dispatching::group_key,
+    consumer_group::group_key,
     limits::{GROUPS_MAX, WINDOW_RECORDS_MAX},
     query::{Answer, GroupStatus, Pull, Query, Status},
     wire::{Bytes, Entry, Message, Progress},

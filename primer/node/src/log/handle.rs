@@ -6,7 +6,7 @@ use primer_core::{
     address::{LOG, Start},
     topic,
 };
-use primer_mesh::log::{last::Topics, provisional::SeenRecords, wire::Append};
+use primer_mesh::log::{last_index::Topics, provisional::SeenRecords, wire::Append};
 
 use super::{
     appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, limits::LAST_PAGE_BYTES,

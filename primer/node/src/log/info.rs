@@ -2,7 +2,7 @@
 
 use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::{
-    dispatching::split_key,
+    consumer_group::split_key,
     limits::MOVE_MS,
     query::{GroupStatus, Status},
     wire::{Message, Progress},

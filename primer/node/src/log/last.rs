@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer_mesh::log::{
-    last::{LastIndex, Place, Topics},
+    last_index::{LastIndex, Place, Topics},
     limits::LAST_INDEX_BYTES_MAX,
     query::Page,
 };

@@ -8,7 +8,7 @@ use primer_mesh::{
         query::{Answer, Frame, Query, Status, fault},
         wire::{Bytes, Entry, Incarnation, Packet, Progress, Put},
     },
-    replica::wire::Message as _,
+    session::wire::Message as _,
 };
 use tokio::{
     sync::oneshot,

@@ -11,7 +11,7 @@ use primer_core::address::Start;
 use primer_mesh::log::{
     Divergence, encoded,
     fork::Anchor,
-    last::Topics,
+    last_index::Topics,
     limits::BLOCK_BYTES,
     provisional::{SeenRecords, is_offset},
     query::Page,

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use primer_mesh::{
     log::{
         TRIM,
-        aging::{Aging, ClockReading},
-        arrivals::{Arrivals, Ends},
+        arrival_times::{Arrivals, Ends},
         encoded::Row,
         limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
         query::Page,
         retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
+        retention_clock::{Aging, ClockReading},
         wire::{Entry, Layout, LogId, Message},
     },
     wall_clock::WallTime,

@@ -28,7 +28,7 @@
 use std::sync::Arc;
 
 use primer_core::queue::{GroupOptions, Mode, Order};
-use primer_mesh::replica::MessageId;
+use primer_mesh::session::MessageId;
 use prost::Message as _;
 
 use super::item::{DeadLetter, Extra, Sent};

@@ -10,7 +10,7 @@ use primer_core::{
     queue::{GroupId, Idle, Position, Queue},
     shares::PartyId,
 };
-use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
+use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
 
 use super::{
     item::{self, Shared},

@@ -26,7 +26,7 @@ use primer_core::{
     },
     shares::PartyId,
 };
-use primer_mesh::{queue::replicated::FoundReplica, replica::MessageId};
+use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
 
 use super::{
     cluster::replicated::Replicated,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer_mesh::{
-    endpoint::content::QUEUE_DEFINITIONS,
+    link::endpoint::content::QUEUE_DEFINITIONS,
     queue::{Summary, wire::Message},
 };
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use primer::internal::cluster::{
     Confirmation,
-    replica::{
+    session::{
         MessageIdSet, ownership, wills,
         wire::{Message as _, Notice, SessionRow},
     },

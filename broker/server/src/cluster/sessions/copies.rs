@@ -7,7 +7,7 @@
 //! 3. [`settle`], when a holder has answered: releases the acknowledgement. If the holder falls silent or has no room,
 //!    the local node first [holds the message instead](stand_in), and offers it until the holders have it.
 //!
-//! [`primer::internal::cluster::replica::intake`] makes the decisions.
+//! [`primer::internal::cluster::session::admission`] makes the decisions.
 
 use std::{
     ops::Range,
@@ -20,10 +20,10 @@ use primer::{
     internal::{
         cluster::{
             Confirmation, NodeId, Receivers, UnderReplicated,
-            replica::{
+            session::{
                 MessageId, Purpose, Report, Supply,
+                admission::Reaction,
                 bundles::{self, Addressing, Bundles, Piece},
-                intake::Reaction,
                 wire::{Addressee, Addressees, Notice, SessionReport},
             },
         },

@@ -1,5 +1,5 @@
 //! Open exchanges of a replicated session (MQTT 5.0, 4.3), which follow the client from node to node.
-//! [`primer::internal::cluster::replica::exchanges`] makes the decisions.
+//! [`primer::internal::cluster::session::in_flight`] makes the decisions.
 //!
 //! No packet of a QoS 2 exchange reaches the client before the followers know the exchange. A follower that takes over
 //! would otherwise deliver a message twice, or give a new message a packet identifier that the client takes for an old
@@ -8,9 +8,9 @@
 //! *Orphans* are PUBRELs that a client is owed although its present leader has not received the PUBREC.
 
 use primer::internal::{
-    cluster::replica::{
+    cluster::session::{
         MessageId,
-        exchanges::Learned,
+        in_flight::Learned,
         wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
     },
     journal::Change,

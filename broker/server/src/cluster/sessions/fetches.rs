@@ -7,7 +7,7 @@ use primer::{
     internal::{
         cluster::{
             NodeId,
-            replica::{
+            session::{
                 MessageId, MessageIdSet, Purpose,
                 wire::{Addressee, Addressees, Notice},
             },

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use primer::internal::cluster::{
     Cluster,
-    replica::absences::{Absences, Heal},
+    session::absences::{Absences, Heal},
 };
 use serde_json::json;
 

@@ -5,7 +5,7 @@
 //! 3. [`hold`] adds one message to the queue of one session, and to the batch for the store.
 //!
 //! `cluster/arrivals.rs` then commits the batch and answers. The publisher's node enters at step 3 if it is a holder
-//! itself, and at step 2 if it stands in for one. [`primer::internal::cluster::replica::intake`] makes the decisions.
+//! itself, and at step 2 if it stands in for one. [`primer::internal::cluster::session::admission`] makes the decisions.
 
 use std::sync::Arc;
 
@@ -13,9 +13,9 @@ use primer::{
     internal::{
         cluster::{
             last_values::Recipient,
-            replica::{
+            session::{
                 MessageId, Supply,
-                intake::{Arrival, Holding, Intake, Storage},
+                admission::{Arrival, Holding, Intake, Storage},
                 wire::{Addressee, Addressees, Message as _},
             },
         },

@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer::internal::{
     cluster::{
         Cluster, Peer,
-        replica::stopping::{Findings, Objection},
+        session::stop_checks::{Findings, Objection},
     },
     frontend::CommandError,
 };

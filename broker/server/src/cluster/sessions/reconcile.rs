@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use primer::internal::cluster::{
     NodeId, Stamp,
-    replica::{
+    session::{
         MessageIdSet, claim,
         ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict, subscription_row},
         wire::SessionRow,

@@ -10,10 +10,10 @@ use primer::{
     internal::{
         cluster::{
             Confirmation, NodeId,
-            replica::{
-                MessageId, MessageIdSet, Purpose, Replica, Report, claim,
-                intake::DiskHealth,
-                new_writer,
+            session::{
+                MessageId, MessageIdSet, Purpose, Replica, Report,
+                admission::DiskHealth,
+                claim, new_writer,
                 ownership::{Moving, Ownership},
                 wire::{Notice, SessionReport},
             },

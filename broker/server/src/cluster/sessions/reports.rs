@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use primer::internal::cluster::{
     Confirmation, NodeId, Stamp,
-    replica::{
+    session::{
         Purpose, Report,
         wire::{Notice, SessionReport, UrgentRow},
     },

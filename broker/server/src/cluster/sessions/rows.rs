@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::ReentrantMutexGuard;
 use primer::internal::cluster::{
     Cluster, Confirmation, NodeId, Stamp,
-    replica::{
+    session::{
         claim,
         ownership::{self, subscription_row},
         wire::{Message as _, Notice, SessionRow, UrgentRow},

@@ -2,7 +2,7 @@
 
 use primer::internal::cluster::{
     Stamp,
-    replica::{
+    session::{
         take_over::{LocalSession, Situation, TakeOver},
         wire::{Message as _, SessionRow},
     },

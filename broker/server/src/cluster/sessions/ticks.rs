@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::internal::cluster::{
     Cluster,
-    replica::{absences::Absences, agenda::UnderReplicationAlarm, packet_ids},
+    session::{absences::Absences, packet_ids, pending_work::UnderReplicationAlarm},
 };
 use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer::internal::{
     cluster::{
         Confirmation, Stamp,
-        replica::{
+        session::{
             claim,
             wills::{self, KeptWill, Release},
         },

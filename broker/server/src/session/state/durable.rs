@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use primer::internal::{
-    cluster::replica::intake::DiskHealth,
+    cluster::session::admission::DiskHealth,
     frontend::Journal,
     journal::{Change, CommitId, Draft, Promptness, QueueId, Store, Whereabouts},
 };

@@ -5,9 +5,9 @@ use std::{mem::take, sync::Arc};
 use primer::internal::{
     cluster::{
         NodeId,
-        replica::{
+        session::{
             MessageId, MessageIdSet, Replica, ReplicaStub,
-            exchanges::ExchangeReplica,
+            in_flight::ExchangeReplica,
             ownership::Ownership,
             wire::{Message as _, Runs},
         },

@@ -1,7 +1,7 @@
 //! Tests of the incarnations that one node meets.
 
 use super::*;
-use crate::placement::Candidate;
+use crate::copies::placement::Candidate;
 
 const OWN: Incarnation = 10;
 const OTHER: Incarnation = 20;

@@ -7,7 +7,7 @@ use std::{
 
 use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Verdict};
 
-use crate::{id::NodeId, queue::wire, replica::MessageId};
+use crate::{id::NodeId, queue::wire, session::MessageId};
 
 /// Place in which the host collects the deliveries to one consumer.
 pub trait Inbox<C> {

@@ -2,7 +2,7 @@
 
 use primer_core::queue::{GroupId, Position};
 
-use crate::{queue::Changes, replica::MessageId};
+use crate::{queue::Changes, session::MessageId};
 
 /// First message that [`ReplicatedQueue::send_copies`](super::ReplicatedQueue::send_copies) could not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

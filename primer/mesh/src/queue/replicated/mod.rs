@@ -41,20 +41,19 @@ use super::{
     wire::{self, Figures, FinishedId, Message as _, Part, QueueMessage, VerdictKind},
 };
 use crate::{
+    copies::{
+        placement::View,
+        redundancy::{Redundancy, UnderReplicated},
+    },
     id::NodeId,
     limits::{
         LOST_MS, PAGE_BYTES_MAX, PAGE_MESSAGES_MAX, QUIET_MS, REFUSAL_MS, SLOW_MS, SUMMARY_BYTES_MAX,
         SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS,
     },
     membership::Membership,
-    placement::View,
-    redundancy::{Redundancy, UnderReplicated},
-    replica::MessageId,
     run_map::RunMap,
+    session::MessageId,
 };
-
-// Former names, which other crates still use.
-pub use self::{group_change as events, stats as figures};
 
 /// Message of a replicated queue.
 pub trait Replicable: Content {

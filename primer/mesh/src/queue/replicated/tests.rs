@@ -7,7 +7,7 @@ use primer_core::{
 };
 
 use super::*;
-use crate::placement::Candidate;
+use crate::copies::placement::Candidate;
 
 const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);

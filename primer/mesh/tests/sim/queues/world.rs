@@ -7,7 +7,7 @@ use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
     queue::{Lookup, QueueReplica, Summary, wire::Update},
-    replica::{Candidate, MessageId, View, new_writer},
+    session::{Candidate, MessageId, View, new_writer},
 };
 
 use crate::{random::Random, seeds::ONLY};

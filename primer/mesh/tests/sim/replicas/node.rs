@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use primer_mesh::{
     id::NodeId,
-    replica::{MessageId, MessageIdSet, Replica, Supply, View},
+    session::{MessageId, MessageIdSet, Replica, Supply, View},
 };
 
 /// Message: the node of its publisher, and its number among all messages.

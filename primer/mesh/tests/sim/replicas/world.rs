@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_mesh::{
     id::NodeId,
-    replica::{
+    session::{
         Candidate, MessageId, Purpose, Report, Supply,
-        intake::{Addressed, UnderReplicated},
+        admission::{Addressed, UnderReplicated},
     },
 };
 

@@ -12,10 +12,10 @@ use primer_core::{
 use primer_mesh::{
     queue::{
         Changes, Summary,
-        replicated::{SummaryEntry, events::GroupChange},
+        replicated::{SummaryEntry, group_change::GroupChange},
         wire::Message,
     },
-    replica::{MessageId, new_writer},
+    session::{MessageId, new_writer},
 };
 
 use super::{

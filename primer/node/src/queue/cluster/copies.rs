@@ -5,12 +5,12 @@ use std::{sync::Arc, task::Waker};
 use primer_core::{commit::Refused, queue::Stub};
 use primer_mesh::{
     id::NodeId,
+    link::wire::Content as _,
     queue::{
         replicated::{Admission, Arrival, Loaded, Unsent},
         wire::{Bytes, BytesMut, Part, QueueMessage},
     },
-    replica::MessageId,
-    wire::Content as _,
+    session::MessageId,
 };
 
 use super::{outbox::Outbox, replicated::Machine};

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use primer_core::queue::GroupFigures;
-use primer_mesh::queue::{replicated::figures::count, wire::Figures};
+use primer_mesh::queue::{replicated::stats::count, wire::Figures};
 
 use crate::{clock::time_of, inner::Inner, queue::shared_queue::QueueState};
 

@@ -6,11 +6,11 @@ use parking_lot::Mutex;
 use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
+    link::congestion_window::CongestionWindow,
     queue::{
         schedule::RoundRobin,
         wire::{Message as _, Packet},
     },
-    window::CongestionWindow,
 };
 use tokio::{sync::Semaphore, time::Instant};
 

@@ -9,7 +9,7 @@ use primer_mesh::{
     log::wire::Bytes,
     queue::{
         query::{BrowseQuery, Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
-        replicated::{Route, figures::count},
+        replicated::{Route, stats::count},
     },
 };
 use prost::Message as _;

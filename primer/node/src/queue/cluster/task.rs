@@ -15,7 +15,7 @@ use primer_mesh::{
         schedule::{Leftover, Schedule},
         wire::{Packet, Part},
     },
-    replica::View,
+    session::View,
 };
 
 use super::{

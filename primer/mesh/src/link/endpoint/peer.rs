@@ -1,0 +1,84 @@
+//! Nodes of the cluster, as the local node sees them.
+
+use super::content::Member;
+use crate::{
+    copies::placement::Candidate,
+    id::NodeId,
+    limits::{SETTLED_MS, SILENT_MS},
+    link::mesh::{PeerInfo, Presence},
+    membership::ObservedMember,
+};
+
+/// A node of the cluster, as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Identifier.
+    pub id: NodeId,
+    /// Number that changes with each start of the node.
+    pub term: u64,
+    /// Name, zone, addresses and version of the node.
+    pub member: Member,
+    /// Connection to the node; `None` for this node.
+    pub link: Option<PeerInfo>,
+    /// Address of a second machine that runs with the identifier of this node.
+    pub copy_at: Option<String>,
+}
+
+impl Peer {
+    /// Returns false for a node of which only the store has told: it has not run together with any running node.
+    #[must_use]
+    pub const fn has_introduced_itself(&self) -> bool {
+        !self.member.version.is_empty()
+    }
+
+    /// Returns true if the node answers, or is this one.
+    #[must_use]
+    pub fn is_steady(&self) -> bool {
+        self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
+    }
+
+    pub(super) fn into_observed(self) -> ObservedMember {
+        let is_steady = self.is_steady();
+        let has_introduced_itself = self.has_introduced_itself();
+        let Self { id, term, member, link, .. } = self;
+        let is_slow = link.as_ref().is_some_and(|link| link.is_slow);
+        let candidate = Candidate {
+            node: id,
+            term,
+            steady_since_ms: link.as_ref().map_or(0, |link| link.steady_since_ms),
+            zone: member.zone,
+            is_draining: member.is_draining,
+            is_restarting: member.is_restarting,
+            is_full: member.is_full,
+            is_unwritable: member.is_unwritable,
+            is_unsteady: link.is_some_and(|link| link.is_unsteady),
+            is_program: member.is_program,
+        };
+        ObservedMember {
+            name: member.name,
+            candidate,
+            is_steady,
+            is_slow,
+            is_witness: member.is_witness,
+            has_introduced_itself,
+            logs: member.logs,
+        }
+    }
+}
+
+/// Returns the pairs of connected nodes of which the first does not reach the second directly. Nodes that have just
+/// connected, or are just stopping, are left out.
+#[must_use]
+pub fn blocked_pairs(peers: &[Peer]) -> Vec<(&Peer, &Peer)> {
+    let is_settled = |peer: &&Peer| {
+        peer.link.as_ref().is_none_or(|link| link.steady_ms >= SETTLED_MS && link.heard_ms_ago < SILENT_MS)
+    };
+    let settled = || peers.iter().filter(is_settled);
+    let reaches = |from: &Peer, to: &Peer| match (&from.link, &to.link) {
+        (Some(link), _) => !link.misses.contains(&to.id),
+        (None, Some(link)) => link.through.is_none(),
+        (None, None) => true,
+    };
+    let pairs = settled().flat_map(|from| settled().map(move |to| (from, to)));
+    pairs.filter(|(from, to)| from.id != to.id && !reaches(from, to)).collect()
+}

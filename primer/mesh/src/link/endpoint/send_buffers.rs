@@ -1,0 +1,209 @@
+//! Frames that wait for the connections to other nodes. [`link_shares`](crate::link::shares) decides whose frames may
+//! wait.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    task::Waker,
+};
+
+use primer_core::shares::{PartyId, Shares};
+
+use super::{NodeFrame, Publisher, content::Forwarded};
+use crate::{
+    limits::{CHUNK_BYTES_MAX, OUTGOING_BYTES_MAX, PARCEL_BYTES},
+    link::{frame::Frame, mesh::ConnectionId, shares::Load, wire::Encoder},
+};
+
+/// Open connections, and their load.
+#[derive(Debug, Default)]
+pub(super) struct Outflow {
+    /// The task of a connection that is missing here ends.
+    links: BTreeMap<ConnectionId, Link>,
+    pub(super) load: Load,
+    /// Bytes that were ever added to busy links, messages at QoS 0 apart.
+    pub(super) busy_bytes: u64,
+}
+
+impl Outflow {
+    pub(super) fn open(&mut self, connection: ConnectionId, address: String) {
+        let earlier = self.links.insert(connection, Link { address, ..Link::default() });
+        assert!(earlier.is_none(), "each connection has a new number");
+    }
+
+    /// Drops the frames of a connection. Returns false if the connection was closed before.
+    pub(super) fn close(&mut self, connection: ConnectionId) -> bool {
+        self.links.remove(&connection).is_some()
+    }
+
+    pub(super) fn take_waker(&mut self, connection: ConnectionId) -> Option<Waker> {
+        self.links.get_mut(&connection)?.waker.take()
+    }
+
+    pub(super) fn request_resume(&mut self, connection: ConnectionId) {
+        self.links.entry(connection).and_modify(|link| link.must_resume = true);
+    }
+
+    /// Sends a frame. Returns false if a message was dropped because the connection is too slow. Rows and relayed
+    /// frames may be dropped as well: the receiver asks for missing rows, and the sender repeats what a relay has lost.
+    pub(super) fn send(
+        &mut self,
+        clock_ms: u64,
+        connection: ConnectionId,
+        frame: NodeFrame,
+        publisher: Option<&impl Publisher>,
+        is_awaited: impl FnOnce() -> bool,
+    ) -> bool {
+        let Some(link) = self.links.get_mut(&connection) else { return true };
+        let waiting_bytes = link.encoder.len();
+        let is_busy = self.load.handle_waiting(connection, waiting_bytes, is_awaited);
+        let live = live_message(&frame).map(|live| (PARCEL_BYTES + live.message.len(), live.retain));
+        if let Some((publisher, (bytes, is_retained))) = publisher.zip(live)
+            && self.load.defers(&mut publisher.usage(), connection, bytes, is_retained)
+        {
+            return link.defer(frame, publisher.party(), bytes);
+        }
+        let may_be_lost = frame.is_live() || matches!(frame, Frame::Rows(_) | Frame::Relay { .. });
+        if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {
+            return live.is_none();
+        }
+        link.encoder.push(clock_ms, &frame);
+        if is_busy && live.is_none() {
+            self.busy_bytes += (link.encoder.len() - waiting_bytes) as u64;
+        }
+        true
+    }
+
+    /// Moves waiting bytes to `out`. Returns true if the task has to resume messages; `None` after the end.
+    pub(super) fn take(
+        &mut self,
+        clock_ms: u64,
+        connection: ConnectionId,
+        out: &mut Vec<u8>,
+        bytes_max: usize,
+        waker: &Waker,
+    ) -> Option<bool> {
+        let link = self.links.get_mut(&connection)?;
+        link.take(clock_ms, out, bytes_max);
+        self.load.handle_sent(connection, out.len());
+        if out.is_empty() {
+            link.waker = Some(waker.clone());
+        }
+        Some(std::mem::take(&mut link.must_resume))
+    }
+
+    /// Returns true if the busy period has ended: the links have caught up or have ended, or nobody waits for them.
+    pub(super) fn end_period(&mut self, is_awaited: impl Fn(ConnectionId) -> bool) -> bool {
+        let links = &self.links;
+        self.load.retain_deferring(|id| links.get(id).is_some_and(|link| !link.deferred.is_empty()));
+        self.load.end_period(|id| links.get(&id).filter(|_| is_awaited(id)).map_or(0, |link| link.encoder.len()))
+    }
+
+    pub(super) fn address(&self, connection: ConnectionId) -> &str {
+        self.links.get(&connection).map_or("", |link| &link.address)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.links.values().all(Link::is_idle)
+    }
+}
+
+/// Connection to another node.
+#[derive(Debug, Default)]
+struct Link {
+    /// Address of the other end, for people.
+    address: String,
+    encoder: Encoder,
+    /// Messages at QoS 0 that pass when nothing else waits.
+    deferred: VecDeque<Deferred>,
+    deferred_bytes: usize,
+    deferred_shares: Shares,
+    waker: Option<Waker>,
+    /// True if the task has to resume the messages that have waited for a row.
+    must_resume: bool,
+}
+
+#[derive(Debug)]
+struct Deferred {
+    frame: NodeFrame,
+    party: PartyId,
+    bytes: usize,
+}
+
+impl Link {
+    /// Lets a message wait until the link is idle. Returns false if its party has no room left.
+    fn defer(&mut self, frame: NodeFrame, party: PartyId, bytes: usize) -> bool {
+        let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
+        let has_room = free > 0 && !self.deferred_shares.is_exceeded(party, free);
+        if has_room {
+            self.deferred_bytes += bytes;
+            self.deferred_shares.add(party, bytes);
+            self.deferred.push_back(Deferred { frame, party, bytes });
+        }
+        has_room
+    }
+
+    fn take(&mut self, clock_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {
+        if self.encoder.is_empty() {
+            while self.encoder.len() + CHUNK_BYTES_MAX < bytes_max
+                && let Some(Deferred { frame, party, bytes }) = self.deferred.pop_front()
+            {
+                self.deferred_shares.remove(party, bytes);
+                self.deferred_bytes -= bytes;
+                self.encoder.push(clock_ms, &frame);
+            }
+        }
+        self.encoder.take(out, bytes_max);
+        if self.deferred.is_empty() {
+            self.deferred.shrink_to_fit();
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.encoder.is_empty() && self.deferred.is_empty()
+    }
+}
+
+/// Returns the message at QoS 0 in a frame.
+fn live_message(frame: &NodeFrame) -> Option<&Forwarded> {
+    match frame {
+        Frame::Live(_, forwarded) => Some(forwarded),
+        Frame::Multicast(multicast) => Some(&multicast.content),
+        Frame::Relay { frame, .. } => live_message(frame),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use primer_core::message::{Message, NEVER_MS, Parts};
+
+    use super::*;
+    use crate::{
+        id::{NodeId, Origin},
+        link::{
+            endpoint::{content::Common, tests::NOBODY},
+            mesh::Value,
+        },
+        routes::Audience,
+        table::Feed,
+    };
+
+    /// Regression: retained messages at QoS 0 filled the memory if they came faster than a slow link took them.
+    #[test]
+    fn the_bytes_that_wait_for_a_slow_connection_are_bounded() {
+        let id = ConnectionId(1);
+        let mut outflow = Outflow::default();
+        outflow.open(id, String::new());
+        let parts = Parts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };
+        let forwarded = Forwarded { message: Message::new(&parts), qos: 0, retain: true };
+        let mut feed: Feed<Value<Common>> = Feed::new(Origin { node: NodeId(1), term: 1 });
+        for _ in 0..40 {
+            let rows = feed.write(0, b"picture", Value::Host(Common::Retained(forwarded.clone())));
+            assert!(outflow.send(0, id, Frame::Rows(rows), NOBODY, || false), "the receiver asks for missing rows");
+        }
+        let live = Frame::Live(Audience::subscribers(), forwarded);
+        assert!(!outflow.send(0, id, live, NOBODY, || false), "a dropped message is counted");
+        let waiting = outflow.links[&id].encoder.len();
+        assert!(waiting < OUTGOING_BYTES_MAX + (2 << 20), "{waiting} bytes");
+    }
+}

@@ -1,0 +1,140 @@
+//! Two endpoints with one connection, whose bytes the tests move.
+
+use std::task::Waker;
+
+use primer_core::message::{Message, NEVER_MS, Parts};
+
+use super::*;
+use crate::{
+    limits::{DIALS_MAX, LOST_MS, MESH_TICK_MS},
+    link::{mesh::ConnectionId, wire::Decoder},
+    routes::Reach,
+};
+
+/// Publisher of the outputs that no user has caused.
+pub(super) const NOBODY: Option<&PartyId> = None;
+
+impl Publisher for PartyId {
+    fn party(&self) -> PartyId {
+        *self
+    }
+
+    fn usage(&self) -> impl DerefMut<Target = Usage> {
+        Box::<Usage>::default()
+    }
+}
+
+/// Endpoint whose waiters are the numbers of answers that they expect.
+struct Side {
+    endpoint: Endpoint<usize>,
+    connection: ConnectionId,
+    decoder: Decoder,
+    arrived: Vec<Arrived>,
+    changes: Vec<u64>,
+    log: Vec<String>,
+}
+
+impl Side {
+    fn new(own: u64, other: u64, dialled: Option<Target>) -> Self {
+        let member = Member { name: format!("n{own}"), ..Member::default() };
+        let origin = Origin { node: NodeId(own << 32), term: 1 };
+        let mut endpoint = Endpoint::new(0, origin, member, 0, |answers| answers);
+        let connection = endpoint.handle_opened(0, NodeId(other << 32), "there:1".to_owned(), dialled);
+        let decoder = Decoder::default();
+        Self { endpoint, connection, decoder, arrived: Vec::new(), changes: Vec::new(), log: Vec::new() }
+    }
+
+    fn poll(&mut self) {
+        let todo = self.endpoint.poll(0, NOBODY);
+        self.arrived.extend(todo.arrived);
+        self.changes.extend(todo.change);
+        self.log.extend(todo.remarks.into_iter().map(|remark| remark.text));
+    }
+
+    fn send_to(&mut self, other: &mut Self) {
+        self.poll();
+        let mut bytes = Vec::new();
+        self.endpoint.poll_transmit(0, self.connection, &mut bytes, usize::MAX, Waker::noop());
+        let mut frames = Vec::new();
+        other.decoder.read(0, &bytes, &mut frames).unwrap();
+        other.endpoint.handle_frames(0, other.connection, bytes.len(), frames);
+        other.poll();
+    }
+
+    /// Returns the ends of waits since the last call; `None` for one that was given up.
+    fn ended(&mut self) -> Vec<Option<Result<(), Refused>>> {
+        self.poll();
+        let end = |signal| match signal {
+            Signal::Answer(_, answer) => Some(Some(answer)),
+            Signal::GiveUp(_) => Some(None),
+            Signal::Wake(_) | Signal::ExpectAnother(_) => None,
+        };
+        self.endpoint.signals().filter_map(end).collect()
+    }
+}
+
+fn talk(a: &mut Side, b: &mut Side) {
+    for _ in 0..8 {
+        a.send_to(b);
+        b.send_to(a);
+    }
+}
+
+/// Returns two connected sides, of which the second has a subscriber for all topics.
+fn connected() -> (Side, Side) {
+    let mut a = Side::new(1, 2, Some(Target::Node(NodeId(2 << 32))));
+    let mut b = Side::new(2, 1, None);
+    b.endpoint.subscribe(0, ["#"].into_iter());
+    talk(&mut a, &mut b);
+    (a, b)
+}
+
+fn message() -> Forwarded {
+    let parts = Parts { topic: "valve", properties: &[], payload: b"open", expires_at_ms: NEVER_MS };
+    Forwarded { message: Message::new(&parts), qos: 1, retain: false }
+}
+
+#[test]
+fn a_publisher_gets_the_answer_of_the_other_node_and_not_before() {
+    let (mut a, mut b) = connected();
+    assert!(matches!(a.endpoint.publish(&message(), &Reach::default(), PartyId::default()), Receivers::Awaited(1)));
+    talk(&mut a, &mut b);
+    assert_eq!(a.ended(), []);
+    b.endpoint.answer(&[(b.arrived[0].reply_to.unwrap(), Err(0x97))]);
+    talk(&mut a, &mut b);
+    assert_eq!(a.ended(), [Some(Err(Refused::ByNode(0x97)))]);
+}
+
+#[test]
+fn the_wait_for_a_silent_node_is_given_up_once_and_the_log_names_the_node() {
+    let (mut a, _) = connected();
+    a.endpoint.publish(&message(), &Reach::default(), PartyId::default());
+    for now_ms in (0..=2 * LOST_MS).step_by(MESH_TICK_MS as usize) {
+        a.endpoint.handle_tick(now_ms);
+    }
+    assert_eq!(a.ended(), [None]);
+    assert_eq!(a.log.iter().filter(|line| line.starts_with("Connected to node n2")).count(), 1);
+    assert_eq!(a.log.iter().filter(|line| line.starts_with("Lost node n2")).count(), 1);
+}
+
+#[test]
+fn a_new_subscriber_waits_for_the_retained_messages_that_have_arrived() {
+    let (mut a, mut b) = connected();
+    let stamp = b.endpoint.mesh.feed().stamp(0);
+    b.endpoint.retain(0, &message(), stamp);
+    assert_eq!(a.endpoint.subscribe(0, ["valve"].into_iter()), Some(1));
+    talk(&mut a, &mut b);
+    assert_eq!(a.ended(), []);
+    a.endpoint.end_change(a.changes[0]);
+    assert_eq!(a.ended(), [Some(Ok(()))]);
+}
+
+#[test]
+fn the_attempts_to_reach_one_address_are_bounded() {
+    let (mut a, _) = connected();
+    let seeds = ["there:1".to_owned()];
+    let attempts = std::iter::from_fn(|| a.endpoint.begin_dial(Target::Seed(0), &seeds)).take(100).count();
+    assert_eq!(attempts, DIALS_MAX);
+    a.endpoint.end_dial(Target::Seed(0));
+    assert_eq!(a.endpoint.begin_dial(Target::Seed(0), &seeds), Some(seeds.to_vec()));
+}

@@ -1,0 +1,166 @@
+//! Open connections, and the received messages that wait on them for a row.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{
+    links::Links,
+    output::Output,
+    peer::{ConnectionId, Path},
+    table_sync::TableSync,
+    value::Value,
+};
+use crate::{
+    id::{NodeId, Origin},
+    limits::{BUSY_BYTES_MIN, BYTES_BEFORE_ROW_MAX, FLUSH_TICKS, LOST_MS},
+    link::frame::Frame,
+    table::RowValue,
+};
+
+/// Open connections of a node.
+#[derive(Debug)]
+pub(super) struct Connections<V, C> {
+    open: BTreeMap<ConnectionId, Connection<V, C>>,
+}
+
+impl<V: RowValue, C: Clone> Connections<V, C> {
+    pub(super) const fn new() -> Self {
+        Self { open: BTreeMap::new() }
+    }
+
+    /// Adds a connection. `seed` is the index of the configured address that was dialled.
+    pub(super) fn open(&mut self, now_ms: u64, connection: ConnectionId, seed: Option<usize>) {
+        let open = Connection {
+            origin: None,
+            seed,
+            opened_ms: now_ms,
+            unused_ticks: 0,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+        };
+        self.open.insert(connection, open);
+    }
+
+    /// Removes a connection. Returns the node at its other end, if known.
+    pub(super) fn remove(&mut self, connection: ConnectionId) -> Option<Origin> {
+        self.open.remove(&connection)?.origin
+    }
+
+    /// Counts received bytes for the messages that wait, and as a sign of life.
+    pub(super) fn handle_bytes(
+        &mut self,
+        links: &mut Links<V, C>,
+        now_ms: u64,
+        connection: ConnectionId,
+        bytes: usize,
+    ) {
+        let Some(open) = self.open.get_mut(&connection) else { return };
+        open.waiting_bytes = if open.waiting.is_empty() { 0 } else { open.waiting_bytes + bytes };
+        let peer = open.origin.and_then(|origin| links.peers.get_mut(&origin.node));
+        if let Some(peer) = peer.filter(|peer| peer.incarnation.receiving == Some(Path::Direct(connection))) {
+            peer.hear(now_ms);
+            peer.incarnation.recent_bytes += bytes;
+            if peer.incarnation.recent_bytes >= BUSY_BYTES_MIN {
+                peer.answered_ms = now_ms;
+                peer.incarnation.busy_until_ms = now_ms + LOST_MS;
+            }
+        }
+    }
+
+    /// Closes all connections to a node.
+    pub(super) fn close_all_of(&mut self, links: &mut Links<V, C>, node: NodeId) {
+        self.close_all(links, |one| one.origin.is_some_and(|origin| origin.node == node));
+    }
+
+    /// Closes connections on which neither node sends, once a hello or a flush has had its time.
+    pub(super) fn close_unused(&mut self, links: &mut Links<V, C>, now_ms: u64) {
+        for (id, connection) in &mut self.open {
+            let path = Some(Path::Direct(*id));
+            let peer = connection.origin.and_then(|origin| links.peers.get(&origin.node));
+            let is_used = peer.is_some_and(|peer| peer.sending == path || peer.incarnation.receiving == path);
+            connection.unused_ticks = if is_used { 0 } else { connection.unused_ticks + 1 };
+        }
+        self.close_all(links, |one| one.unused_ticks > FLUSH_TICKS && now_ms >= one.opened_ms + LOST_MS);
+    }
+
+    pub(super) fn get_mut(&mut self, connection: ConnectionId) -> Option<&mut Connection<V, C>> {
+        self.open.get_mut(&connection)
+    }
+
+    pub(super) fn get(&self, connection: ConnectionId) -> Option<&Connection<V, C>> {
+        self.open.get(&connection)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    fn close_all(&mut self, links: &mut Links<V, C>, is_old: impl Fn(&Connection<V, C>) -> bool) {
+        for (id, _) in self.open.extract_if(.., |_, one| is_old(one)) {
+            links.output(Output::Close(id));
+        }
+    }
+}
+
+/// A message does not overtake the rows that its node has written before it.
+///
+/// Hosts rely on that: a subscriber that answers a retained message with a deletion needs the row of that message.
+/// Rows take the way of their tree, while messages go directly. A message therefore names the last row before it, and
+/// waits at the receiver until that row is there. Later messages of the connection wait behind it. Other frames pass,
+/// because they may have to bring the row.
+impl<V: RowValue, C: Clone> Connections<V, C> {
+    /// Takes the first waiting message of a connection with its sender, if the message need not wait any more.
+    pub(super) fn take_ready(
+        &mut self,
+        links: &Links<V, C>,
+        table: &TableSync<V>,
+        connection: ConnectionId,
+    ) -> Option<(Origin, Frame<Value<V>, C>)> {
+        let sender = self.sender_of_next(links, table, connection)?;
+        let frame = self.get_mut(connection).and_then(|open| open.waiting.pop_front());
+        Some((sender, frame.expect("the next message waits")))
+    }
+
+    /// Tells the driver of the connections whose next message has its row now.
+    pub(super) fn ask_to_resume(&mut self, links: &mut Links<V, C>, table: &TableSync<V>) {
+        let ready = self.open.keys().copied().filter(|id| self.sender_of_next(links, table, *id).is_some());
+        let ready: Vec<ConnectionId> = ready.collect();
+        for connection in ready {
+            links.output(Output::Resume(connection));
+        }
+    }
+
+    /// Returns the node at the other end of a connection if the first waiting message may be handled.
+    fn sender_of_next(&self, links: &Links<V, C>, table: &TableSync<V>, connection: ConnectionId) -> Option<Origin> {
+        let open = self.open.get(&connection)?;
+        let sender = open.origin?;
+        let must_wait = open.waiting.front()?.row_before(sender).is_some_and(|row| table.is_on_its_way(links, row));
+        (!must_wait || open.waiting_bytes > BYTES_BEFORE_ROW_MAX).then_some(sender)
+    }
+}
+
+/// Open connection.
+#[derive(Debug)]
+pub(super) struct Connection<V, C> {
+    /// Node at the other end, once known.
+    pub(super) origin: Option<Origin>,
+    pub(super) seed: Option<usize>,
+    pub(super) opened_ms: u64,
+    /// Number of ticks since either node has last sent on the connection.
+    unused_ticks: u64,
+    /// Messages that wait for a row, or behind such a message.
+    waiting: VecDeque<Frame<Value<V>, C>>,
+    /// Bytes that have arrived since no message was waiting.
+    waiting_bytes: usize,
+}
+
+impl<V, C> Connection<V, C> {
+    /// Returns true for a message that names a row, or that comes after one that waits.
+    pub(super) fn must_hold(&self, sender: Origin, frame: &Frame<Value<V>, C>) -> bool {
+        frame.is_message() && (!self.waiting.is_empty() || frame.row_before(sender).is_some())
+    }
+
+    /// Keeps a message for [`Connections::take_ready`].
+    pub(super) fn hold(&mut self, frame: Frame<Value<V>, C>) {
+        self.waiting.push_back(frame);
+    }
+}

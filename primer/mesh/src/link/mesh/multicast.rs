@@ -1,0 +1,128 @@
+//! Messages that need no answer (QoS 0). A message for several nodes of another zone crosses to that zone once.
+//!
+//! All such messages for a zone go through one of its nodes, the *entry*, also those for a single node. Messages of one
+//! publisher would otherwise overtake each other. The entry is the first receiver in its zone, and stays until it falls
+//! silent or closes its connection. Messages that the former entry passes on after that are dropped if they are late.
+
+use std::collections::BTreeMap;
+
+use super::{links::Links, output::Event, table_sync::TableSync, value::Value};
+use crate::{
+    id::{NodeId, Origin},
+    link::frame::{Frame, Multicast},
+    routes::Audience,
+    table::{RowValue, plumtree::Plumtree},
+};
+
+/// Sender of the messages that need no answer.
+#[derive(Debug, Default)]
+pub(super) struct Multicaster {
+    /// Nodes through which the messages enter other zones, by zone.
+    live_entries: BTreeMap<String, NodeId>,
+    /// Number of the last [`Multicast`].
+    multicasts: u64,
+}
+
+impl Multicaster {
+    /// Sends a message to some nodes. Drops it for those to which there is no way.
+    pub(super) fn send_live<V: RowValue, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &TableSync<V>,
+        receivers: BTreeMap<NodeId, Audience>,
+        content: &C,
+    ) {
+        let mut by_entry: BTreeMap<NodeId, Vec<(NodeId, Audience)>> = BTreeMap::new();
+        for (to, mut audience) in receivers {
+            audience.after_row = table.row_before_message(links, to);
+            if is_in_own_zone(&table.plumtree, links.origin.node, to) {
+                links.send_in_order(to, Frame::Live(audience, content.clone()));
+            } else if let Some(entry) = self.entry_for(links, table, to) {
+                by_entry.entry(entry).or_default().push((to, audience));
+            } else {
+                links.tell(Event::Dropped(1));
+            }
+        }
+        for (entry, receivers) in by_entry {
+            self.multicasts += 1;
+            let multicast =
+                Multicast { from: links.origin, number: self.multicasts, receivers, content: content.clone() };
+            links.send_in_order(entry, Frame::Multicast(multicast));
+        }
+    }
+
+    /// Returns the entry for a node whose zone is another or unknown; `None` if there is no way.
+    fn entry_for<V: RowValue, C: Clone>(
+        &mut self,
+        links: &Links<V, C>,
+        table: &TableSync<V>,
+        to: NodeId,
+    ) -> Option<NodeId> {
+        let Some(zone) = table.plumtree.zone_of(to) else {
+            // Earlier or later messages may go through an entry, so this one needs its number too.
+            return links.has_path_to(to).then_some(to);
+        };
+        let is_fit = |entry: &NodeId| {
+            table.plumtree.contains(*entry) && table.plumtree.zone_of(*entry) == Some(zone) && links.has_path_to(*entry)
+        };
+        if let Some(entry) = self.live_entries.get(zone).copied().filter(is_fit) {
+            return Some(entry);
+        }
+        if !links.has_path_to(to) {
+            return None;
+        }
+        self.live_entries.insert(zone.to_owned(), to);
+        Some(to)
+    }
+}
+
+/// Handles a frame for which [`Frame::is_live`] is true.
+pub(super) fn on_live<V, C: Clone>(links: &mut Links<V, C>, sender: Origin, frame: Frame<Value<V>, C>) {
+    match frame {
+        Frame::Live(audience, content) => links.tell_arrival(sender, None, audience, content),
+        Frame::Multicast(multicast) => on_multicast(links, sender.node, multicast),
+        _ => {}
+    }
+}
+
+fn on_multicast<V, C: Clone>(
+    links: &mut Links<V, C>,
+    sender: NodeId,
+    Multicast { from, number, receivers, content }: Multicast<C>,
+) {
+    for (to, audience) in receivers {
+        let content = content.clone();
+        if to == links.origin.node && is_in_order(links, from, sender, number) {
+            links.tell_arrival(from, None, audience, content);
+        } else if sender == from.node {
+            let receivers = vec![(to, audience)];
+            links.send_in_order(to, Frame::Multicast(Multicast { from, number, receivers, content }));
+        } else {
+            links.tell(Event::Dropped(1));
+        }
+    }
+}
+
+/// Records the arrival of a message. Returns false if a later message has come by another way.
+///
+/// On one way the numbers need not ascend, because the host lets the messages of a busy user wait for the others.
+fn is_in_order<V, C: Clone>(links: &mut Links<V, C>, from: Origin, sender: NodeId, number: u64) -> bool {
+    let Some(incarnation) = links.peers.get_mut(&from.node).map(|peer| &mut peer.incarnation) else { return true };
+    if incarnation.term != from.term {
+        // An entry can still have messages of an earlier process, while those of the present one arrive.
+        let is_overtaken = from.term < incarnation.term && incarnation.multicast_sender.is_some();
+        return !is_overtaken;
+    }
+    let is_in_order = incarnation.multicast_sender == Some(sender) || number > incarnation.last_multicast;
+    if is_in_order {
+        incarnation.multicast_sender = Some(sender);
+        incarnation.last_multicast = number.max(incarnation.last_multicast);
+    }
+    is_in_order
+}
+
+/// Returns true if a node is known to be in the zone of this one.
+fn is_in_own_zone(plumtree: &Plumtree, own: NodeId, node: NodeId) -> bool {
+    let zones = plumtree.zone_of(own).zip(plumtree.zone_of(node));
+    zones.is_some_and(|(own, other)| own == other)
+}

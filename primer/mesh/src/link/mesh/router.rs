@@ -1,0 +1,298 @@
+//! Choice of the nodes that get a message. The interests of the local node become rows, and the rows of other nodes
+//! become routing tables.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    links::Links,
+    output::{Event, Sent},
+    table_sync::TableSync,
+    value::{LIVE_ROUTE, ROUTE, Value, key_of, read_key},
+};
+use crate::{
+    id::NodeId,
+    link::{
+        forwards::{Forward, NO_MEMBERS, Outgoing, Parcel, QUOTA_EXCEEDED, Reply},
+        frame::Frame,
+    },
+    routes::{Audience, Interest, OwnRoutes, Reach, RoutingTable},
+    table::{Row, RowValue},
+};
+
+/// Share groups of one message by their next node, and by the last refusal that they have met.
+type Detours = BTreeMap<(NodeId, Option<u8>), Vec<Arc<str>>>;
+
+/// Routes of all nodes.
+#[derive(Debug, Default)]
+pub(super) struct Router {
+    own_routes: OwnRoutes,
+    routes: RoutingTable,
+    /// Routes of [`Interest::Live`].
+    own_live_routes: OwnRoutes,
+    live_routes: RoutingTable,
+    /// Routes of [`Interest::AbsentMember`].
+    absent_members: OwnRoutes,
+}
+
+impl Router {
+    /// Changes the interests of the local node, and writes the rows of the routes that `change` returns.
+    pub(super) fn change_interest<V: RowValue + PartialEq, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &mut TableSync<V>,
+        now_ms: u64,
+        interest: Interest,
+        change: impl FnOnce(&mut OwnRoutes) -> Vec<String>,
+    ) {
+        let kind = match interest {
+            Interest::All => ROUTE,
+            Interest::Live => LIVE_ROUTE,
+            Interest::AbsentMember => return drop(change(&mut self.absent_members)),
+        };
+        for route in change(self.tables_of(kind).0) {
+            self.update_route(links, table, now_ms, kind, &route);
+        }
+    }
+
+    /// Carries out a changed row of a route. Returns the other node if the row gives it a route.
+    pub(super) fn apply_route<V: RowValue + PartialEq, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &mut TableSync<V>,
+        now_ms: u64,
+        row: &Row<Value<V>>,
+    ) -> Option<NodeId> {
+        let Some((kind @ (ROUTE | LIVE_ROUTE), node, route)) = read_key(row) else { return None };
+        if node == links.origin.node {
+            // The row is of an earlier term, or of a node that has removed this one.
+            self.update_route(links, table, now_ms, kind, route);
+            return None;
+        }
+        let Some(Value::Route(readers)) = &row.value else {
+            self.remove_route(kind, node, route);
+            return None;
+        };
+        // A full table takes no more filters.
+        let _ = self.tables_of(kind).1.add(node, route, readers.clone());
+        Some(node)
+    }
+
+    /// Removes a route of another node. `kind` is the first byte of the route's key.
+    pub(super) fn remove_route(&mut self, kind: u8, node: NodeId, route: &str) {
+        self.tables_of(kind).1.remove(node, route);
+    }
+
+    /// Returns the nodes that get a message, each with its audience.
+    pub(super) fn receivers<V, C: Clone>(
+        &self,
+        links: &Links<V, C>,
+        topic: &str,
+        reach: &Reach,
+        needs_answer: bool,
+    ) -> BTreeMap<NodeId, Audience> {
+        let mut nodes = self.routes.find(topic, reach, |node| links.is_steady(node));
+        if needs_answer {
+            if let Reach::All { full, .. } = reach {
+                nodes.extend(fallback(links.origin.node, full, &nodes));
+            }
+        } else if !self.live_routes.is_empty() {
+            for node in self.live_routes.find(topic, reach, |_| true).into_keys() {
+                nodes.entry(node).or_default().has_subscribers = true;
+            }
+        }
+        nodes
+    }
+
+    /// Returns true if any other node has subscribers.
+    pub(super) fn has_routes(&self) -> bool {
+        !self.routes.is_empty() || !self.live_routes.is_empty()
+    }
+
+    /// Returns true if a message at QoS 1 to this topic would go to another node.
+    pub(super) fn has_subscribers(&self, topic: &str) -> bool {
+        !self.routes.find(topic, &Reach::default(), |_| true).is_empty()
+    }
+
+    /// Makes the row of an own route say what the subscribers need.
+    fn update_route<V: RowValue + PartialEq, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &mut TableSync<V>,
+        now_ms: u64,
+        kind: u8,
+        route: &str,
+    ) {
+        let key = key_of(kind, links.origin.node, route);
+        match self.tables_of(kind).0.readers(route).map(Value::Route) {
+            wanted if wanted.as_ref() == table.feed.get(&key) => {}
+            Some(value) => table.write_row(links, now_ms, &key, value),
+            None => table.delete_row(links, now_ms, &key),
+        }
+    }
+
+    const fn tables_of(&mut self, kind: u8) -> (&mut OwnRoutes, &mut RoutingTable) {
+        match kind {
+            LIVE_ROUTE => (&mut self.own_live_routes, &mut self.live_routes),
+            _ => (&mut self.own_routes, &mut self.routes),
+        }
+    }
+}
+
+/// Share groups with members at several nodes.
+///
+/// A message goes to a node once, for all groups that the node was chosen for. The groups that it cannot serve go on
+/// to other nodes.
+impl Router {
+    /// Returns true if other reachable nodes have members of a share group who may read the topic.
+    pub(super) fn has_members<V, C: Clone>(&self, links: &Links<V, C>, group: &str, topic: &str) -> bool {
+        self.routes.members(group, topic).any(|node| links.is_steady(node))
+    }
+
+    /// Gives the messages for share groups at a quiet or lost node to other members. Messages stay with that node if
+    /// there are none.
+    pub(super) fn redirect_all<V: RowValue, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &TableSync<V>,
+        lost: NodeId,
+    ) {
+        for number in links.outgoing(lost).map(Outgoing::of_groups).unwrap_or_default() {
+            let Some(parcel) = links.outgoing(lost).and_then(|outgoing| outgoing.get(number)) else { return };
+            let mut detours = Detours::new();
+            let mut staying = Vec::new();
+            for group in parcel.audience.groups.iter().cloned() {
+                let next = self.other_member(links, lost, &group, parcel);
+                match next.filter(|next| links.takes_more(*next, parcel.party)) {
+                    Some(next) => detours.entry((next, parcel.refusal)).or_default().push(group),
+                    None => staying.push(group),
+                }
+            }
+            if detours.is_empty() {
+                continue;
+            }
+            let parcel = parcel.clone();
+            if let Some(outgoing) = links.outgoing_mut(lost) {
+                outgoing.keep_groups(number, staying);
+            }
+            redirect(links, table, lost, number, &parcel, detours);
+        }
+    }
+
+    /// Handles the answer to a message. Share groups that have no members at `by` any more, or that have refused the
+    /// message, get it at another node.
+    pub(super) fn on_answer<V: RowValue, C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        table: &TableSync<V>,
+        by: NodeId,
+        number: u64,
+        reply: &Reply,
+    ) {
+        let Some(mut parcel) = links.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
+        // A node that has failed as a whole names no group. A message for one group only can still move on.
+        let (mut answer, returned) = match (reply.answer, &parcel.audience.groups[..]) {
+            (Err(code), [group]) if parcel.audience.is_one_group() => (Ok(()), vec![(Arc::clone(group), code)]),
+            _ => (reply.answer, reply.returned.clone()),
+        };
+        if !returned.is_empty() {
+            // A group that has moved on during a silence of the node is not in the audience any more.
+            parcel.audience.groups.sort_unstable();
+            parcel.tried.push(by);
+        }
+        let mut detours = Detours::new();
+        for (group, code) in returned.into_iter().filter(|one| parcel.audience.groups.binary_search(&one.0).is_ok()) {
+            let refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
+            let next = self.other_member(links, by, &group, &parcel);
+            // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
+            match next.filter(|next| refusal.is_none() || links.is_steady(*next)) {
+                Some(next) if links.has_room(next, parcel.party) => {
+                    detours.entry((next, refusal)).or_default().push(group);
+                }
+                Some(_) => answer = answer.and(Err(QUOTA_EXCEEDED)),
+                None => answer = answer.and(refusal.map_or(Ok(()), Err)),
+            }
+        }
+        redirect(links, table, by, number, &parcel, detours);
+        links.tell(Event::Answered { by, number, answer });
+    }
+
+    /// Returns another node with members of a share group that gets a message: this one, or one that takes more
+    /// messages, or any.
+    fn other_member<V, C: Clone>(
+        &self,
+        links: &Links<V, C>,
+        from: NodeId,
+        group: &str,
+        parcel: &Parcel<C>,
+    ) -> Option<NodeId> {
+        let topic = &parcel.topic;
+        let own = Some(links.origin.node).filter(|_| self.own_routes.wants(group, topic));
+        let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
+        let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
+        let absent = Some(links.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));
+        all().chain(absent).find(|node| links.takes_more(*node, parcel.party)).or_else(|| all().next())
+    }
+}
+
+/// Sends a numbered message to a node, which can be this one.
+pub(super) fn forward<V: RowValue, C: Clone>(
+    links: &mut Links<V, C>,
+    table: &TableSync<V>,
+    to: NodeId,
+    mut parcel: Parcel<C>,
+) -> Option<Sent> {
+    parcel.audience.after_row = table.row_before_message(links, to);
+    let is_awaited = links.is_steady(to);
+    let forward = links.outgoing_mut(to)?.push(parcel);
+    let number = forward.as_ref().map(|forward| forward.number);
+    match forward {
+        Some(Forward { number, audience, content, .. }) if to == links.origin.node => {
+            links.tell(Event::Arrived { from: links.origin, number: Some(number), audience, content });
+        }
+        Some(forward) => links.send(to, Frame::Forward(forward)),
+        None => {}
+    }
+    Some(Sent { to, number, is_awaited })
+}
+
+/// Returns the node `own` with those of the `full` groups whose members at other nodes have just left; `None` if all
+/// have one of `nodes`.
+fn fallback(own: NodeId, full: &BTreeSet<String>, nodes: &BTreeMap<NodeId, Audience>) -> Option<(NodeId, Audience)> {
+    let mut left: BTreeSet<&str> = full.iter().map(String::as_str).collect();
+    for group in nodes.values().flat_map(|audience| &audience.groups) {
+        left.remove(&**group);
+    }
+    let groups: Vec<Arc<str>> = left.into_iter().map(Arc::from).collect();
+    (!groups.is_empty()).then(|| (own, Audience { groups, is_final: true, ..Audience::default() }))
+}
+
+fn redirect<V: RowValue, C: Clone>(
+    links: &mut Links<V, C>,
+    table: &TableSync<V>,
+    from: NodeId,
+    number: u64,
+    parcel: &Parcel<C>,
+    detours: Detours,
+) {
+    let mut all = Vec::new();
+    for ((to, refusal), groups) in detours {
+        let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
+        all.extend(forward(links, table, to, Parcel { refusal, ..copy_for(audience, parcel) }));
+    }
+    all.into_iter().for_each(|sent| links.tell(Event::Redirected { from, number, sent }));
+}
+
+/// Returns a message with its history for another audience.
+fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
+    let fresh = Parcel::new(parcel.bytes, audience, parcel.content.clone());
+    Parcel {
+        topic: parcel.topic.clone(),
+        tried: parcel.tried.clone(),
+        refusal: parcel.refusal,
+        party: parcel.party,
+        ..fresh
+    }
+}

@@ -1,0 +1,137 @@
+//! Decisions about the retained messages that other nodes have changed, and about the wills among them.
+//!
+//! The feed has chosen the last writer of a topic. What is left is whom to tell: an operator about a conflict,
+//! subscribers about a value that they have missed ([`last_values`](crate::retained::last_values)), and all nodes that a client
+//! whose will was published is connected after all.
+
+pub mod last_values;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use primer_core::message::Message;
+
+use crate::{
+    id::Stamp,
+    limits::{LOST_MS, QUIET_MS},
+    link::endpoint::content::Forwarded,
+    membership::Membership,
+};
+
+/// Row of another node that replaces the retained message in the local store.
+#[derive(Debug, Clone, Copy)]
+pub struct Replacement<'r> {
+    /// New message, which is empty for a deletion.
+    pub message: &'r Message,
+    /// Stamp of the row.
+    pub stamp: Stamp,
+    /// Message in the store.
+    pub before: Option<&'r Message>,
+    /// Its stamp, unless it is from before the cluster.
+    pub stamp_before: Option<Stamp>,
+}
+
+impl Replacement<'_> {
+    /// Returns true if the two sides of the healing partition have retained different values.
+    #[must_use]
+    pub fn is_conflict(&self, now_ms: u64, membership: &Membership) -> bool {
+        let is_of_partition = |stamp: Stamp| membership.is_of_partition(now_ms, stamp.unix_ms);
+        self.before.is_some_and(|before| before.payload() != self.message.payload())
+            && self.stamp_before.is_some_and(|before| !before.is_by(self.stamp.node) && is_of_partition(before))
+            && is_of_partition(self.stamp)
+    }
+
+    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk. `cluster_ms`
+    /// is the present cluster time.
+    #[must_use]
+    pub fn is_late(&self, now_ms: u64, cluster_ms: u64, membership: &Membership) -> bool {
+        // The first rows after a cut come even before their node is in the view again.
+        let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !self.stamp.is_by(one.node));
+        let is_old = cluster_ms > self.stamp.unix_ms.saturating_add(QUIET_MS);
+        is_from_absent_node || is_old || membership.is_healing(now_ms)
+    }
+
+    /// Returns true for a deletion of which subscribers are not told: an operator's, or an expiry.
+    #[must_use]
+    pub fn is_quiet(&self, now_ms: u64) -> bool {
+        // The node of the publisher notices an expiry a moment before the others.
+        let is_expiry = self.before.is_some_and(|before| before.is_expired(now_ms + LOST_MS));
+        self.message.payload().is_empty() && (is_expiry || self.stamp.is_quiet())
+    }
+}
+
+/// Retained wills of the clients that are connected to the local node.
+#[derive(Debug, Default)]
+pub struct RetainedWills {
+    /// Wills by topic, each with its client identifier.
+    by_topic: BTreeMap<Box<str>, (Arc<str>, Message)>,
+    /// Retained messages that another node has replaced by such a will.
+    replaced: BTreeMap<Box<str>, Forwarded>,
+}
+
+impl RetainedWills {
+    /// Adds the will of a client that has connected.
+    pub fn insert(&mut self, client_id: Arc<str>, will: Message) {
+        self.by_topic.insert(will.topic().into(), (client_id, will));
+    }
+
+    /// Forgets the will of a client whose connection ends, unless another client has the topic now.
+    pub fn remove(&mut self, client_id: &str, topic: &str) {
+        if self.by_topic.get(topic).is_some_and(|(known, _)| **known == *client_id) {
+            self.by_topic.remove(topic);
+        }
+    }
+
+    /// Remembers a retained message if a [late](Replacement::is_late) row has replaced it by one of the wills.
+    pub fn handle_late_row(&mut self, before: Forwarded, new: &Message) {
+        if self.has_payload(new.topic(), new.payload()) && before.message.payload() != new.payload() {
+            self.replaced.insert(new.topic().into(), before);
+        }
+    }
+
+    /// Takes the replaced messages. The host publishes each again whose topic [still has the will](Self::is_will).
+    pub fn take_replaced(&mut self) -> BTreeMap<Box<str>, Forwarded> {
+        std::mem::take(&mut self.replaced)
+    }
+
+    /// Returns true if the retained message of a topic, or its deletion, is the will of a connected client.
+    #[must_use]
+    pub fn is_will(&self, topic: &str, retained: Option<&Forwarded>) -> bool {
+        self.has_payload(topic, retained.map_or(&[], |retained| retained.message.payload()))
+    }
+
+    /// Returns true if a connected client has a retained will with the topic.
+    #[must_use]
+    pub fn has_topic(&self, topic: &str) -> bool {
+        self.by_topic.contains_key(topic)
+    }
+
+    fn has_payload(&self, topic: &str, payload: &[u8]) -> bool {
+        self.by_topic.get(topic).is_some_and(|(_, will)| will.payload() == payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use primer_core::message::{NEVER_MS, Parts};
+
+    use super::*;
+
+    fn status(payload: &[u8]) -> Forwarded {
+        let message = Message::new(&Parts { topic: "pump/status", properties: &[], payload, expires_at_ms: NEVER_MS });
+        Forwarded { message, qos: 1, retain: true }
+    }
+
+    #[test]
+    fn only_the_will_of_a_connected_client_is_withdrawn() {
+        let mut wills = RetainedWills::default();
+        wills.insert("pump".into(), status(b"offline").message);
+        wills.handle_late_row(status(b"online"), &status(b"in repair").message);
+        assert!(wills.take_replaced().is_empty());
+        wills.handle_late_row(status(b"online"), &status(b"offline").message);
+        assert_eq!(wills.take_replaced().into_values().collect::<Vec<_>>(), [status(b"online")]);
+        wills.remove("its predecessor", "pump/status");
+        assert!(wills.is_will("pump/status", Some(&status(b"offline"))));
+        wills.remove("pump", "pump/status");
+        assert!(!wills.is_will("pump/status", Some(&status(b"offline"))));
+    }
+}
