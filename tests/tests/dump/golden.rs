@@ -33,7 +33,8 @@ fn write_archive() {
     stop(broker);
     fs::write(place.join("backup.jsonl"), primer(&["backup", "--data", &data]).good().stdout).expect("the backup");
     let archive = Path::new(GOLDEN).join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
-    tar("-czf", &archive, &place, &["data", "backup.jsonl"]);
+    // After a clean stop, these two hold only filler that does not compress.
+    tar("-czf", &archive, &place, &["--exclude=JOURNAL", "--exclude=RESERVE", "data", "backup.jsonl"]);
 }
 
 #[test]
