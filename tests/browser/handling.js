@@ -45,7 +45,7 @@ play({
     await tab.shows(/✕ max_age: soon is not a time/);
     await tab.audit('new log');
     await tab.submit({ 'Maximum age': '1h30m', 'Maximum size': '64M' });
-    await tab.shows(/^plant\/all.* of 64 MiB.* of 90 min/, 'main');
+    await tab.shows(/^plant\/all.* of 64 MiB.* of 90m/, 'main');
     assert.deepEqual((await tab.request('GET', 'logs/plant%2Fall')).definition.bind, ['plant/#', 'hall/#']);
     await broker.says('log append plant/all first second', /1/);
     await broker.says('log group reset plant/all export --to latest', /export/);
