@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -46,15 +46,16 @@ use crate::{
     housekeeper,
     hub::{Hub, alarm},
     inspect::{commands, inspector::Inspector},
+    loops::Passage,
     options::{DataOptions, ListenerOptions, Options},
     publish::{
-        batch::{Batch, Publication, qos_of},
+        batch::{Batch, Provenance, Publication, qos_of},
         pipeline,
         uncommitted::Due,
     },
     reload::{self, LimitsError},
     restore::Found,
-    session::{SessionState, end},
+    session::{SessionState, authorization, end},
     sys::snapshot::Snapshot,
 };
 
@@ -148,14 +149,14 @@ impl Broker {
         primer::internal::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
-        for (pattern, definition) in &hub.options.load().queues {
+        for (pattern, definition) in &hub.settings.options().queues {
             hub.plane.node.define(pattern, definition.clone())?;
         }
         let wills = open_journal(&hub)?;
         hub.loops.restore(&hub.plane.node);
-        hub.audit.start(&hub.plane.node);
+        hub.diagnostics.audit.start(&hub.plane.node);
         hub.plane.node.backend().run()?;
-        for (name, definition) in &hub.options.load().logs {
+        for (name, definition) in &hub.settings.options().logs {
             hub.plane.node.backend().define_log(name, definition.clone())?;
         }
         hub.plane.node.backend().set_frontend(Arc::new(Programs(Arc::downgrade(&hub))));
@@ -179,8 +180,8 @@ impl Broker {
         }
         let front = Arc::new(Front::new(Arc::clone(&hub)));
         hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&front))));
-        set::open_first(&front, &hub.options.load().listeners)?;
-        hub.ticked_at_ms.store(hub.plane.clock.now_ms(), Ordering::Relaxed); // a recovery can take long
+        set::open_first(&front, &hub.settings.options().listeners)?;
+        hub.timers.note_turn(hub.plane.clock.now_ms()); // a recovery can take long
         let watched = Arc::clone(&front);
         let tasks = vec![
             primer::internal::system::spawn(readiness::watch(Arc::clone(&front))),
@@ -198,7 +199,7 @@ impl Broker {
     /// Returns the result of opening the store; `None` for a broker in memory.
     #[must_use]
     pub fn report(&self) -> Option<&Report> {
-        self.hub.report()
+        self.hub.diagnostics.report()
     }
 
     /// Returns the figures of the broker at this moment. Locks the sessions one after another.
@@ -222,7 +223,7 @@ impl Broker {
     pub async fn removed(&self) -> Result<(), String> {
         tokio::select! {
             biased;
-            () = self.hub.must_stop.notified() => {}
+            () = self.hub.shutdown.requested() => {}
             why = self.refused_by_cluster() => return Err(why),
         }
         match self.hub.plane.node.cluster() {
@@ -249,7 +250,7 @@ impl Broker {
             true = has_left => {}
             () = cluster.removed() => {}
         }
-        if self.hub.is_stopping() {
+        if self.hub.shutdown.is_stopping() {
             return std::future::pending().await; // `leave` is under way
         }
         format!(
@@ -307,7 +308,7 @@ impl Broker {
         let with_tls = listeners.iter().filter_map(|listener| Some((listener, listener.tls()?)));
         let outcomes: Vec<_> = with_tls.map(|(listener, tls)| (listener.name().to_owned(), tls.reload())).collect();
         if outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(true))) {
-            self.hub.check_logins();
+            authorization::check_logins(&self.hub);
         }
         outcomes
     }
@@ -367,20 +368,20 @@ impl Broker {
         const HAND_OVER: Duration = Duration::from_secs(2);
         const HEAR_OUT: Duration = Duration::from_secs(1);
         self.front.listeners.close();
-        self.hub.begin_stop();
-        self.hub.timers_changed.notify_one();
+        self.hub.shutdown.begin_stop();
+        self.hub.timers.wake_housekeeper();
         self.hear_all(Instant::now() + deadline.min(HEAR_OUT)).await;
         self.publish_wills(); // while their subscribers are still connected
         self.close_all(Instant::now() + deadline).await;
         self.publish_wills(); // of the clients just disconnected, for queues and retained messages
-        let cut = self.hub.connections.get();
-        self.hub.begin_cut();
+        let cut = self.hub.stats.connections.get();
+        self.hub.shutdown.begin_cut();
         self.close_all(Instant::now() + LAST_WORD).await;
         self.hub.pulls.forget(u64::MAX);
         last.await;
         self.hub.loops.save(&self.hub.plane.node, true);
-        self.hub.audit.end_series(&self.hub.plane.node);
-        self.hub.audit.save(&self.hub.plane.node).await;
+        self.hub.diagnostics.audit.end_series(&self.hub.plane.node);
+        self.hub.diagnostics.audit.save(&self.hub.plane.node).await;
         self.hub.plane.node.backend().flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             leaving::before_stop(&self.hub, cluster, HAND_OVER).await;
@@ -425,7 +426,7 @@ impl Broker {
     /// connected just before the stop.
     async fn close_all(&self, end: Instant) {
         let mut ask_at = Instant::now();
-        while self.hub.connections.get() > 0 && Instant::now() < end {
+        while self.hub.stats.connections.get() > 0 && Instant::now() < end {
             if Instant::now() >= ask_at {
                 ask_at = Instant::now() + Duration::from_millis(200);
                 for session in self.hub.registry.all() {
@@ -460,11 +461,11 @@ impl Broker {
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
 fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
-    let Some(DataOptions { directory, store }) = &hub.options.load().data else {
+    let Some(DataOptions { directory, store }) = &hub.settings.options().data else {
         return join(hub).map(|()| Vec::new());
     };
     let folder = || Folder::take_as_it_is(directory);
-    let disk = hub.options.load().ports.disk.clone().map_or_else(folder, Ok)?;
+    let disk = hub.settings.options().ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
     let mut found = Found::default();
     let mut queues = FoundQueues::default();
@@ -481,7 +482,7 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let (journal, state, mut report) = opened.map_err(failed)?;
     report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
     hub.plane.keep_in(journal);
-    hub.set_report(report);
+    hub.diagnostics.set_report(report);
     let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };
     journal.store().on_alarm(alarm(hub));
     hub.plane.node.backend().restore(queues, &state); // before the sessions, which may consume from queues
@@ -504,7 +505,7 @@ fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
 
 /// Prepares the node for its cluster, if it has one.
 fn join(hub: &Hub) -> Result<(), StartError> {
-    cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.options.load().cluster.bind, source })
+    cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.settings.options().cluster.bind, source })
 }
 
 /// Delivers the messages of the host program and of other nodes to MQTT subscribers.
@@ -515,11 +516,12 @@ impl Frontend for Programs {
     fn publish(&self, messages: &[(Message, Sent)], along: Option<&mut Along>) -> Result<(), Refused> {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
         let mut batch = Batch::begin(&hub);
-        batch.passage.is_anew = true;
-        batch.is_from_qos_0 = along.as_ref().is_some_and(|along| along.is_from_qos_0);
+        let is_from_qos_0 = along.as_ref().is_some_and(|along| along.is_from_qos_0);
         for (message, sent) in messages {
-            batch.hops = sent.hops;
+            let provenance =
+                Provenance { passage: Passage::ANEW, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
             let publication = Publication::of_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);
+            let publication = Publication { provenance: &provenance, ..publication };
             pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::Via::Program);
         }
         if let Some(along) = along {
@@ -549,7 +551,7 @@ impl Frontend for Programs {
 
     fn change_table(&self, name: &str) {
         if let Some(hub) = self.0.upgrade().filter(|_| accounts::decides_access(name)) {
-            hub.timers_changed.notify_one(); // the housekeeper applies the change
+            hub.timers.wake_housekeeper(); // the housekeeper applies the change
         }
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn take_in(
         answering.send(&[frontend::refuse(&why)]);
         return Ok(());
     }
-    let Ok(permit) = Arc::clone(&hub.control_tasks).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&hub.access.control_tasks).try_acquire_owned() else {
         let why = format!("{CONTROL_TASKS_MAX} requests are being carried out: try again when they are done");
         answering.send(&[frontend::refuse(&why)]);
         return Ok(());
@@ -85,7 +85,7 @@ pub(crate) fn take_in(
         let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
         let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
         if audit(&hub, &identity, &*commands, &body, &answers) {
-            hub.audit.save(&hub.plane.node).await;
+            hub.diagnostics.audit.save(&hub.plane.node).await;
         }
         if answering.direct.has_room().await {
             answering.send(&answers);
@@ -108,7 +108,7 @@ struct Rights {
 
 impl Caller for Rights {
     fn may_read(&self, topic: &str) -> bool {
-        self.hub.decider.may_read(&self.identity, &rule_topic(topic))
+        self.hub.access.decider.may_read(&self.identity, &rule_topic(topic))
     }
 
     fn user(&self) -> Option<&str> {
@@ -117,9 +117,9 @@ impl Caller for Rights {
 
     fn is_authorized(&self) -> bool {
         let Self { hub, identity, topic } = self;
-        hub.revocation(identity).is_none()
+        hub.access.revocation(identity).is_none()
             && !identity.is_expired(hub.plane.clock.unix_ms())
-            && hub.decider.may_publish(identity, topic, QoS::AtLeastOnce, false)
+            && hub.access.decider.may_publish(identity, topic, QoS::AtLeastOnce, false)
     }
 }
 
@@ -150,9 +150,9 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
             what.extend(switches(asked));
         }
         if answer.get("error").is_some() {
-            hub.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
+            hub.diagnostics.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
         } else {
-            hub.note_change(identity, command, &what);
+            hub.diagnostics.note_change(identity, command, &what);
             has_change = true;
         }
     }

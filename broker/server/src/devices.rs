@@ -43,12 +43,12 @@ impl DeviceHost {
     /// Returns the options of the broker.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
-        self.0.options.load_full()
+        Arc::clone(&self.0.settings.options())
     }
 
     /// Sets the service, with the prefixes of the topics that the service handles. Further calls have no effect.
     pub fn set_service(&self, service: Weak<dyn DeviceService>, prefixes: Vec<&'static str>) {
-        self.0.devices.set(service, prefixes);
+        self.0.access.devices.set(service, prefixes);
     }
 
     /// Returns false if a publish to the topic would certainly reach nobody.
@@ -69,7 +69,7 @@ impl DeviceHost {
     /// Returns true if the password file or the ACL file has a user of this name.
     #[must_use]
     pub fn knows_user(&self, name: &str) -> bool {
-        self.0.authenticator.knows_user(name)
+        self.0.access.authenticator.knows_user(name)
     }
 
     /// Returns the totals of a client that is connected to this node.
@@ -94,7 +94,7 @@ impl DeviceHost {
 
     /// Disconnects a client that [may not stay](DeviceService::may_stay).
     pub fn check_again(&self, client_id: &str) {
-        self.0.note_access_change();
+        self.0.access.count_change();
         self.0.registry.get(client_id).inspect(|session| authorization::access_changed(&self.0, &mut session.lock()));
     }
 
@@ -124,13 +124,13 @@ impl DeviceHost {
 
     /// Records a refused request of a client, as an incident and in the log.
     pub fn note_refusal(&self, identity: &Identity, why: &dyn Display) {
-        self.0.note(&Event::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
-        self.0.denials.tell(self.0.plane.clock.now_ms(), format_args!("request from {}: {why}", identity.peer));
+        self.0.diagnostics.note(&Event::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
+        self.0.stats.denials.tell(self.0.plane.clock.now_ms(), format_args!("request from {}: {why}", identity.peer));
     }
 
     /// Records a change by a client, in the log and in the audit trail.
     pub fn note_change(&self, by: &Identity, what: &str) {
-        self.0.note_change(by, "device", what);
+        self.0.diagnostics.note_change(by, "device", what);
     }
 
     /// Sets or lifts a ban, like [`Console::set_ban`](crate::console::Console::set_ban).

@@ -1,6 +1,6 @@
 //! Background work at set times: wills, ends of sessions, expiry, `$SYS`.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use primer::internal::frontend::RetainedMessage;
 use primer_core::message::Message;
@@ -12,7 +12,7 @@ use crate::{
         retained,
         sessions::{replicas, rows::Rows},
     },
-    hub::{Hub, Timer},
+    hub::Hub,
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
@@ -21,6 +21,7 @@ use crate::{
         state::{attachment::Connected, loading},
     },
     sys::{self, dropped::Dropped, events, tree::Sys},
+    timers::Timer,
 };
 
 /// Milliseconds until the next check of a connection that was woken, or of a session that outlives its expiry.
@@ -32,7 +33,7 @@ const TURN_MAX: usize = 1024;
 /// Runs the housekeeper until the broker stops. Logs a panic and restarts the housekeeper, because wills and expiry
 /// depend on it.
 pub(crate) async fn supervise(hub: Arc<Hub>) {
-    while !hub.is_stopping() {
+    while !hub.shutdown.is_stopping() {
         if let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub))).await {
             tracing::error!(%error, "the housekeeper ended and is started again");
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -58,9 +59,9 @@ async fn run(hub: Arc<Hub>) {
         tokio::select! {
             biased;
             () = sleep_until(next) => {}
-            () = hub.timers_changed.notified() => {}
+            () = hub.timers.woken() => {}
         }
-        if hub.is_stopping() {
+        if hub.shutdown.is_stopping() {
             return;
         }
         hub.replication.awake(&hub.plane.clock).await;
@@ -70,7 +71,7 @@ async fn run(hub: Arc<Hub>) {
         accounts::follow_cluster(&hub);
         bans::enforcing::follow_cluster(&hub, &mut ban_changes);
         let mut batch = Batch::of_task(&hub);
-        hub.ticked_at_ms.store(batch.now_ms, Ordering::Relaxed);
+        hub.timers.note_turn(batch.now_ms);
         recovery::look(&hub, &mut batch);
         run_timers(&hub, &mut batch);
         wake_silent(&hub, batch.now_ms);
@@ -90,15 +91,15 @@ async fn run(hub: Arc<Hub>) {
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
             accounts::files::announce(&hub);
-            if hub.audit.tidy(&hub.plane.node) {
+            if hub.diagnostics.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
-                primer::internal::system::spawn(async move { hub.audit.save(&hub.plane.node).await });
+                primer::internal::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
             }
-            hub.quotas.tidy(batch.now_ms);
+            hub.access.quotas.tidy(batch.now_ms);
             hub.parties.delayed.release(batch.now_ms);
             hub.pulls.forget(batch.now_ms);
-            hub.watch.end_leases(batch.now_ms);
-            hub.topics.forget_old(batch.now_ms);
+            hub.diagnostics.watch.end_leases(batch.now_ms);
+            hub.diagnostics.topics.forget_old(batch.now_ms);
             eviction::relieve(&hub).await;
             dropped.tell(&hub, now);
             events::tell_repeats(&hub, batch.now_ms);
@@ -119,10 +120,9 @@ fn next_turn(hub: &Hub, latest: Instant) -> Instant {
 }
 
 fn next_deadline(hub: &Hub) -> Option<u64> {
-    let timer = hub.timers.lock().next();
+    let timer = hub.timers.next_ms();
     let retained = hub.plane.retained.next_expiry_ms();
-    let silence = hub.keep_alives.lock().next_ms();
-    timer.into_iter().chain(retained).chain(silence).min()
+    timer.into_iter().chain(retained).min()
 }
 
 /// Logs when the store has a problem, and when the problem is over.
@@ -178,7 +178,7 @@ fn expire_retained(hub: &Hub, batch: &mut Batch) {
 
 fn run_timers(hub: &Hub, batch: &mut Batch) {
     for _ in 0..TURN_MAX {
-        let due = hub.timers.lock().pop_due(batch.now_ms);
+        let due = hub.timers.pop_due(batch.now_ms);
         match due {
             None => return,
             Some(Timer::Will(client_id)) => {
@@ -204,11 +204,11 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 let Some(session) = hub.registry.get(&client_id) else { continue };
                 let is_expired = session.lock().is_expired(batch.now_ms);
                 if is_expired && replicas::outlives_expiry(hub, &session.lock(), batch.now_ms) {
-                    hub.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
+                    hub.timers.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.
                     let _ = end::end_session(hub, &session);
-                    hub.counters.totals.sessions_expired.add(1);
+                    hub.stats.counters.totals.sessions_expired.add(1);
                 }
             }
         }
@@ -219,7 +219,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
 /// check.
 fn wake_silent(hub: &Hub, now_ms: u64) {
     for _ in 0..TURN_MAX {
-        let Some(note) = hub.keep_alives.lock().pop_due(now_ms) else { return };
+        let Some(note) = hub.timers.pop_due_keep_alive(now_ms) else { return };
         let Some(session) = hub.registry.at(note.place) else { continue };
         let mut state = session.lock();
         if !state.is_connected() || state.connections.current() != note.connection {
@@ -231,7 +231,7 @@ fn wake_silent(hub: &Hub, now_ms: u64) {
             due_ms = now_ms + RETRY_MS; // in case the connection cannot end yet
         }
         drop(state);
-        hub.watch_keep_alive(note, due_ms);
+        hub.timers.watch_keep_alive(hub.plane.clock.now_ms(), note, due_ms);
     }
 }
 

@@ -25,6 +25,7 @@
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod access;
+mod access_control;
 pub mod accounts;
 pub mod bans;
 pub mod bridging;
@@ -35,6 +36,7 @@ pub mod console;
 mod control;
 mod device_port;
 pub mod devices;
+mod diagnostics;
 mod front;
 mod heavy;
 mod host;
@@ -53,7 +55,11 @@ mod restore;
 pub mod restored;
 pub mod schema;
 mod session;
+mod settings;
+mod shutdown;
+mod stats;
 mod sys;
+mod timers;
 
 pub use primer::{self, internal::journal};
 

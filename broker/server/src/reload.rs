@@ -41,16 +41,15 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
     if limit_bytes < hub.plane.budget.limit() && limit_bytes < least_limit(used_bytes) {
         return Err(LimitsError::Memory { used_bytes, limit_bytes });
     }
-    let options = Arc::new(with_limits_of(&hub.options.load(), wanted));
-    hub.options.store(Arc::clone(&options));
-    hub.queue_bounds.store(Arc::new(options.queue));
+    let options = Arc::new(with_limits_of(&hub.settings.options(), wanted));
+    hub.settings.replace(&options);
     if let Some((journal, data)) = hub.plane.journal().zip(options.data.as_ref()) {
         journal.store().set_options(&data.store);
     }
     hub.plane.budget.set_limit(limit_bytes);
     front.follow_options();
     hub.note_reload();
-    hub.timers_changed.notify_one(); // for the interval of `$SYS`
+    hub.timers.wake_housekeeper(); // for the interval of `$SYS`
     Ok(hub.registry.all().iter().filter(|session| !session.lock().active.follow_bounds(hub)).count())
 }
 

@@ -32,7 +32,7 @@ use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
 use crate::{
     cluster::{retained, sessions::replicas},
-    hub::{Hub, Timer},
+    hub::Hub,
     publish::uncommitted::Due,
     schema::{self, Ids, ReplicaNote},
     session::{
@@ -43,6 +43,7 @@ use crate::{
         stored_subscription,
         will::{StoredWill, Will},
     },
+    timers::Timer,
 };
 
 /// A retained message.
@@ -163,11 +164,11 @@ impl Found {
             if newest.get(&known.name) != Some(&queue) {
                 // The client had begun a new session while the messages of this session were being handed on. The
                 // handover continues.
-                let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
+                let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
                 leftovers.push((Durable::new(queue, &session), messages.into_stubs()));
                 continue;
             }
-            let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
+            let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
             let is_over = Self::restore_session(hub, journal, &session, queue, known, messages);
             if is_over {
                 ended.push(session);
@@ -294,7 +295,7 @@ impl Found {
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
         if !is_over && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
-            hub.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
+            hub.timers.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
         if let Some(will) = state.will.get() {
             let delay_ms = u64::from(will.delay_s.min(state.lifetime.expiry_s())) * 1000;
@@ -378,7 +379,7 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
         if state.lifetime.ends_at_ms() <= life_ms && !state.is_connected() && state.replica.is_none() {
             let ends_at_ms = state.lifetime.ends_at_ms().saturating_sub(missed_ms.max(0).cast_unsigned());
             state.lifetime.set_ends_at_ms(ends_at_ms);
-            hub.arm(ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
+            hub.timers.arm(ends_at_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
         }
     }
 }

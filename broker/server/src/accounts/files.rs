@@ -16,7 +16,7 @@ const TABLE: &str = "access_files";
 /// Tells the other nodes the fingerprints of this node's files, if these have changed.
 pub(crate) fn announce(hub: &Hub) {
     let node = &hub.plane.node;
-    let Some((guard, cluster)) = hub.authenticator.guard().zip(node.cluster()) else { return };
+    let Some((guard, cluster)) = hub.access.authenticator.guard().zip(node.cluster()) else { return };
     let own = guard.fingerprints();
     let is_compared = own.values().any(Option::is_some) || node.backend().find_table(TABLE).is_some();
     if !is_compared {
@@ -33,11 +33,11 @@ pub(crate) fn announce(hub: &Hub) {
 
 /// Returns the alarms about files that have no effect, or that differ between the nodes.
 pub(crate) fn alarms(hub: &Hub) -> Vec<Finding> {
-    let unused = hub.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
+    let unused = hub.access.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
     let advice = "remove its key from [access]. If it was never imported, `primer acl import` first adds its content";
     let unused = unused.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
     let advice = "run `primer acl import` unless you have, and remove the file from [access]";
-    let overridden = hub.authenticator.guard().and_then(|guard| guard.unused_accounts());
+    let overridden = hub.access.authenticator.guard().and_then(|guard| guard.unused_accounts());
     let overridden = overridden.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
     unused.chain(overridden).chain(differences(hub)).collect()
 }
@@ -53,7 +53,7 @@ fn differences(hub: &Hub) -> Vec<Finding> {
     let serving = cluster.brokers().into_iter().filter(|peer| peer.is_steady() && !peer.member.is_witness);
     let mut nodes: Vec<_> = serving.filter_map(with_files).collect();
     nodes.sort();
-    let own = hub.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
+    let own = hub.access.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
     own.keys().filter_map(|file| of_file(file, &nodes)).collect()
 }
 

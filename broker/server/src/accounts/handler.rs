@@ -61,7 +61,7 @@ impl Call for AwaitEntry {
 /// Registers the commands, unless the host program has an authenticator of its own.
 pub(crate) fn serve(hub: &Arc<Hub>) {
     new_node::serve(hub);
-    let Some(guard) = hub.authenticator.guard().cloned() else { return };
+    let Some(guard) = hub.access.authenticator.guard().cloned() else { return };
     let backend = hub.plane.node.backend();
     // Opening the table shares it with the cluster.
     let _ = backend.find_shared_table(TABLE);
@@ -166,7 +166,8 @@ impl Context {
         if !accounts.requires_rule && !rule.topic.starts_with(CONTROL) {
             return Some(RULES_ARE_OFF.to_owned());
         }
-        let is_device = |name| self.hub.devices.service().is_some_and(|service| service.login_of(name).is_some());
+        let is_device =
+            |name| self.hub.access.devices.service().is_some_and(|service| service.login_of(name).is_some());
         match (rule.who, rule.name.as_deref()) {
             (AclSubject::Anonymous, _) if !self.guard.admits_anonymous() => {
                 Some("clients need a login, unless their listener has allow_anonymous = true".to_owned())

@@ -20,7 +20,7 @@ const MARKERS: [(&str, &str); 2] = [(REQUIRE_LOGIN, "REQUIRE_LOGIN"), (REQUIRE_R
 
 /// Waits until the files agree with the table. One thread at a time writes them, so a hung disk holds up no client.
 pub(super) async fn saved(hub: &Arc<Hub>) {
-    let turn = Arc::clone(&hub.marker_writer).lock_owned().await;
+    let turn = Arc::clone(&hub.access.marker_writer).lock_owned().await;
     let hub = Arc::clone(hub);
     let saving = system::spawn_blocking(move || {
         save(&hub, &hub.plane.node.table(super::TABLE));
@@ -59,7 +59,7 @@ pub(super) fn restore(hub: &Hub, table_name: &str) {
 
 /// Returns the data directory, unless the host program has a disk of its own.
 fn directory(hub: &Hub) -> Option<PathBuf> {
-    let options = hub.options.load();
+    let options = hub.settings.options();
     let data = options.data.as_ref().filter(|_| options.ports.disk.is_none())?;
     Some(data.directory.clone())
 }

@@ -33,7 +33,7 @@ pub(crate) fn exist(hub: &Hub) -> bool {
 /// and wills are dropped if their rights are missing.
 pub(crate) fn restore(hub: &Hub) {
     markers::restore(hub, TABLE);
-    if let Some((guard, table)) = hub.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
+    if let Some((guard, table)) = hub.access.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
         guard.set_accounts(&table);
         markers::save(hub, &table);
     }
@@ -41,7 +41,8 @@ pub(crate) fn restore(hub: &Hub) {
 
 /// Applies the changes that other nodes have made since the last call.
 pub(crate) fn follow_cluster(hub: &Arc<Hub>) {
-    let Some((guard, table)) = hub.authenticator.guard().zip(hub.plane.node.backend().find_shared_table(TABLE)) else {
+    let Some((guard, table)) = hub.access.authenticator.guard().zip(hub.plane.node.backend().find_shared_table(TABLE))
+    else {
         return;
     };
     if guard.is_behind(&table) {
@@ -62,7 +63,7 @@ fn apply(hub: &Hub, guard: &Guard) {
 
 /// Checks every session against the present users and rights.
 pub(crate) fn check_sessions(hub: &Hub) {
-    hub.note_access_change();
+    hub.access.count_change();
     for session in hub.registry.all() {
         authorization::access_changed(hub, &mut session.lock());
     }

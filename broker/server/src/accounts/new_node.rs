@@ -56,7 +56,7 @@ pub(super) fn serve(hub: &Arc<Hub>) {
 /// Begins the wait if the node is new to its cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     let node = &hub.plane.node;
-    let Some(cluster) = node.cluster().filter(|_| hub.authenticator.guard().is_some()).cloned() else { return };
+    let Some(cluster) = node.cluster().filter(|_| hub.access.authenticator.guard().is_some()).cloned() else { return };
     if node.table(OWN_TABLE).get(HAS_ACCOUNTS).is_some() {
         return;
     }
@@ -66,24 +66,25 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     if super::exist(hub) {
         tracing::warn!("This node brings its users, rules and API keys into the cluster: check `primer user ls`");
     }
-    hub.lacks_accounts.store(true, Ordering::Release);
+    hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
     primer::internal::system::spawn(async move {
         while !have_arrived(&hub, &cluster).await {
-            if hub.is_stopping() {
+            if hub.shutdown.is_stopping() {
                 return;
             }
             sleep(POLL_INTERVAL).await;
         }
         super::follow_cluster(&hub);
         remember(&hub);
-        hub.lacks_accounts.store(false, Ordering::Release);
+        hub.access.lacks_accounts.store(false, Ordering::Release);
     });
 }
 
 /// Returns true while the node admits nobody.
 pub(crate) fn is_waiting(hub: &Hub) -> bool {
-    hub.lacks_accounts.load(Ordering::Acquire) && hub.plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
+    hub.access.lacks_accounts.load(Ordering::Acquire)
+        && hub.plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
 }
 
 /// Applies the accounts that have arrived, before a login. Returns false if the node has none yet. Waits a moment for

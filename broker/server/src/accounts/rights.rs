@@ -36,7 +36,7 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
     } else if may_do_nothing {
         summary.push(format!("{who} has no rule, and may do nothing."));
     }
-    if hub.decider.may_publish(&identity, super::TOPIC, QoS::AtLeastOnce, false) {
+    if hub.access.decider.may_publish(&identity, super::TOPIC, QoS::AtLeastOnce, false) {
         summary.push(format!("{who} may change users and rules, and so can gain any right."));
     }
     summary.extend(exceptions(hub, guard));
@@ -56,7 +56,7 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
 pub(super) fn exceptions(hub: &Hub, guard: &Guard) -> Vec<String> {
     // A set, because a listener has an entry for each of its addresses.
     let mut all = BTreeSet::new();
-    for listener in &hub.options.load().listeners {
+    for listener in &hub.settings.options().listeners {
         let name = &listener.name;
         if guard.is_realm(name) {
             all.insert(format!("The listener {name} has its own access settings, and ignores these users and rules."));
@@ -73,7 +73,7 @@ pub(super) fn exceptions(hub: &Hub, guard: &Guard) -> Vec<String> {
 /// Returns the identity of a device, or of a user whose client identifier is the user name.
 pub(super) fn identity(hub: &Hub, name: Option<&str>) -> Identity {
     let nowhere = (Ipv4Addr::UNSPECIFIED, 0).into();
-    match name.and_then(|id| hub.devices.service()?.login_of(id)) {
+    match name.and_then(|id| hub.access.devices.service()?.login_of(id)) {
         Some(DeviceLogin { names: Some((id, user)), grant }) => {
             Identity { grant: Some(Arc::new(grant)), ..Identity::remote(id, Some(user), nowhere) }
         }
@@ -86,7 +86,7 @@ fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Ac
     if let Some(reason) = why::denial(hub, identity, topic, action) {
         return AccessDecision { access, is_allowed: false, reason };
     }
-    let is_partial = action == Action::Read && hub.decider.may_subscribe(identity, topic) == Reading::Some;
+    let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == Reading::Some;
     let reason = match realm.covering_rule(identity, access, topic) {
         _ if is_partial => "in part, as the rules decide for each topic".to_owned(),
         Some(rule) => rule,

@@ -3,6 +3,7 @@
 use primer::error::TableError;
 
 use super::{Ban, BanKind, TABLE, in_force, key};
+use crate::session::authorization;
 use crate::{heavy, hub::Hub};
 
 /// Sets or lifts a ban, and removes the ended bans.
@@ -14,7 +15,7 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
         table.set(key, None)?;
     }
     table.set(&key(kind, who), ban.and_then(|ban| serde_json::to_vec(ban).ok()).as_deref())?;
-    hub.check_logins();
+    authorization::check_logins(hub);
     Ok(())
 }
 
@@ -22,6 +23,6 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
 pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
     let changes = hub.plane.node.backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
     if std::mem::replace(known, changes) != changes {
-        heavy::run(true, || hub.check_logins());
+        heavy::run(true, || authorization::check_logins(hub));
     }
 }

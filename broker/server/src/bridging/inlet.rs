@@ -69,7 +69,7 @@ impl Inlet {
     #[must_use]
     pub fn new(bridging: &Bridging, identity: Arc<Identity>, remote: BrokerName) -> Self {
         let hub = Arc::clone(&bridging.0);
-        let queue = Backlog::new(hub.queue_bounds.load_full());
+        let queue = Backlog::new(Arc::clone(&hub.settings.queue_bounds()));
         let session = Arc::new(SharedSession::new(SubscriberKey(u64::MAX), Arc::clone(&identity.client_id), queue));
         let (acks, stored, copied) = Default::default();
         Self { hub, identity, session, remote, acks, stored, copied }

@@ -66,19 +66,19 @@ impl Bridging {
     /// Returns the options of the broker.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
-        self.0.options.load_full()
+        Arc::clone(&self.0.settings.options())
     }
 
     /// Returns the name of this broker in marks.
     #[must_use]
     pub fn name(&self) -> BrokerName {
-        self.0.broker_name(self.0.plane.clock.now_ms())
+        self.0.loops.name(&self.0.plane.node, self.0.plane.clock.now_ms())
     }
 
     /// Returns true if the broker answers the requests for twins.
     #[must_use]
     pub fn has_twins(&self) -> bool {
-        self.0.devices.serves(primer_core::address::SHADOW)
+        self.0.access.devices.serves(primer_core::address::SHADOW)
     }
 
     /// Replaces all outlets.
@@ -89,7 +89,7 @@ impl Bridging {
     /// Returns the reason if the ACL keeps a bridge from reading a filter, or from writing a topic.
     #[must_use]
     pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
-        let decider = &self.0.decider;
+        let decider = &self.0.access.decider;
         let topic = if action == Action::Write { undelayed(topic) } else { topic };
         let may = match action {
             Action::Read => decider.may_subscribe(identity, topic) != Reading::None,
@@ -102,8 +102,11 @@ impl Bridging {
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
         let mut found = self.0.plane.retained.get(topic);
-        if found.is_none() && self.0.devices.serves(topic) {
-            self.0.devices.look_up(topic, None, &mut { SWEEP_SLICE }, |one| found.replace(one.clone()).is_none());
+        if found.is_none() && self.0.access.devices.serves(topic) {
+            self.0
+                .access
+                .devices
+                .look_up(topic, None, &mut { SWEEP_SLICE }, |one| found.replace(one.clone()).is_none());
         }
         found
     }
@@ -171,8 +174,13 @@ impl Bridging {
     /// Appends the properties for a message that was pushed into an outbox directly, and so begins at this broker.
     pub fn mark_anew(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
         let now_ms = self.0.plane.clock.now_ms();
-        let passage = Passage { is_anew: true, ..Passage::default() };
-        let exit = Exit { now_ms, own: self.0.broker_name(now_ms), passage, rules, exits: 1 };
+        let exit = Exit {
+            now_ms,
+            own: self.0.loops.name(&self.0.plane.node, now_ms),
+            passage: Passage::ANEW,
+            rules,
+            exits: 1,
+        };
         self.0.loops.handle_exit(exit, message, out);
     }
 

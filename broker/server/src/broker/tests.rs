@@ -193,7 +193,7 @@ async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
 
     drop(first);
     timeout(PATIENCE, async {
-        while broker.hub.connections.get() > 0 {
+        while broker.hub.stats.connections.get() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
     })
@@ -244,7 +244,7 @@ async fn who_leaves_after_looking_at_the_figures_has_lost_nothing() {
     assert_eq!(client.read().await, "SubAck 1 [0]");
     drop(client);
     timeout(PATIENCE, async {
-        while broker.hub.connections.get() > 0 {
+        while broker.hub.stats.connections.get() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
     })
@@ -358,7 +358,7 @@ async fn more_commands_than_are_carried_out_at_a_time_are_refused_with_a_word() 
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "c").await;
     let all = u32::try_from(crate::limits::CONTROL_TASKS_MAX).unwrap();
-    let busy = Arc::clone(&broker.hub.control_tasks).acquire_many_owned(all).await.unwrap();
+    let busy = Arc::clone(&broker.hub.access.control_tasks).acquire_many_owned(all).await.unwrap();
     client.send(&command(QoS::AtMostOnce)).await;
     let answer = client.read().await;
     assert!(answer.contains("16 requests are being carried out: try again"), "{answer}");

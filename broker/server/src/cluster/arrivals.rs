@@ -41,7 +41,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
             if taken.must_wait() {
                 let topic = same.first().map_or("", |first| first.forwarded.message.topic());
-                let list = if hub.options.load().cluster.short(topic) == UnderReplicated::Accept {
+                let list = if hub.settings.options().cluster.short(topic) == UnderReplicated::Accept {
                     &mut waiting
                 } else {
                     &mut needing_all_copies

@@ -148,7 +148,7 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
         return Err(WOULD_REPEAT.into());
     }
     let invitation = match line {
-        Some(_) if hub.plane.node.cluster().is_none() && hub.options.load().cluster.secret.is_some() => {
+        Some(_) if hub.plane.node.cluster().is_none() && hub.settings.options().cluster.secret.is_some() => {
             return Err(CONFIGURED.into());
         }
         Some(line) => {

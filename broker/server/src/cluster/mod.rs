@@ -59,7 +59,7 @@ pub fn is_membership_table(name: &str) -> bool {
 
 /// Returns the invitation from the options, or from an earlier command.
 pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
-    let options = &hub.options.load().cluster;
+    let options = &hub.settings.options().cluster;
     if let Some(secret) = &options.secret {
         let seeds = if options.node.seeds.is_empty() { vec![own_address(hub)] } else { options.node.seeds.clone() };
         return Some(Invitation { secret: secret.clone(), seeds });
@@ -69,13 +69,13 @@ pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
 }
 
 fn own_address(hub: &Hub) -> String {
-    let advertised = hub.options.load().cluster.node.addresses.first().cloned();
-    advertised.unwrap_or_else(|| tls::own_address(hub.options.load().cluster.bind))
+    let advertised = hub.settings.options().cluster.node.addresses.first().cloned();
+    advertised.unwrap_or_else(|| tls::own_address(hub.settings.options().cluster.bind))
 }
 
 /// Returns true if the broker is in the cluster after its next start as well.
 fn is_kept(hub: &Hub) -> bool {
-    hub.options.load().cluster.secret.is_some() || hub.plane.journal().is_some()
+    hub.settings.options().cluster.secret.is_some() || hub.plane.journal().is_some()
 }
 
 /// Sets the handlers for the requests of other brokers.
@@ -123,7 +123,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
         tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
         return Ok(());
     }
-    let transport = match &hub.options.load().ports.transport {
+    let transport = match &hub.settings.options().ports.transport {
         Some(transport) => Arc::clone(transport),
         None => announced(listen(hub, &invitation)?),
     };
@@ -131,7 +131,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     if tls::newest_secret(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
         tracing::warn!("The secret of this cluster is a published example: run `primer cluster rotate`");
     }
-    if hub.options.load().cluster.is_remembered {
+    if hub.settings.options().cluster.is_remembered {
         let text = invitation.to_string();
         // The next commit makes the row durable.
         let _ = hub.plane.node.table(OWN_TABLE).set(INVITATION, Some(text.as_bytes())).map_err(io::Error::other)?;
@@ -150,12 +150,17 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     let audit = move |node, from, is_proven| {
         let Some(hub) = weak.upgrade() else { return };
         if is_proven {
-            hub.audit_node(AuditKind::SignIn, node, from, "is new to the cluster, and knows its secret");
+            hub.diagnostics.audit_node(AuditKind::SignIn, node, from, "is new to the cluster, and knows its secret");
         } else {
-            hub.audit_node(AuditKind::Refusal, node, from, "does not know the secret of the cluster");
+            hub.diagnostics.audit_node(AuditKind::Refusal, node, from, "does not know the secret of the cluster");
         }
     };
-    TlsTransport::listen(&hub.plane.node, hub.options.load().cluster.bind, invitation.secret.clone(), Box::new(audit))
+    TlsTransport::listen(
+        &hub.plane.node,
+        hub.settings.options().cluster.bind,
+        invitation.secret.clone(),
+        Box::new(audit),
+    )
 }
 
 /// Logs the address of a transport that the node is going to use.
@@ -165,7 +170,7 @@ fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
 }
 
 fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
-    let options = &hub.options.load().cluster;
+    let options = &hub.settings.options().cluster;
     let mut node = options.node.clone();
     if node.is_witness {
         tracing::info!("This node is a witness: it votes about logs, and takes no messages");
@@ -208,8 +213,9 @@ async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
 fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String> {
     match hub.plane.node.cluster() {
         Some(_) => Err(IN_CLUSTER.to_owned()),
-        None => listen(hub, invitation)
-            .map_err(|error| format!("cannot listen on {} (cluster.bind): {error}", hub.options.load().cluster.bind)),
+        None => listen(hub, invitation).map_err(|error| {
+            format!("cannot listen on {} (cluster.bind): {error}", hub.settings.options().cluster.bind)
+        }),
     }
 }
 
@@ -223,7 +229,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
-    let saved = Some(invitation.to_string()).filter(|_| hub.options.load().cluster.secret.is_none());
+    let saved = Some(invitation.to_string()).filter(|_| hub.settings.options().cluster.secret.is_none());
     let table = hub.plane.node.table(OWN_TABLE);
     let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
     let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";
@@ -233,7 +239,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
 /// Stops a drained node, and lets the cluster forget it.
 async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
     // Commands, HTTP and bridges could publish until now. Their last messages need their copies too.
-    hub.begin_stop();
+    hub.shutdown.begin_stop();
     let is_drained = sessions::leaving::drain(hub, DRAIN_PATIENCE).await;
     if is_drained {
         cluster.leave().await;
@@ -241,13 +247,13 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
     }
     // The other nodes refuse this one even if its own disk loses the news.
     let _ = tokio::time::timeout(STORE_PATIENCE, hub.plane.node.sync()).await;
-    hub.must_stop.notify_one();
+    hub.shutdown.request();
     if is_drained { Ok(()) } else { Err(CommandError::unavailable(STILL_MEMBER)) }
 }
 
 /// Ends a cluster whose only member is this node, and stops. The next start is that of a lone broker with its data.
 async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
-    if hub.options.load().cluster.secret.is_some() {
+    if hub.settings.options().cluster.secret.is_some() {
         return Err("this is the only node: start it without a secret or a join line, and then try again".into());
     }
     let table = hub.plane.node.table(OWN_TABLE);
@@ -255,6 +261,6 @@ async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
         table.set(key, None).map_err(|error| error.to_string())?;
     }
     stored(&hub.plane.node).await?;
-    hub.must_stop.notify_one();
+    hub.shutdown.request();
     Ok(())
 }

@@ -76,7 +76,7 @@ async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, 
 pub(super) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
     let RefusedWill { client_id, will } = RefusedWill::decode(request).ok()?;
     keep(hub, client_id.into(), Box::new(Will::from_stored(&will)?));
-    hub.timers_changed.notify_one();
+    hub.timers.wake_housekeeper();
     Some(Vec::new())
 }
 

@@ -6,7 +6,7 @@ use std::{
     ops::RangeInclusive,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -27,7 +27,7 @@ use primer::{
 use primer_core::message::Message;
 use tokio::sync::{Notify, Semaphore};
 
-use super::options::ClusterOptions;
+use super::{options::ClusterOptions, retained_notes::RetainedNotes};
 use crate::limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TICK};
 
 /// Answers that a published will waits for.
@@ -70,6 +70,10 @@ pub(crate) struct Replication {
     yielded_ms: Mutex<Option<u64>>,
     /// Held while `connected` is repeated, so that the `disconnected` of that connection comes after it.
     pub(crate) event_order: Mutex<()>,
+    /// Notes about the retained messages of the cluster.
+    pub(crate) retained_notes: RetainedNotes,
+    /// True while the store of this node fails its devices, and another node is ready for them.
+    pub(crate) yields_clients: AtomicBool,
 }
 
 impl Replication {
@@ -91,6 +95,8 @@ impl Replication {
             take_over_ms: (options.take_over_after.as_millis() as u64).max(LOST_MS),
             yielded_ms: Mutex::default(),
             event_order: Mutex::default(),
+            retained_notes: RetainedNotes::default(),
+            yields_clients: AtomicBool::new(false),
         }
     }
 
@@ -143,7 +149,7 @@ impl Replication {
     }
 
     /// Returns true if missing copies can still be made: by brokers that catch up, or else by one that returns.
-    pub(super) fn expects_copies(&self) -> bool {
+    pub(crate) fn expects_copies(&self) -> bool {
         let membership = self.membership();
         let is_alone = membership.sessions().others().next().is_none();
         if is_alone { membership.lacks_brokers() } else { !self.is_in_step() }

@@ -50,7 +50,7 @@ pub(crate) fn retain(
     publication: &Publication<'_>,
     change: RetainedChange,
 ) -> Retention {
-    let mut notes = hub.retained_notes.lock();
+    let mut notes = hub.replication.retained_notes.lock();
     let topic = publication.topic;
     hub.replication.before_retained(Recipient::LIVE, topic);
     let stamp = match change {
@@ -99,7 +99,7 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
     topics.into_iter().for_each(|topic| take_over_one(hub, cluster, &mut batch, topic));
     batch.finish(hub);
     if hub.plane.budget.is_short() {
-        hub.timers_changed.notify_one(); // these messages cannot be refused, so others have to make room
+        hub.timers.wake_housekeeper(); // these messages cannot be refused, so others have to make room
     }
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 /// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
     let recipients = live_recipients(hub, cluster, topic); // the routing table is locked before the notes
-    let mut notes = hub.retained_notes.lock();
+    let mut notes = hub.replication.retained_notes.lock();
     let present = hub.plane.retained.get(topic);
     // Without a row, the other nodes have deleted the message, and have forgotten that while this node was cut off.
     let forgotten_deletion = || Some((None, *present.as_ref()?.stamp.as_deref()?));
@@ -181,7 +181,7 @@ fn live_recipients(hub: &Hub, cluster: &Cluster, topic: &str) -> Vec<Recipient> 
         routes.matching(topic, |node| has_any |= node.direct().any(|(_, one)| is_among(recipient, one, qos)));
         has_any
     };
-    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.options.load().queue_qos0;
+    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.settings.options().queue_qos0;
     Recipient::LIVE.iter().filter(|recipient| !is_queued(recipient)).filter(has_subscriber).cloned().collect()
 }
 
@@ -203,7 +203,7 @@ pub(super) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: 
 /// Takes over messages that the store of this node has refused earlier.
 pub(crate) fn tidy(hub: &Hub) {
     if hub.plane.journal().is_some_and(|journal| journal.admits().is_ok()) {
-        let mut notes = hub.retained_notes.lock();
+        let mut notes = hub.replication.retained_notes.lock();
         let again = std::iter::from_fn(|| notes.refused.pop_first()).map(|(topic, _)| topic);
         let again: Vec<Box<str>> = again.take(AGAIN_MAX).collect();
         drop(notes);
@@ -276,7 +276,7 @@ pub(super) fn announce(hub: &Hub) {
 /// this disk has failed.
 pub(crate) fn store_later(hub: &Hub, topic: &str) {
     if let Some(refused) = hub.plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
-        hub.retained_notes.lock().refused.insert(topic.into(), refused);
+        hub.replication.retained_notes.lock().refused.insert(topic.into(), refused);
     }
 }
 
@@ -286,7 +286,7 @@ pub(crate) fn store_later(hub: &Hub, topic: &str) {
 /// this node has not heard of it.
 pub(crate) fn expire(hub: &Hub, now_ms: u64, topic: &str) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let _order_guard = hub.retained_notes.lock();
+    let _order_guard = hub.replication.retained_notes.lock();
     if let Some((Some(present), stamp)) = cluster.retained(topic)
         && present.message.is_expired(now_ms)
         && stamp.is_by(cluster.node())

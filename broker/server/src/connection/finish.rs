@@ -26,7 +26,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn hear_out(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
         let close = self.session.lock().must_close(&self.hub);
         let is_ending = close.is_some() || self.activity.lost_because.is_some();
-        if (is_ending || self.hub.is_stopping()) && self.activity.last_bytes > 0 {
+        if (is_ending || self.hub.shutdown.is_stopping()) && self.activity.last_bytes > 0 {
             if !self.read_last(cx)? {
                 cx.waker().wake_by_ref();
                 return Ok(false);
@@ -43,7 +43,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         match (close, &self.activity.lost_because) {
             (Some(reason), _) => {
                 if reason == ReasonCode::SESSION_TAKEN_OVER {
-                    self.hub.counters.totals.taken_over.add(1);
+                    self.hub.stats.counters.totals.taken_over.add(1);
                 }
                 let is_expired =
                     reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             std::io::Result::Ok(())
         };
         // A socket that is lost, or too slow for the last packet, is closed anyway.
-        let linger = if self.hub.is_stopping() { LINGER_AT_STOP } else { LINGER };
+        let linger = if self.hub.shutdown.is_stopping() { LINGER_AT_STOP } else { LINGER };
         if let Ok(Err(error)) = timeout(linger, close).await {
             tracing::trace!(%error, "the last bytes were not written");
         }

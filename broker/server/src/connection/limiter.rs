@@ -18,7 +18,7 @@ pub(super) struct Limiter {
 impl Limiter {
     /// Returns the limiter of a new connection; `None` without limits.
     pub(super) fn of(hub: &Hub, permit: Option<Permit>) -> Option<Box<Self>> {
-        let options = &hub.options.load();
+        let options = &hub.settings.options();
         let now_ms = hub.plane.clock.now_ms();
         // A client gains nothing by connecting again.
         let wait_ms = permit.as_ref().map_or(0, |permit| permit.spend(0, now_ms));

@@ -67,7 +67,7 @@ pub(crate) struct Admitted {
     pub(crate) terms: Terms,
     /// Maximum size of a packet, as the CONNACK announces it.
     pub(crate) packet_bytes_max: u32,
-    /// Value of [`Hub::reloads`] before the client was judged.
+    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before the client was judged.
     pub(crate) reloads: u16,
     /// Place of the client in its quotas.
     pub(crate) permit: Option<Permit>,
@@ -103,7 +103,7 @@ pub(crate) struct Connection<S> {
     /// True if the connection went to sleep in its last turn.
     was_asleep: bool,
     has_let_go: bool,
-    /// Value of [`Hub::reloads`] that the connection has followed.
+    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) that the connection has followed.
     reloads: u16,
     /// Place of the connection in the counts of the broker and of its listener.
     counted: Counted,
@@ -125,7 +125,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             max_packet_size: packet_bytes_max.min(bytes_max),
         };
         Self {
-            bridge: terms.is_bridge.then(|| hub.name_behind(&identity.client_id)),
+            bridge: terms
+                .is_bridge
+                .then(|| hub.loops.name_behind(&hub.plane.node, hub.plane.clock.now_ms(), &identity.client_id)),
             stream,
             session,
             identity,
@@ -150,7 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.activity.is_vacant() {
             self.leave_idle();
         }
-        if self.reloads != self.hub.reloads() {
+        if self.reloads != self.hub.settings.reloads() {
             self.follow_reload();
         }
         if self.activity.unconfirmed.is_some() {
@@ -265,9 +267,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Adds packets for the client to its traces.
     #[inline]
     fn trace(&self, bytes: &[u8]) {
-        if self.hub.watch.is_tracing() {
+        if self.hub.diagnostics.watch.is_tracing() {
             let rules = Rules { role: Role::Client, max_packet_size: u32::MAX, ..self.rules };
-            self.hub.watch.trace(self.hub.plane.clock.now_ms(), &self.identity.client_id, bytes, &rules);
+            self.hub.diagnostics.watch.trace(self.hub.plane.clock.now_ms(), &self.identity.client_id, bytes, &rules);
         }
     }
 
@@ -283,7 +285,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 n => {
                     activity.written += n;
                     activity.is_unflushed = true;
-                    self.hub.counters.totals.sent_bytes.add(n as u64);
+                    self.hub.stats.counters.totals.sent_bytes.add(n as u64);
                 }
             }
         }
@@ -353,7 +355,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Ready(Err(ending)) => return Poll::Ready(Err(ending)),
                 Poll::Ready(Ok(n)) => n,
             };
-            self.hub.counters.totals.received_bytes.add(n as u64);
+            self.hub.stats.counters.totals.received_bytes.add(n as u64);
             let bytes = scratch.get(..carried + n).unwrap_or_default();
             if std::mem::take(&mut self.was_asleep) && carried == 0 && lets_others_first(bytes) {
                 self.session.set_heard(self.hub.plane.clock.now_ms());
@@ -393,7 +395,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         self.activity.pending.truncate(carried + n);
-        self.hub.counters.totals.received_bytes.add(n as u64);
+        self.hub.stats.counters.totals.received_bytes.add(n as u64);
         Poll::Ready(self.work_on_pending().map(|()| n))
     }
 
@@ -467,7 +469,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if let Some(connected) = state.attachment.connected_mut() {
             connected.waker = Some(cx.waker().clone());
         }
-        if self.reloads != self.hub.reloads() {
+        if self.reloads != self.hub.settings.reloads() {
             return false; // the reload has found no waker
         }
         if state.durable.as_mut().is_some_and(|durable| durable.take_has_loaded()) {

@@ -9,8 +9,8 @@ impl<S> Connection<S> {
     #[cold]
     pub(super) fn follow_reload(&mut self) {
         let hub = &*self.hub;
-        self.reloads = hub.reloads(); // first, so that a further reload is not missed
-        let permit = hub.quotas.keep(&hub.options.load(), &self.identity);
+        self.reloads = hub.settings.reloads(); // first, so that a further reload is not missed
+        let permit = hub.access.quotas.keep(&hub.settings.options(), &self.identity);
         let has_other_rules = self.counted.listener().has_other_rules(hub, &self.identity);
         if self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused) {
             self.session.set_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent

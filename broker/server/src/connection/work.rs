@@ -132,10 +132,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let answerable_before = tally.answerable();
             let rest = bytes.get(used..).unwrap_or_default();
             let parsed = self.parse(rest, admission, &mut steps, &mut tally, batch.now_ms);
-            if hub.watch.is_on() {
+            if hub.diagnostics.watch.is_on() {
                 let read = bytes.get(used..used + parsed.used).unwrap_or_default();
                 if let Some((at, answer)) =
-                    hub.watch.read(batch.now_ms, &self.identity.client_id, read, &self.rules, &steps)
+                    hub.diagnostics.watch.read(batch.now_ms, &self.identity.client_id, read, &self.rules, &steps)
                     && let Some(connected) = self.session.lock().attachment.connected_mut()
                     && !connected.ack_timer.as_deref().is_some_and(AckTimer::has_sample)
                 {
@@ -170,10 +170,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let topic_bytes = if batch.link_share.is_some() { tally.topic_bytes } else { 0 };
         batch.finish(&hub);
         self.charge_links(admission, used + topic_bytes);
-        hub.counters.totals.packets_received.add(tally.packets);
-        hub.counters.totals.packets_sent.add(tally.answers);
-        hub.counters.publishes_received.add(tally.publishes);
-        hub.counters.totals.payload_received_bytes.add(tally.payload_bytes);
+        hub.stats.counters.totals.packets_received.add(tally.packets);
+        hub.stats.counters.totals.packets_sent.add(tally.answers);
+        hub.stats.counters.publishes_received.add(tally.publishes);
+        hub.stats.counters.totals.payload_received_bytes.add(tally.payload_bytes);
         self.slow_down(tally.publishes.iter().sum(), used as u64);
         result.map(|()| used)
     }
@@ -276,7 +276,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the violation of a client that does not read its answers.
     fn check_reading(&self, state: &SessionState) -> Option<Violation> {
         state.never_reads(&self.hub).then(|| {
-            self.hub.counters.totals.slow_closed.add(1);
+            self.hub.stats.counters.totals.slow_closed.add(1);
             let detail = "the client causes answers and does not read them";
             Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
         })
@@ -299,7 +299,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Step::Publish { .. } => {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
                     arrivals.extend(rest.iter().take(burst).filter_map(arrival));
-                    let is_late = self.activity.last_bytes == 0 && self.hub.is_stopping();
+                    let is_late = self.activity.last_bytes == 0 && self.hub.shutdown.is_stopping();
                     let from = Publisher {
                         session: &self.session,
                         identity: &self.identity,
@@ -351,7 +351,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     pub(super) fn violated(&self, violation: &Violation) -> Ending {
-        self.hub.counters.totals.violations.add(1);
+        self.hub.stats.counters.totals.violations.add(1);
         Ending::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
     }
 

@@ -78,10 +78,10 @@ impl WebEntrance {
     /// limits the time.
     pub async fn check_password(&self, actor: &Actor, password: &str) -> Option<Credential> {
         let hub = Arc::clone(&self.front.hub);
-        let credential = hub.authenticator.credential(NAME, Some(&actor.name), &[]);
+        let credential = hub.access.authenticator.credential(NAME, Some(&actor.name), &[]);
         let identity =
             Identity { client_id: NO_CLIENT.into(), allow_anonymous: Some(false), credential, ..actor.as_user() };
-        let authenticator = Arc::clone(&self.front.hub.authenticator);
+        let authenticator = Arc::clone(&self.front.hub.access.authenticator);
         let Actor { name, peer } = actor.clone();
         let given = password.to_owned();
         let check = move || {
@@ -106,7 +106,7 @@ impl WebEntrance {
         .await
         .unwrap_or(false);
         self.end_turn(turn, actor, is_right);
-        is_right.then(|| Credential::new(move || hub.revocation(&identity).is_none()))
+        is_right.then(|| Credential::new(move || hub.access.revocation(&identity).is_none()))
     }
 
     /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.
@@ -125,7 +125,12 @@ impl WebEntrance {
     /// Returns true if a user of the broker may give the commands of a handler over MQTT.
     #[must_use]
     pub fn may_command(&self, actor: &Actor, handler: &str) -> bool {
-        self.front.hub.decider.may_publish(&actor.as_user(), &format!("$CONTROL/{handler}/v1"), QoS::AtLeastOnce, false)
+        self.front.hub.access.decider.may_publish(
+            &actor.as_user(),
+            &format!("$CONTROL/{handler}/v1"),
+            QoS::AtLeastOnce,
+            false,
+        )
     }
 
     async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {

@@ -84,13 +84,13 @@ impl Console {
     /// Returns the name of the node.
     #[must_use]
     pub fn node_name(&self) -> String {
-        self.hub.node_name()
+        self.hub.diagnostics.node_name()
     }
 
     /// Returns the options in effect.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
-        self.hub.options.load_full()
+        Arc::clone(&self.hub.settings.options())
     }
 
     /// Returns true if timers have run within 30 seconds, or the broker is stopping.
@@ -178,22 +178,22 @@ impl Console {
     /// Records a change in the log, in the audit trail, and as an incident. [`save_audit`](Self::save_audit) or the
     /// next five seconds make the entry durable.
     pub fn note_change(&self, actor: &Actor, what: &str) {
-        self.hub.note_change(&actor.identity(), "request", what);
+        self.hub.diagnostics.note_change(&actor.identity(), "request", what);
     }
 
     /// Records a sign-in in the audit trail.
     pub fn note_sign_in(&self, actor: &Actor, how: &str) {
-        self.hub.audit(AuditKind::SignIn, &actor.identity(), how);
+        self.hub.diagnostics.audit(AuditKind::SignIn, &actor.identity(), how);
     }
 
     /// Records a refusal in the audit trail.
     pub fn note_refusal(&self, actor: &Actor, what: &str) {
-        self.hub.audit(AuditKind::Refusal, &actor.identity(), what);
+        self.hub.diagnostics.audit(AuditKind::Refusal, &actor.identity(), what);
     }
 
     /// Waits until the audit trail is durable, two seconds at most.
     pub async fn save_audit(&self) {
-        self.hub.audit.save(&self.hub.plane.node).await;
+        self.hub.diagnostics.audit.save(&self.hub.plane.node).await;
     }
 
     /// Returns a page of the audit trail of the cluster.
@@ -208,11 +208,11 @@ impl Console {
     /// start of the node. One that begins with `None` includes [restored](Self::restore_incidents) incidents.
     #[must_use]
     pub fn incidents_during(&self, period: &Range<Option<u64>>, each_max: usize) -> Vec<Incident> {
-        self.hub.incidents.during(period, each_max)
+        self.hub.diagnostics.incidents.during(period, each_max)
     }
 
     /// Adds incidents of earlier processes, given newest first. These raise no alarm.
     pub fn restore_incidents(&self, incidents: impl Iterator<Item = Incident>) {
-        self.hub.incidents.restore(incidents);
+        self.hub.diagnostics.incidents.restore(incidents);
     }
 }

@@ -84,7 +84,7 @@ impl Console {
         let session = Arc::new(SharedSession::new(
             SubscriberKey(u64::MAX),
             Arc::clone(&identity.client_id),
-            Backlog::new(hub.queue_bounds.load_full()),
+            Backlog::new(Arc::clone(&hub.settings.queue_bounds())),
         ));
         let from = Publisher {
             session: &session,
@@ -103,10 +103,16 @@ impl Console {
             &[Arrival { incoming: &incoming, token: Some(PublishToken::DETACHED) }],
         );
 
-        hub.counters.publishes_received.add([0, 1, 2].map(|qos| u64::from(qos == message.qos as u8)));
-        hub.counters.totals.payload_received_bytes.add(message.payload.len() as u64);
+        hub.stats.counters.publishes_received.add([0, 1, 2].map(|qos| u64::from(qos == message.qos as u8)));
+        hub.stats.counters.totals.payload_received_bytes.add(message.payload.len() as u64);
         let rules = Rules { role: Role::Server, version: None, max_packet_size: 0 };
-        hub.watch.read(batch.now_ms, &identity.client_id, &[], &rules, &[Step::Publish { incoming, token: None }]);
+        hub.diagnostics.watch.read(
+            batch.now_ms,
+            &identity.client_id,
+            &[],
+            &rules,
+            &[Step::Publish { incoming, token: None }],
+        );
         Ok(outcome(hub, batch, acks))
     }
 
@@ -134,11 +140,12 @@ impl Console {
     /// Makes the checks that the codec and the session make for a client.
     fn check(&self, identity: &Identity, message: &Outgoing) -> Result<(), PublishError> {
         let Outgoing { topic, payload, qos, retain, properties, .. } = message;
-        let limits = &self.hub.options.load().protocol;
+        let limits = &self.hub.settings.options().protocol;
         let plain = targets::undelayed(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
             (ReasonCode::TOPIC_NAME_INVALID, format!("the topic {error}"))
-        } else if Address::of(plain).needs_connection() || !self.hub.decider.may_publish(identity, plain, *qos, *retain)
+        } else if Address::of(plain).needs_connection()
+            || !self.hub.access.decider.may_publish(identity, plain, *qos, *retain)
         {
             (ReasonCode::NOT_AUTHORIZED, OWN_TOPIC.to_owned())
         } else if topic.len() + properties.len() + payload.len() > limits.packet_bytes_max as usize {

@@ -231,7 +231,7 @@ impl Console {
         }
         let options = options.map(|options| session.lock().active.machine.effective_options(options));
         // Without its group, a queue would keep nothing for a client that is away.
-        if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.address_of(whole))
+        if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.settings.address_of(whole))
             && let Ok(queue) = hub.plane.node.queue(name)
         {
             queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
@@ -243,7 +243,7 @@ impl Console {
         let mut bookmark = stored_subscription::get(hub, &session, whole)
             .and_then(|value| SubscriptionRecord::read(&value)?.bookmark());
         if let (Some(FilterAddress::Log { name, group, from, form }), None) =
-            (options.and(hub.address_of(whole)), bookmark)
+            (options.and(hub.settings.address_of(whole)), bookmark)
         {
             bookmark = Some(
                 LogFeed::new(&hub.plane.node, Selection { log: name, group, filter: form.suffix }, from)
@@ -275,7 +275,7 @@ impl Console {
             subscribe::unroute(hub, &session, &[whole]);
             return Err(SessionError::Unknown);
         }
-        if let Some(options) = options.filter(|_| !is_shared && hub.address_of(whole).is_none())
+        if let Some(options) = options.filter(|_| !is_shared && hub.settings.address_of(whole).is_none())
             && (options.retain_handling == RetainHandling::Always
                 || is_new && options.retain_handling == RetainHandling::IfNew)
         {
@@ -290,10 +290,10 @@ impl Console {
 
     fn objection(&self, state: &SessionState, whole: &str, is_contradictory: bool) -> Option<&'static str> {
         let hub = &*self.hub;
-        let address = self.hub.address_of(whole);
+        let address = self.hub.settings.address_of(whole);
         let reading = |reader| {
             subscription_rights::reading(
-                &*hub.decider,
+                &*hub.access.decider,
                 reader,
                 whole,
                 address,

@@ -34,13 +34,13 @@ impl Login {
     pub(super) async fn check(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Admission, Denial> {
         let username = self.username.clone();
         let attempt = self.attempt();
-        let registry = hub.devices.service().filter(|_| !attempt.is_certified);
+        let registry = hub.access.devices.service().filter(|_| !attempt.is_certified);
         if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
             let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };
             let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
             return Ok(Admission { client_id, username, standing, grant: Some(grant) });
         }
-        let ruling = match hub.authenticator.consult(&hub.plane.node, &attempt) {
+        let ruling = match hub.access.authenticator.consult(&hub.plane.node, &attempt) {
             Some(asking) => asking.await,
             None => Ruling::NotMine(None),
         };
@@ -61,14 +61,14 @@ impl Login {
     /// Calls the authenticator. If it is slow, the call runs on a thread of its own, and only a few at a time, so that
     /// other work can continue.
     async fn authenticate(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Standing, ReasonCode> {
-        if !hub.authenticator.is_slow() {
-            return hub.authenticator.authenticate(&self.attempt());
+        if !hub.access.authenticator.is_slow() {
+            return hub.access.authenticator.authenticate(&self.attempt());
         }
         let permit = match turn {
             Some(turn) => Some(turn.core().await),
             None => None, // without a user name, there is no password to check
         };
-        let authenticator = Arc::clone(&hub.authenticator);
+        let authenticator = Arc::clone(&hub.access.authenticator);
         let check = primer::internal::system::spawn_blocking(move || {
             let _permit = permit;
             authenticator.authenticate(&self.attempt())
@@ -95,5 +95,5 @@ impl Login {
 /// the shape of one, and else the password.
 pub(super) fn is_device(hub: &Hub, username: &str, password: &[u8]) -> bool {
     let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
-    hub.devices.service().is_some_and(|registry| registry.is_secret(secret))
+    hub.access.devices.service().is_some_and(|registry| registry.is_secret(secret))
 }

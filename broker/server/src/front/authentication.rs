@@ -35,13 +35,13 @@ impl Exchange {
     /// # Errors
     /// 0x8C if the method is not offered, 0x80 if the system provides no random bytes.
     pub(crate) fn begin(hub: &Hub, method: &str) -> Result<Self, ReasonCode> {
-        if method != METHOD || !hub.authenticator.offers_scram() {
+        if method != METHOD || !hub.access.authenticator.offers_scram() {
             return Err(ReasonCode::BAD_AUTHENTICATION_METHOD);
         }
         let mut nonce = [0; 18];
         primer::internal::system::fill_secret(&mut nonce).map_err(|_| ReasonCode::UNSPECIFIED_ERROR)?;
         Ok(Self {
-            scram: ScramServer::new(nonce, Decoy { secret: hub.secret, iterations: SCRAM_ITERATIONS }),
+            scram: ScramServer::new(nonce, Decoy { secret: hub.access.secret, iterations: SCRAM_ITERATIONS }),
             steps: 0,
         })
     }
@@ -55,7 +55,7 @@ impl Exchange {
         if self.steps > AUTHENTICATION_STEPS_MAX {
             return Err(ReasonCode::NOT_AUTHORIZED);
         }
-        match self.scram.step(data, |username| hub.authenticator.credentials(username)) {
+        match self.scram.step(data, |username| hub.access.authenticator.credentials(username)) {
             Ok(ServerStep::Continue(data)) => Ok(Reply::Continue(data)),
             Ok(ServerStep::Done { username, server_final }) => Ok(Reply::Done(username.into(), server_final)),
             Err(error) => {

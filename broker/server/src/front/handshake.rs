@@ -58,12 +58,12 @@ pub(crate) async fn shake(
         Ok(request) => request,
         Err(Answer { bytes, refusal }) => {
             let reason = if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR };
-            hub.counters.refused_connects.add(reason.name());
+            hub.stats.counters.refused_connects.add(reason.name());
             say_last(stream, &bytes).await?;
             return Err(refusal);
         }
     };
-    hub.counters.totals.packets_received.add(1);
+    hub.stats.counters.totals.packets_received.add(1);
     buffer.drain(..used);
     if let Some(name) = &origin.certified {
         request.username = Some(Arc::clone(name));
@@ -74,7 +74,7 @@ pub(crate) async fn shake(
     if !is_operator(&request, origin) && !new_node::has_accounts(&front.hub).await {
         return refuse(hub, stream, &request, origin, ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL).await;
     }
-    let asked_at = hub.access_changes();
+    let asked_at = hub.access.changes();
 
     let mut last_data = None;
     let mut admission = (Standing::Proven, None);
@@ -84,14 +84,14 @@ pub(crate) async fn shake(
             Ok(admitted) => admission = admitted,
             Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
         }
-    } else if hub.authenticator.is_realm(origin.listener.name()) {
+    } else if hub.access.authenticator.is_realm(origin.listener.name()) {
         let why = "the users of this listener log in with their passwords";
         return refuse(hub, stream, &request, origin, ReasonCode::BAD_AUTHENTICATION_METHOD, why).await;
     } else {
         match authenticate(front, stream, &mut buffer, &request).await {
             Ok((username, data)) => {
                 end_turn(turn, Ok(()), ReasonCode::NOT_AUTHORIZED);
-                request.credential = hub.authenticator.credential(origin.listener.name(), Some(&username), &[]);
+                request.credential = hub.access.authenticator.credential(origin.listener.name(), Some(&username), &[]);
                 request.username = Some(username);
                 last_data = Some(data);
             }
@@ -111,7 +111,7 @@ pub(crate) async fn shake(
     match opened {
         Ok(session) => {
             // An update of all sessions or a ban in the meantime may have missed this connection.
-            if hub.access_changes() != asked_at {
+            if hub.access.changes() != asked_at {
                 authorization::access_changed(hub, &mut session.lock());
             }
             Ok(admitted(request, session, identity, permit, buffer))
@@ -150,7 +150,7 @@ fn judge(
         request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
     let mut identity = identity(request, origin, standing);
-    if hub.authenticator.is_realm(origin.listener.name()) {
+    if hub.access.authenticator.is_realm(origin.listener.name()) {
         grant.get_or_insert_with(|| Grant::new(Issuer::Groups)).realm = Some(origin.listener.name().to_owned());
     }
     let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
@@ -162,7 +162,7 @@ fn judge(
     if bans::is_banned(&hub.plane.node, &identity) {
         return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
     }
-    hub.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
+    hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err((ReasonCode::NOT_AUTHORIZED, "the will's topic"));
     }
@@ -170,7 +170,7 @@ fn judge(
         let why = "the sessions of this user, or of this address, have their share of the memory";
         return Err((ReasonCode::QUOTA_EXCEEDED, why));
     }
-    let permit = hub.quotas.admit(&hub.options.load(), &identity);
+    let permit = hub.access.quotas.admit(&hub.settings.options(), &identity);
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
 }
 
@@ -240,9 +240,9 @@ async fn refuse(
     let mut shown = identity(request, origin, Standing::Claimed);
     shown.client_id = without_secret(&shown.client_id).into();
     shown.username = shown.username.as_deref().map(|name| without_secret(name).into());
-    hub.note(&Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &format!("{reason}: {why}")));
-    hub.devices.service().inspect(|service| service.handle_refusal(&request.client_id));
-    hub.counters.refused_connects.add(reason.name());
+    hub.diagnostics.note(&Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &format!("{reason}: {why}")));
+    hub.access.devices.service().inspect(|service| service.handle_refusal(&request.client_id));
+    hub.stats.counters.refused_connects.add(reason.name());
     let mut bytes = Vec::new();
     let why = if terms.problem_information { why } else { "" };
     refuse_connect(terms.version, reason, why, terms.packet_bytes_max, &mut bytes);
@@ -367,7 +367,7 @@ async fn admit(
     let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
     if origin.certified.is_none() {
         let password = request.password.as_deref().unwrap_or_default();
-        request.credential = hub.authenticator.credential(origin.listener.name(), username.as_deref(), password);
+        request.credential = hub.access.authenticator.credential(origin.listener.name(), username.as_deref(), password);
     }
     let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(hub, turn.as_ref()).await;
@@ -422,7 +422,7 @@ async fn authenticate(
             Ok(_) => return Err(refused(ReasonCode::PROTOCOL_ERROR)),
             Err(violation) => return Err(refused(violation.reason)),
         };
-        hub.counters.totals.packets_received.add(1);
+        hub.stats.counters.totals.packets_received.add(1);
         buffer.drain(..used);
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Front {
 
 impl Front {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        let accept_rate = Mutex::new(Bucket::new(hub.options.load().connection_rate_max));
+        let accept_rate = Mutex::new(Bucket::new(hub.settings.options().connection_rate_max));
         let strangers = Budget::new(hub.plane.budget.limit() / STRANGERS_SHARE);
         Self {
             hub,
@@ -55,7 +55,7 @@ impl Front {
     /// Applies new limits of the hub.
     pub(crate) fn follow_options(&self) {
         let hub = &self.hub;
-        *self.accept_rate.lock() = Bucket::new(hub.options.load().connection_rate_max);
+        *self.accept_rate.lock() = Bucket::new(hub.settings.options().connection_rate_max);
         self.strangers.set_limit(hub.plane.budget.limit() / STRANGERS_SHARE);
     }
 }

@@ -75,18 +75,18 @@ pub(crate) fn check(front: &Front) -> Checks {
         ("timers", (!is_live(hub)).then(|| "the timers have had no turn for 30 s".to_owned())),
         ("store", fault_of_store(hub)),
         ("cluster", out_of_service(hub).or_else(|| not_yet_in_service(hub)).map(str::to_owned)),
-        ("shutdown", hub.is_stopping().then(|| "the broker is stopping".to_owned())),
+        ("shutdown", hub.shutdown.is_stopping().then(|| "the broker is stopping".to_owned())),
     ]
 }
 
 /// Returns true if the timers run, or the broker is stopping.
 pub(crate) fn is_live(hub: &Hub) -> bool {
-    hub.is_stopping() || hub.plane.clock.now_ms() < hub.ticked_at_ms.load(Ordering::Relaxed) + STUCK_MS
+    hub.shutdown.is_stopping() || hub.plane.clock.now_ms() < hub.timers.last_turn_ms() + STUCK_MS
 }
 
 /// Returns true if the broker is stopping, or has left its cluster. No other node would get a new message.
 pub(crate) fn takes_no_publishes(hub: &Hub) -> bool {
-    hub.is_stopping() || hub.plane.node.cluster().is_some_and(Cluster::has_left)
+    hub.shutdown.is_stopping() || hub.plane.node.cluster().is_some_and(Cluster::has_left)
 }
 
 /// Returns true if no login can succeed, as on a box that has kept its configuration and lost its data directory.
@@ -94,9 +94,9 @@ fn admits_nobody(hub: &Hub) -> bool {
     let needs_no_user = |listener: &ListenerOptions| {
         listener.allow_anonymous == Some(true) || listener.certificate_name != CertificateName::Unused
     };
-    hub.authenticator.guard().is_some_and(|guard| !guard.has_logins())
-        && !hub.options.load().listeners.iter().any(needs_no_user)
-        && !hub.devices.service().is_some_and(|devices| devices.has_logins())
+    hub.access.authenticator.guard().is_some_and(|guard| !guard.has_logins())
+        && !hub.settings.options().listeners.iter().any(needs_no_user)
+        && !hub.access.devices.service().is_some_and(|devices| devices.has_logins())
 }
 
 fn fault_of_store(hub: &Hub) -> Option<String> {
@@ -113,7 +113,7 @@ fn fault_of_store(hub: &Hub) -> Option<String> {
 fn out_of_service(hub: &Hub) -> Option<&'static str> {
     if hub.plane.node.cluster()?.has_left() {
         Some("this node has left its cluster: use another node")
-    } else if hub.options.load().cluster.node.is_witness {
+    } else if hub.settings.options().cluster.node.is_witness {
         Some("this node is a witness: use another node")
     } else {
         hub.replication.is_draining().then_some("this node is draining: use another node")
@@ -133,7 +133,7 @@ pub(crate) fn refusal(hub: &Hub, identity: &Identity, session_expiry_s: u32) -> 
     if is_command_line(identity, session_expiry_s) && !hub.plane.node.cluster()?.has_left() {
         return None;
     }
-    let yields = hub.yields_clients.load(Ordering::Relaxed) && fault_of_store(hub).is_some();
+    let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && fault_of_store(hub).is_some();
     out_of_service(hub).or(yields.then_some("the disk of this node takes no messages: use another node"))
 }
 
@@ -167,7 +167,7 @@ pub(crate) async fn watch(front: Arc<Front>) {
     let hub = &*front.hub;
     let mut failing_looks = 0;
     let mut misplaced_looks = 0;
-    while !hub.is_stopping() {
+    while !hub.shutdown.is_stopping() {
         if let Some(journal) = hub.plane.journal() {
             journal.look_for_hang();
         }
@@ -212,7 +212,7 @@ fn needs_consumers(hub: &Hub) -> bool {
 }
 
 fn yield_clients(hub: &Hub, yields: bool) {
-    match (hub.yields_clients.swap(yields, Ordering::Relaxed), yields) {
+    match (hub.replication.yields_clients.swap(yields, Ordering::Relaxed), yields) {
         (false, true) => tracing::warn!("This node sends its clients to the other nodes: its disk takes no messages"),
         (true, false) => tracing::info!("This node takes clients again"),
         _ => {}

@@ -54,7 +54,7 @@ pub(super) struct Request {
     pub(super) terms: Terms,
     /// Limits of the connection, from one version of the options.
     pub(super) limits: ServerOptions,
-    /// Value of [`Hub::reloads`] before any option was read for the client.
+    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before any option was read for the client.
     pub(super) reloads: u16,
     pub(super) client_id: Arc<str>,
     pub(super) username: Option<Arc<str>>,
@@ -95,7 +95,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     };
     let refused = |reason, why| {
         let detail = &format!("{reason}: {why}");
-        hub.note(&Event {
+        hub.diagnostics.note(&Event {
             kind: Kind::Refusal,
             client: without_secret(connect.client_id),
             identity: None,
@@ -110,15 +110,15 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
         Answer { bytes, refusal: Refusal::Refused(reason, why) }
     };
-    if hub.is_stopping() {
+    if hub.shutdown.is_stopping() {
         return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping"));
     }
     // Existing sessions are admitted, because their queues may be what uses up the budget.
     if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
         return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
     }
-    let reloads = hub.reloads();
-    let limits = hub.options.load().protocol.clone();
+    let reloads = hub.settings.reloads();
+    let limits = hub.settings.options().protocol.clone();
     let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
     let client_id = match connect.client_id {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
@@ -133,7 +133,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
         credential: Credential::default(),
-        own_name: is_marked(connect.properties).then(|| hub.broker_name(hub.plane.clock.now_ms())),
+        own_name: is_marked(connect.properties).then(|| hub.loops.name(&hub.plane.node, hub.plane.clock.now_ms())),
         offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
         terms,
         limits,
@@ -145,7 +145,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
 ///
 /// A broker with twins removes the metrics that AWS's SDKs append to the name.
 fn user_name<'n>(hub: &Hub, given: &'n str) -> Option<&'n str> {
-    let with_metrics = given.split_once("?SDK=").filter(|_| hub.devices.serves(SHADOW));
+    let with_metrics = given.split_once("?SDK=").filter(|_| hub.access.devices.serves(SHADOW));
     let name = with_metrics.map_or(given, |(name, _)| name);
     Some(name).filter(|name| !name.is_empty())
 }

@@ -29,10 +29,10 @@ pub(crate) async fn run(hub: Arc<Hub>) {
     let mut newer = older.clone();
     loop {
         sleep(SWEEP_INTERVAL).await;
-        if hub.is_stopping() {
+        if hub.shutdown.is_stopping() {
             return;
         }
-        if hub.options.load().sys_interval.is_zero() {
+        if hub.settings.options().sys_interval.is_zero() {
             continue;
         }
         let queues = backlogs(&hub);
@@ -53,7 +53,7 @@ fn backlogs(hub: &Hub) -> Vec<QueueInfo> {
 
 /// Makes the retained messages agree with the alarms. They may be those of an earlier process, or of a former member.
 fn publish_changes(hub: &Hub, alarms: &[Finding]) {
-    let own = hub.node_name();
+    let own = hub.diagnostics.node_name();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
     let is_anothers = |node: &str| node != own && peers.iter().any(|peer| peer.member.name == node);
     // Of several alarms with one topic, the worst remains.

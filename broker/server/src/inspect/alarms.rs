@@ -79,7 +79,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     all.extend(of_component(hub, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
-    let mut recent = hub.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
+    let mut recent = hub.diagnostics.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
     all.extend(of_losses(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
     let by_client = recent.chunk_by(|a, b| a.incident.client == b.incident.client);
@@ -193,7 +193,7 @@ fn of_certificates(hub: &Hub) -> Vec<Finding> {
             "replace the files; no restart is needed",
         ))
     };
-    hub.certificates.lock().iter().filter_map(alarm).collect()
+    hub.diagnostics.certificates.lock().iter().filter_map(alarm).collect()
 }
 
 async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {

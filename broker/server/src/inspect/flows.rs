@@ -49,11 +49,14 @@ struct Lane<'l> {
 /// Returns the flows from the publishers of this node.
 pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let now_ms = hub.plane.clock.now_ms();
-    let (samples, window_ms) = hub.watch.samples(now_ms);
+    let (samples, window_ms) = hub.diagnostics.watch.samples(now_ms);
     let is_loss = |one: &Incident| {
         one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*one.reason)
     };
-    let losses = hub.incidents.last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
+    let losses = hub
+        .diagnostics
+        .incidents
+        .last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
         losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
     let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();

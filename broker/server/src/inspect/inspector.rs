@@ -36,7 +36,7 @@ impl Inspector {
     /// Creates the inspector of a broker, which then also answers those of other nodes.
     pub(crate) fn start(hub: &Arc<Hub>) -> Arc<Self> {
         let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: Observer::default() });
-        hub.plane.node.backend().set_name(&hub.options.load().node_name);
+        hub.plane.node.backend().set_name(&hub.settings.options().node_name);
         questions::serve_all(hub, &inspector);
         inspector
     }
@@ -111,7 +111,7 @@ impl Inspector {
     }
 
     pub(crate) async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
-        let own = self.hub()?.node_name();
+        let own = self.hub()?.diagnostics.node_name();
         let changes_from = selection.node.clone().unwrap_or(own);
         let question = ListAuditEntries { selection: selection.clone(), changes_from };
         let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
@@ -154,7 +154,7 @@ impl Inspector {
     pub(crate) fn node_names(&self) -> Vec<String> {
         let Some(hub) = self.hub.upgrade() else { return Vec::new() };
         let others = hub.plane.node.cluster().into_iter().flat_map(other_brokers).map(|peer| peer.member.name);
-        let names: BTreeSet<String> = others.chain([hub.node_name()]).collect();
+        let names: BTreeSet<String> = others.chain([hub.diagnostics.node_name()]).collect();
         names.into_iter().collect()
     }
 
@@ -175,7 +175,7 @@ impl Inspector {
         let own = question.clone().answer(&hub);
         let others = hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|one| one != node));
         let (own, others) = join(own, others).await;
-        let own = own.map(|lists| (hub.node_name(), lists));
+        let own = own.map(|lists| (hub.diagnostics.node_name(), lists));
         for (node, lists) in own.into_iter().chain(others.by_node) {
             let mut lists = lists.iter();
             for (origin, part) in &mut *parts {

@@ -78,7 +78,7 @@ impl Observer {
     pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
         let mut last = self.0.lock().await;
         let clock = hub.plane.clock.clone();
-        hub.watch.prolong(clock.now_ms());
+        hub.diagnostics.watch.prolong(clock.now_ms());
         // The last walk stays until the next walk is complete, because a viewer can leave at any time.
         let before = match &mut *last {
             Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&walk.overview),
@@ -107,13 +107,13 @@ impl Walk {
         let begun = Instant::now();
         let at_ms = hub.plane.clock.now_ms();
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
-        let publishes = [hub.counters.publishes_received.get(), hub.counters.publishes_sent.get()];
+        let publishes = [hub.stats.counters.publishes_received.get(), hub.stats.counters.publishes_sent.get()];
         let mut walk =
             Self { at_ms, publishes, store: hub.plane.journal().map(|one| one.store().figures()), ..Self::default() };
         let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
         let store = walk.store.zip(before.store).map(|(now, before)| store_row(hub, &now, &before, seconds));
         let mut all = Overview {
-            node: hub.node_name(),
+            node: hub.diagnostics.node_name(),
             uptime_ms: at_ms,
             unix_ms: hub.plane.clock.unix_ms(),
             in_rate,

@@ -76,9 +76,11 @@ impl Call for ListTopics {
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let hub = Arc::clone(hub);
-        spawn_blocking(move || merge::topics([hub.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit))
-            .await
-            .ok()
+        spawn_blocking(move || {
+            merge::topics([hub.diagnostics.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit)
+        })
+        .await
+        .ok()
     }
 }
 
@@ -123,7 +125,7 @@ impl Call for ListIncidents {
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let Self { kind, client, limit } = self;
-        let last = hub.incidents.last(limit, |one| {
+        let last = hub.diagnostics.incidents.last(limit, |one| {
             kind.is_none_or(|kind| kind == one.incident.kind)
                 && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
         });
@@ -154,13 +156,14 @@ impl Call for ListAuditEntries {
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let hub = Arc::clone(hub);
         let AuditSelection { kind, user, node, skip, limit } = self.selection;
-        let lists_changes = hub.node_name() == self.changes_from;
+        let lists_changes = hub.diagnostics.node_name() == self.changes_from;
         let is_wanted = move |entry: &AuditEntry| {
             let is_of_node = node.as_ref().is_none_or(|node| *node == entry.node);
             let is_listed_here = entry.kind != AuditKind::Change || lists_changes && is_of_node;
             is_listed_here && entry.matches(kind, user.as_deref())
         };
-        let mut entries = spawn_blocking(move || hub.audit.entries(&hub.plane.node, is_wanted)).await.ok()?;
+        let mut entries =
+            spawn_blocking(move || hub.diagnostics.audit.entries(&hub.plane.node, is_wanted)).await.ok()?;
         let count = entries.len();
         entries.truncate(skip.saturating_add(limit));
         Some(AuditReply { entries, count })
@@ -184,10 +187,11 @@ impl Call for Trace {
         let Self { trace, client, topic } = self;
         let now_ms = hub.plane.clock.now_ms();
         let unix_ms = hub.plane.clock.unix_ms();
-        let taken = hub.watch.take_lines(now_ms, trace, &client, topic.as_deref())?;
+        let taken = hub.diagnostics.watch.take_lines(now_ms, trace, &client, topic.as_deref())?;
         let mut similar = Vec::new();
         if let Some(topic) = topic.filter(|_| !taken.has_met) {
-            let used: BTreeSet<String> = hub.watch.samples(now_ms).0.iter().map(|one| one.topic.clone()).collect();
+            let used: BTreeSet<String> =
+                hub.diagnostics.watch.samples(now_ms).0.iter().map(|one| one.topic.clone()).collect();
             similar
                 .extend(used.into_iter().filter(|used| *used != topic && why::is_near(used, &topic)).take(SIMILAR_MAX));
         }

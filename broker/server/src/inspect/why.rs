@@ -54,24 +54,30 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
         hub,
         now_ms: hub.plane.clock.now_ms(),
         client: cut(client),
-        incidents: hub.incidents.last(usize::MAX, is_related),
+        incidents: hub.diagnostics.incidents.last(usize::MAX, is_related),
         steps: Vec::new(),
     };
     let arrives = inquiry.follow(hub.registry.get(client), topic).is_some();
-    let drops = hub.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
+    let drops = hub.stats.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
     Why {
         arrives,
-        node: hub.node_name(),
+        node: hub.diagnostics.node_name(),
         missing: Vec::new(),
         steps: inquiry.steps,
         drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
-        incidents: hub.incidents.last(SHOWN_MAX, is_related).iter().map(|one| explained(hub, one)).collect(),
+        incidents: hub
+            .diagnostics
+            .incidents
+            .last(SHOWN_MAX, is_related)
+            .iter()
+            .map(|one| explained(hub, one))
+            .collect(),
     }
 }
 
 /// Returns an incident with the rule behind its denial, as the rules are now.
 fn explained(hub: &Hub, entry: &Entry) -> Incident {
-    let mut incident = Incident { node: hub.node_name(), ..entry.incident.clone() };
+    let mut incident = Incident { node: hub.diagnostics.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| {
             let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());
@@ -89,8 +95,8 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
 pub(crate) fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
     const INTERNAL: &str = "only operators reach the queues of bridges and rules";
-    let decider = &*hub.decider;
-    let address = hub.address_of(topic);
+    let decider = &*hub.access.decider;
+    let address = hub.settings.address_of(topic);
     let (is_allowed, topic) = match action {
         Action::Write if Address::of(undelayed(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
@@ -258,19 +264,19 @@ impl Inquiry<'_> {
     fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
         let node = &self.hub.plane.node;
         for whole in session.consumed().flatten() {
-            if let Some(FilterAddress::Log { name, form, .. }) = self.hub.address_of(&whole)
+            if let Some(FilterAddress::Log { name, form, .. }) = self.hub.settings.address_of(&whole)
                 && node.backend().appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
                 self.right(denial(self.hub, identity, &whole, Action::Read))?;
-                let is_hidden = !self.hub.decider.may_read(identity, topic);
+                let is_hidden = !self.hub.access.decider.may_read(identity, topic);
                 if is_hidden {
-                    self.right(Some(self.hub.decider.explain(identity, topic, Action::Read)))?;
+                    self.right(Some(self.hub.access.decider.explain(identity, topic, Action::Read)))?;
                 }
                 return Some(true);
             }
-            let Some(FilterAddress::Queue { name, group, .. }) = self.hub.address_of(&whole) else { continue };
+            let Some(FilterAddress::Queue { name, group, .. }) = self.hub.settings.address_of(&whole) else { continue };
             let Ok(info) = node.queue(name).map(|queue| queue.info()) else { continue };
             if Address::of(topic) != Address::Queue(name)
                 && !info.definition.bind.iter().any(|filter| topic::matches(filter, topic))
@@ -343,8 +349,8 @@ impl Inquiry<'_> {
             None => {}
         }
         self.right(
-            (!self.hub.decider.may_read(identity, topic))
-                .then(|| self.hub.decider.explain(identity, topic, Action::Read)),
+            (!self.hub.access.decider.may_read(identity, topic))
+                .then(|| self.hub.access.decider.explain(identity, topic, Action::Read)),
         )
     }
 

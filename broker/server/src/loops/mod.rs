@@ -56,7 +56,7 @@ pub enum Repeat {
 }
 
 /// Origin of a message, for the mark on the way out.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Passage {
     /// Broker that has sent the message, if a bridge has brought the message.
     pub(crate) came_from: Option<BrokerName>,
@@ -68,6 +68,15 @@ pub(crate) struct Passage {
     pub(crate) is_anew: bool,
     /// True if the message begins a probe for a ring.
     pub(crate) begins_hold: bool,
+}
+
+impl Passage {
+    /// Passage of a message that has come from no other broker.
+    pub(crate) const NONE: Self =
+        Self { came_from: None, is_marked: false, is_believed: false, is_anew: false, begins_hold: false };
+
+    /// Passage of a new message, whatever mark it has copied.
+    pub(crate) const ANEW: Self = Self { is_anew: true, ..Self::NONE };
 }
 
 /// Sender of a message.
@@ -168,6 +177,11 @@ impl Loops {
     pub(crate) fn new(random: &[u8], directory: Option<&Path>) -> Self {
         let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 18);
         Self { number, place: host::place(directory), ..Self::default() }
+    }
+
+    /// Returns a name for the broker behind a client with the bridge bit.
+    pub(crate) fn name_behind(&self, node: &Node, now_ms: u64, client_id: &str) -> BrokerName {
+        BrokerName::of_foreign(&[self.name(node, now_ms).as_str().as_bytes(), client_id.as_bytes()])
     }
 
     /// Returns the name of this broker. A lone broker adds the [place](host::place): SD cards get copied.

@@ -3,7 +3,7 @@
 
 use primer::internal::journal::{CommitId, Sync};
 use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
-use primer_mqtt::session::PublishToken;
+use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
 use crate::{
     hub::Hub,
@@ -58,6 +58,12 @@ impl<'v> AckCollector<'v> {
             refused: 0,
             why: None,
         }
+    }
+
+    /// Returns true if no acknowledgement stands for a burst, or for the publishes from which rules have made it.
+    pub(crate) fn is_unpromised(&self, burst: Burst<'_, '_>) -> bool {
+        let first = burst.first();
+        first.provenance.is_from_qos_0 || first.qos == QoS::AtMostOnce && !self.is_awaited()
     }
 
     /// Records the answer of one destination to the publication `index` of the burst. A message that was sent at once
@@ -153,7 +159,7 @@ impl<'v> AckCollector<'v> {
         let sync = if batch.options.durability.is_empty() {
             None
         } else {
-            hub.sync_of(targets::undelayed(burst.first().topic))
+            hub.settings.sync_of(targets::undelayed(burst.first().topic))
         };
         if sync != Some(Sync::Background) {
             batch.draft.asks_for(sync);

@@ -39,7 +39,7 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
             publisher: one.publisher.map(|client| &**client),
             user: one.user.map(|user| &**user),
             key: None,
-            hops: batch.hops,
+            hops: one.provenance.hops,
         };
         let delivered = if batch.has_publisher() || collector.is_awaited() {
             append(hub, batch, appender, &parts, origin, one.qos)

@@ -21,29 +21,16 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
-pub(crate) use self::burst::{Burst, Publication, expires_at_ms, of_program, qos_of};
+pub(crate) use self::burst::{Burst, Provenance, Publication, RetainedChange, expires_at_ms, of_program, qos_of};
 use self::frames::Frames;
 use crate::{
     access::Identity,
     hub::Hub,
     limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
-    loops::Passage,
     options::Options,
-    publish::ack_collector::AckCollector,
     schema,
     session::delivery::{Delivered, DeliveryOptions},
 };
-
-/// Cause of a change of a retained message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RetainedChange {
-    /// A publish, which subscribers get as well.
-    Published,
-    /// A will from the store or from a row, which may have been due long ago.
-    RecoveredWill,
-    /// An operator's deletion, of which subscribers are not told.
-    Quiet,
-}
 
 /// Work of a connection that results from one read. Borrows the bytes of the read for new messages.
 #[derive(Debug)]
@@ -56,8 +43,6 @@ pub(crate) struct Batch<'b> {
     sender: Sender,
     /// Share of the publisher in the links to other nodes.
     pub(crate) link_share: Option<Arc<LinkShare>>,
-    /// Cause of the current burst, if it is retained.
-    pub(crate) retained_change: RetainedChange,
     /// True if heavy work may run beside the runtime's workers. False in calls of the host program.
     may_step_aside: bool,
     deliveries: usize,
@@ -83,12 +68,6 @@ pub(crate) struct Batch<'b> {
     elsewhere: Option<Box<Elsewhere>>,
     /// Numbers of the moves to revert if the draft does not become durable.
     pub(crate) moved: Vec<u64>,
-    /// True if rules have made the messages from publishes at QoS 0.
-    pub(crate) is_from_qos_0: bool,
-    /// Number of rules that have made the current burst.
-    pub(crate) hops: u8,
-    /// Way on which the current burst has come from other brokers.
-    pub(crate) passage: Passage,
 }
 
 /// Origin of all messages of a batch.
@@ -153,13 +132,12 @@ impl<'b> Batch<'b> {
     fn new(hub: &'b Hub, sender: Sender, bytes: &'b [u8]) -> Self {
         Self {
             now_ms: hub.plane.clock.now_ms(),
-            options: hub.options.load(),
+            options: hub.settings.options(),
             wakers: Vec::new(),
             frames: Frames::default(),
             has_many: true,
             sender,
             link_share: None,
-            retained_change: RetainedChange::Published,
             may_step_aside: true,
             deliveries: 0,
             run: Run::of(bytes),
@@ -174,9 +152,6 @@ impl<'b> Batch<'b> {
             patience: Patience::Unknown,
             elsewhere: None,
             moved: Vec::new(),
-            is_from_qos_0: false,
-            hops: 0,
-            passage: Passage::default(),
         }
     }
 
@@ -196,11 +171,6 @@ impl<'b> Batch<'b> {
             Sender::Client(identity) => Some(identity),
             Sender::Broker | Sender::OtherNode => None,
         }
-    }
-
-    /// Returns true if no acknowledgement stands for a burst, or for the publishes from which rules have made it.
-    pub(crate) fn is_unpromised(&self, burst: Burst<'_, '_>, collector: &AckCollector<'_>) -> bool {
-        self.is_from_qos_0 || burst.first().qos == QoS::AtMostOnce && !collector.is_awaited()
     }
 
     /// Begins a new burst, which reuses nothing of the last one.
@@ -450,8 +420,8 @@ impl<'b> Batch<'b> {
         // No acknowledgement depends on the commit.
         let _ = self.submit(hub);
         self.wakers.drain(..).for_each(Waker::wake);
-        hub.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);
-        hub.counters.totals.payload_sent_bytes.add(std::mem::take(&mut self.sent_bytes));
+        hub.stats.counters.publishes_sent.add([std::mem::take(&mut self.sent), 0, 0]);
+        hub.stats.counters.totals.payload_sent_bytes.add(std::mem::take(&mut self.sent_bytes));
     }
 }
 

@@ -18,11 +18,11 @@ use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 use crate::{
     access::Identity,
     hub::Hub,
-    loops::{Exit, Passage, Source, Trust},
+    loops::{Exit, Source, Trust},
     outlet::{Outlet, OutletRoute},
     publish::{
         ack_collector::{AckCollector, Acks},
-        batch::{Batch, Burst, Publication},
+        batch::{Batch, Burst, Provenance, Publication},
         enqueue,
         fanout::{self, Marking},
         pipeline::{self, Arrival, Publisher},
@@ -44,8 +44,8 @@ pub(crate) struct Screened {
 
 /// Decides on a client's marks. A forged number can suppress the messages of others, so with an ACL that takes a right.
 pub(crate) fn trust(hub: &Hub, identity: &Identity) -> Trust {
-    let may_write = |topic: &&str| hub.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
-    if !hub.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
+    let may_write = |topic: &&str| hub.access.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
+    if !hub.access.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
 }
 
 /// Processes a burst that may have passed other brokers. Messages that this broker has had are only acknowledged.
@@ -59,10 +59,12 @@ pub(crate) fn publish(
     arrivals: &[Arrival<'_, '_>],
 ) -> Screened {
     let source = Source { client_id: &from.identity.client_id, came_from: from.bridge, trust };
-    let own = hub.broker_name(batch.now_ms);
+    let own = hub.loops.name(&hub.plane.node, batch.now_ms);
     let mut screened = Screened::default();
     let mut claims = Vec::new();
     let mut begin = 0;
+    // Provenance of the arrivals from `begin` on, which are not routed yet.
+    let mut provenance = Provenance::DIRECT;
     for (index, arrival) in arrivals.iter().enumerate() {
         let incoming = arrival.incoming;
         let properties = pipeline::forwarded(arrival.incoming);
@@ -73,14 +75,18 @@ pub(crate) fn publish(
             expires_at_ms: NEVER_MS,
         };
         let entered = hub.loops.handle_entry(batch.now_ms, own, source, &parts, arrival.token.is_some());
-        if entered.as_ref().ok().is_none_or(|(passage, hops, _)| (*passage, *hops) != (batch.passage, batch.hops)) {
-            screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..index]);
+        if entered
+            .as_ref()
+            .ok()
+            .is_none_or(|(passage, hops, _)| (*passage, *hops) != (provenance.passage, provenance.hops))
+        {
+            screened.has_refusal |= pipeline::route(hub, batch, acks, from, &provenance, &arrivals[begin..index]);
             begin = index;
         }
         match entered {
             Ok((passage, hops, claim)) => {
-                batch.passage = passage;
-                batch.hops = hops;
+                provenance.passage = passage;
+                provenance.hops = hops;
                 match (claim, arrival.token) {
                     (Some(claim), Some(token)) => claims.push((token, claim)),
                     (Some(claim), None) => claim.confirm(),
@@ -94,9 +100,7 @@ pub(crate) fn publish(
             }
         }
     }
-    screened.has_refusal |= pipeline::route(hub, batch, acks, from, &arrivals[begin..]);
-    batch.passage = Passage::default();
-    batch.hops = 0;
+    screened.has_refusal |= pipeline::route(hub, batch, acks, from, &provenance, &arrivals[begin..]);
     if !claims.is_empty() {
         from.session.lock().active.add_marks(claims);
     }
@@ -121,7 +125,7 @@ pub(crate) fn give_to_bridges(
     collector: &mut AckCollector<'_>,
 ) {
     let outlets = hub.outlets.all();
-    let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, batch, burst, one)?))).collect();
+    let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, burst, one)?))).collect();
     let exits = routes.len() as u32 + marking.as_ref().map_or(0, |marking| marking.subscribers.len() as u32);
     if exits == 0 {
         return;
@@ -141,7 +145,7 @@ pub(crate) fn give_to_bridges(
 /// Gives a retained message to one outlet, as a new message. Returns true if the outlet wants the message.
 pub(crate) fn give_again(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, outlet: &Outlet) -> bool {
     let burst = Burst::one(publication);
-    let Some(route) = route_of(hub, batch, burst, outlet) else { return false };
+    let Some(route) = route_of(hub, burst, outlet) else { return false };
     with_marks(hub, batch, burst, 1, |batch, marked| {
         give_to_outbox(hub, batch, marked, outlet, route, &mut AckCollector::of_nobody(&mut Acks::default()));
     });
@@ -156,8 +160,9 @@ fn with_marks(
     exits: u32,
     give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
 ) {
-    let own = hub.broker_name(batch.now_ms);
-    let exit = Exit { now_ms: batch.now_ms, own, passage: batch.passage, rules: batch.hops, exits };
+    let own = hub.loops.name(&hub.plane.node, batch.now_ms);
+    let Provenance { passage, hops, .. } = *burst.first().provenance;
+    let exit = Exit { now_ms: batch.now_ms, own, passage, rules: hops, exits };
     let mut properties = Vec::with_capacity(64 * burst.len());
     let mut ends = Vec::with_capacity(burst.len());
     for one in burst.iter() {
@@ -175,14 +180,14 @@ fn with_marks(
 }
 
 /// Returns the route on which an outlet takes a burst. Counts the messages that the outlet wants and does not get.
-fn route_of<'o>(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&'o OutletRoute> {
+fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&'o OutletRoute> {
     let first = burst.first();
     let count = burst.len() as u64;
     let route = outlet.route_of(first.topic)?;
-    if !batch.passage.is_anew && first.publisher == Some(&outlet.identity.client_id) {
+    if !first.provenance.passage.is_anew && first.publisher == Some(&outlet.identity.client_id) {
         return None;
     }
-    if hub.decider.restricts_reading() && !hub.decider.may_read(&outlet.identity, first.topic) {
+    if hub.access.decider.restricts_reading() && !hub.access.decider.may_read(&outlet.identity, first.topic) {
         outlet.state.denied.fetch_add(count, Ordering::Relaxed);
         return None;
     }
@@ -202,7 +207,7 @@ fn give_to_outbox(
     collector: &mut AckCollector<'_>,
 ) {
     let is_connected = outlet.state.is_connected.load(Ordering::Relaxed);
-    let deferral = if batch.is_unpromised(burst, collector) {
+    let deferral = if collector.is_unpromised(burst) {
         Some(Deferral::QOS_0)
     } else {
         // The state of a QoS 2 exchange has to be in the same commit as its message.

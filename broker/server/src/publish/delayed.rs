@@ -38,7 +38,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs until the broker stops.
 pub(crate) async fn run(hub: Arc<Hub>) {
-    while !hub.is_stopping() {
+    while !hub.shutdown.is_stopping() {
         if let Err(error) = serve(&hub).await {
             tracing::debug!(%error, "delayed messages cannot be consumed");
         }
@@ -50,7 +50,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
 async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
     let options =
         ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX as u32) };
-    let may_publish = || !hub.is_stopping() && recovery::may_publish(hub);
+    let may_publish = || !hub.shutdown.is_stopping() && recovery::may_publish(hub);
     if !may_publish() {
         return Ok(());
     }
@@ -152,11 +152,11 @@ fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
         return hub.plane.drops.add(Reason::Expired, 1);
     }
     let by = schema::read_identity(by);
-    if let Some(by) = by.as_ref().filter(|by| !hub.may_still_publish(by, message.topic(), qos, retain)) {
+    if let Some(by) = by.as_ref().filter(|by| !hub.access.may_still_publish(by, message.topic(), qos, retain)) {
         let client = by.client_id.escape_debug();
         let topic = message.topic().escape_debug();
         let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
-        hub.denials.tell(batch.now_ms, what);
+        hub.stats.denials.tell(batch.now_ms, what);
         return hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
     let user = by.as_ref().and_then(|by| by.username.as_ref());

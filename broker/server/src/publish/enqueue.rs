@@ -50,7 +50,7 @@ pub(crate) fn enqueue(
     delay_ms: Option<u64>,
     collector: &mut AckCollector<'_>,
 ) {
-    let is_unpromised = batch.is_unpromised(burst, collector);
+    let is_unpromised = collector.is_unpromised(burst);
     let mut answer = |index, delivered| collector.count_queue(index, delivered);
     let topic = burst.first().topic;
     let queues = match hub.plane.node.backend().queues_of(topic) {
@@ -167,7 +167,7 @@ pub(crate) fn enqueue_delayed(
         .backend()
         .delayed_queue()
         .ok()
-        .filter(|_| hub.delayed() < hub.options.load().node.delayed_max)
+        .filter(|_| hub.delayed() < hub.settings.options().node.delayed_max)
         .ok_or(Refused::StoreFull)?;
     let burst = Burst::one(publication);
     let given = give(hub, batch, burst, 0, &queue, how);
@@ -289,8 +289,8 @@ fn give(
 
 /// Adds the sender and the publish options of a publication to an offering.
 fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: Offering<'a>) -> Offering<'a> {
-    let Publication { publisher, user, qos, retain, .. } = *publication;
-    let sent = Sent { qos: qos as u8, retain, hops: batch.hops };
+    let Publication { publisher, user, qos, retain, provenance, .. } = *publication;
+    let sent = Sent { qos: qos as u8, retain, hops: provenance.hops };
     Offering { publisher, user, sent, accepts_under_replication: !batch.has_publisher(), ..how }
 }
 

@@ -115,12 +115,12 @@ pub(crate) fn route_to_bridges(
     if batch.options.overlap == Overlap::CopyEach {
         // The other subscriptions of a session have got their copies.
         let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
-            gets_mark(batch, burst, key, subscription, marking.is_for_all)
+            gets_mark(burst, key, subscription, marking.is_for_all)
         };
         let marked: BTreeSet<SubscriberKey> = matches.iter().filter(|one| is_marked(one)).map(|one| one.0).collect();
         matches.retain(|one| is_marked(one) || !marked.contains(&one.0));
     }
-    if batch.passage.begins_hold {
+    if burst.first().provenance.passage.begins_hold {
         matches.iter().for_each(|(_, one)| bridged::hold_output(hub, &one.session, batch.now_ms));
     }
     let is_heavy = batch.is_heavy_with(0);
@@ -304,9 +304,9 @@ impl<'f, 'b> FanOut<'f, 'b> {
     fn leaves_out(&mut self, key: SubscriberKey, subscription: &Subscription) -> bool {
         let is_for_all = match &self.marking {
             Some(marking) => marking.is_for_all,
-            None => self.hub.outlets.is_any() || self.batch.passage.is_marked,
+            None => self.hub.outlets.is_any() || self.burst.first().provenance.passage.is_marked,
         };
-        if self.source == Source::ThisNode && gets_mark(self.batch, self.burst, key, subscription, is_for_all) {
+        if self.source == Source::ThisNode && gets_mark(self.burst, key, subscription, is_for_all) {
             self.hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
             self.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
             return true;
@@ -318,14 +318,13 @@ impl<'f, 'b> FanOut<'f, 'b> {
 /// Returns true for the subscription of a bridge that has not brought the burst. No Local together with Retain As
 /// Published is the sign of a bridge.
 fn gets_mark(
-    batch: &Batch<'_>,
     burst: Burst<'_, '_>,
     key: SubscriberKey,
     Subscription { options, id, .. }: &Subscription,
     is_for_all: bool,
 ) -> bool {
     let asks = *id == Some(WANTS_MARKS);
-    let is_own = burst.first().from == Some(key) && !(asks && batch.passage.is_anew);
+    let is_own = burst.first().from == Some(key) && !(asks && burst.first().provenance.passage.is_anew);
     options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
 }
 

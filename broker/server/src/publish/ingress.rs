@@ -17,7 +17,7 @@ use crate::{
     inspect::{incidents::Event, model::Kind},
     publish::{
         ack_collector::AckCollector,
-        batch::{Batch, Publication, of_program},
+        batch::{Batch, Provenance, Publication, of_program},
         delaying::Delay,
         enqueue, pipeline,
         targets::target,
@@ -57,7 +57,7 @@ pub(crate) fn commit(
                         let reason = Reason::DroppedByRule;
                         hub.plane.drops.add(reason, 1);
                         if let Some(by) = batch.client() {
-                            hub.note(&Event {
+                            hub.diagnostics.note(&Event {
                                 topic: one.topic,
                                 ..Event::of(Kind::Drop, by, reason.name(), &reason.text())
                             });
@@ -69,14 +69,13 @@ pub(crate) fn commit(
                     let (queued, shown): (Vec<Product>, Vec<Product>) =
                         products.into_iter().partition(|product| product.queue.is_some());
                     let anew = |one| (one, None, true);
-                    let before = (batch.passage, batch.hops);
                     let all = queued.into_iter().map(anew).chain(goes_on).chain(shown.into_iter().map(anew));
                     for (product, delay, is_anew) in all {
-                        batch.passage.is_anew = before.0.is_anew || is_anew;
-                        batch.hops = before.1.saturating_add(product.message.sent().hops);
-                        produce(hub, batch, one, &product, collector, delay);
+                        let mut provenance = *one.provenance;
+                        provenance.passage.is_anew |= is_anew;
+                        provenance.hops = provenance.hops.saturating_add(product.message.sent().hops);
+                        produce(hub, batch, one, &provenance, &product, collector, delay);
                     }
-                    (batch.passage, batch.hops) = before;
                 }
                 if collector.refused > refused {
                     undo.run();
@@ -144,6 +143,7 @@ fn produce(
     hub: &Hub,
     batch: &mut Batch<'_>,
     source: &Publication<'_>,
+    provenance: &Provenance,
     product: &Product,
     collector: &mut AckCollector<'_>,
     delay: Option<Delay<'_>>,
@@ -169,6 +169,7 @@ fn produce(
         from: source.from,
         publisher: source.publisher,
         user: source.user,
+        provenance,
         ..of_program(&built, message, batch.now_ms)
     };
     pipeline::commit_now_or_later(hub, batch, &[publication], collector, delay);

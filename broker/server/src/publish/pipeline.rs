@@ -22,26 +22,26 @@ use primer_mqtt::{
     session::{Incoming, PublishToken},
 };
 
-use super::{retaining::RetainedOutcome, room};
+use super::{
+    ack_collector::{AckCollector, Acks},
+    append,
+    batch::{Batch, Burst, Provenance, Publication, expires_at_ms},
+    bridged,
+    delaying::{Delay, hold},
+    enqueue,
+    fanout::{self, Routed},
+    ingress,
+    refusal::{code_of, note_refusal, tell_denied},
+    requests::{is_v5, take_answers, take_commands},
+    retaining::{self, RetainedOutcome},
+    room, served,
+    share_groups::ServedGroups,
+    targets::{target, undelayed},
+};
 use crate::{
     access::{self, Identity},
     hub::Hub,
     loops::{BrokerName, is_marked},
-    publish::{
-        ack_collector::{AckCollector, Acks},
-        append,
-        batch::{Batch, Burst, Publication, expires_at_ms},
-        bridged,
-        delaying::{Delay, hold},
-        enqueue,
-        fanout::{self, Routed},
-        ingress,
-        refusal::{code_of, note_refusal, tell_denied},
-        requests::{is_v5, take_answers, take_commands},
-        retaining, served,
-        share_groups::ServedGroups,
-        targets::{target, undelayed},
-    },
     schema,
     session::{SessionState, SharedSession, delivery::Delivered},
 };
@@ -79,7 +79,7 @@ pub(crate) fn publish(
         hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
         bridged::publish(hub, batch, acks, from, bridged::trust(hub, from.identity), arrivals);
     } else {
-        route(hub, batch, acks, from, arrivals);
+        route(hub, batch, acks, from, &Provenance::DIRECT, arrivals);
     }
 }
 
@@ -89,6 +89,7 @@ pub(crate) fn route(
     batch: &mut Batch<'_>,
     acks: &mut Acks,
     from: &Publisher<'_>,
+    provenance: &Provenance,
     arrivals: &[Arrival<'_, '_>],
 ) -> bool {
     let Publisher { session, identity, queue, is_late, .. } = *from;
@@ -100,7 +101,7 @@ pub(crate) fn route(
     let forwards: Vec<Cow<'_, [u8]>> = arrivals.iter().map(|arrival| forwarded(arrival.incoming)).collect();
     let both = arrivals.iter().zip(&forwards);
     let publications: Vec<Publication<'_>> =
-        both.map(|(arrival, forward)| publication(batch.now_ms, from, arrival, forward)).collect();
+        both.map(|(arrival, forward)| publication(batch.now_ms, from, provenance, arrival, forward)).collect();
     let Some(burst) = Burst::new(&publications) else { return false };
     let mut collector = AckCollector::of(acks, ack);
     if let Some(queue) = queue
@@ -114,7 +115,7 @@ pub(crate) fn route(
             if why == Refused::NotAuthorized {
                 tell_denied(hub, batch.now_ms, identity, burst.first(), &"it may not write there");
             }
-            if why == Refused::NotAuthorized && hub.drops_denied(burst.first().topic) && !is_v5(session) {
+            if why == Refused::NotAuthorized && hub.settings.drops_denied(burst.first().topic) && !is_v5(session) {
                 note_refusal(hub, identity, burst, why, burst.len());
                 collector.close(hub, batch, burst);
                 return false; // the message is dropped
@@ -200,7 +201,7 @@ fn push_shown(
 ) {
     for (index, one) in publications.iter().enumerate() {
         let shown = Publication { topic: enqueue::shown_topic(one).unwrap_or(one.topic), ..*one };
-        let answers = if hub.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
+        let answers = if hub.access.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
             enqueue::enqueue_shown(hub, batch, one.topic, &shown)
         } else if session.lock().consuming.is_some() {
             // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
@@ -233,7 +234,13 @@ fn note_received(
     }
 }
 
-fn publication<'p>(now_ms: u64, from: &Publisher<'p>, arrival: &Arrival<'p, '_>, forward: &'p [u8]) -> Publication<'p> {
+fn publication<'p>(
+    now_ms: u64,
+    from: &Publisher<'p>,
+    provenance: &'p Provenance,
+    arrival: &Arrival<'p, '_>,
+    forward: &'p [u8],
+) -> Publication<'p> {
     let session = from.session;
     let incoming = arrival.incoming;
     Publication {
@@ -248,6 +255,7 @@ fn publication<'p>(now_ms: u64, from: &Publisher<'p>, arrival: &Arrival<'p, '_>,
         publisher: Some(&session.client_id),
         user: from.identity.username.as_ref(),
         shared_retain: false,
+        provenance,
     }
 }
 
@@ -309,6 +317,7 @@ pub(crate) fn publish_text(hub: &Hub, batch: &mut Batch, topic: &str, payload: &
         publisher: None,
         user: None,
         shared_retain: false,
+        provenance: &Provenance::DIRECT,
     };
     publish_unacknowledged(hub, batch, &publication, Via::Destinations);
 }
@@ -332,7 +341,7 @@ fn give_to_all(
     let mut routed = burst;
     let unretained;
     if burst.first().retain {
-        match retaining::give_to_retained(hub, batch, burst, collector, batch.retained_change) {
+        match retaining::give_to_retained(hub, batch, burst, collector, burst.first().provenance.retained_change) {
             RetainedOutcome::Done => {}
             RetainedOutcome::NoRoom => return,
             RetainedOutcome::OlderStays => {
@@ -342,7 +351,7 @@ fn give_to_all(
             }
         }
     }
-    hub.topics.note(batch.now_ms, burst);
+    hub.diagnostics.topics.note(batch.now_ms, burst);
     let Routed { marking, groups } =
         fanout::route(hub, batch, routed, |index, delivered| collector.count(index, delivered));
     if wanted == Wanted::All {
@@ -422,7 +431,7 @@ fn give_to_other_nodes(
 fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     batch.next_burst();
     match Address::of(burst.first().topic) {
-        Address::Topic if hub.devices.serves(burst.first().topic) => {
+        Address::Topic if hub.access.devices.serves(burst.first().topic) => {
             served::serve(hub, batch, burst, collector, give_to_topic);
         }
         Address::Topic => give_to_topic(hub, batch, burst, collector),
@@ -462,10 +471,10 @@ fn admit<'a>(
     if is_late {
         return Err(Refused::Stopping);
     }
-    if hub.is_witness && target.address != Address::Control {
+    if hub.settings.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }
-    if target.address.is_for_operators() || !hub.decider.may_publish(identity, target.topic, qos, retain) {
+    if target.address.is_for_operators() || !hub.access.decider.may_publish(identity, target.topic, qos, retain) {
         return Err(Refused::NotAuthorized);
     }
     Ok(target)
@@ -497,9 +506,9 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
             }
         }
     }
-    hub.counters.totals.packets_sent.add((before - acks.len()) as u64);
+    hub.stats.counters.totals.packets_sent.add((before - acks.len()) as u64);
     if let Some(connected) = state.attachment.connected_mut() {
-        connected.ack_timer.take_if(|timer| timer.advance(&hub.counters, before - acks.len()));
+        connected.ack_timer.take_if(|timer| timer.advance(&hub.stats.counters, before - acks.len()));
     }
     state.count_dropped(hub);
     result

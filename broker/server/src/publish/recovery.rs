@@ -81,7 +81,7 @@ fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
         let Some(due) = may_publish(hub).then(|| hub.waiting_wills.take()).flatten() else { return };
         due.again(hub, batch);
     }
-    hub.timers_changed.notify_one();
+    hub.timers.wake_housekeeper();
 }
 
 /// Returns true if a client is connected to any node. A connection that is ending may be that of the will.
@@ -142,15 +142,13 @@ impl Due {
             // No Local applies to wills as well.
             let from = hub.registry.get(&self.client_id).map(|session| session.key);
             let publication = will.publication(from, &self.client_id, batch.now_ms);
-            let usual = std::mem::replace(&mut batch.retained_change, will.change);
             is_refused = pipeline::publish_unacknowledged(hub, batch, &publication, Via::Ingress);
-            batch.retained_change = usual;
         }
         let needs_confirmation = self.will.as_ref().is_some_and(|will| will.is_at_least_once());
         self.row = needs_confirmation.then(|| wills::row_with_will(hub, &self.client_id)).flatten();
         if is_refused && !(was_admitting && may_publish(hub)) {
             self.postpone(hub, batch);
-            return hub.timers_changed.notify_one(); // another node may be able to publish the will
+            return hub.timers.wake_housekeeper(); // another node may be able to publish the will
         }
         if batch.draft.len() == len {
             self.will = None; // nothing was stored, so nothing can be refused later

@@ -17,7 +17,7 @@ use crate::{
 pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
-        Refused::NotAuthorized => hub.denial(),
+        Refused::NotAuthorized => hub.settings.denial(),
         Refused::RecordTooLarge | Refused::InvalidProducer | Refused::InvalidAnswer => {
             ReasonCode::PAYLOAD_FORMAT_INVALID
         }
@@ -33,7 +33,7 @@ pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
 pub(super) fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
     let topic = burst.first().topic;
     let count = count.clamp(1, burst.len()) as u64;
-    hub.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
+    hub.diagnostics.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
 }
 
 /// Logs a refused publish in mosquitto's format, for tools that search for it.
@@ -49,5 +49,5 @@ pub(super) fn tell_denied(
     let topic = topic.escape_debug();
     let qos = *qos as u8;
     let retain = u8::from(*retain);
-    hub.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
+    hub.stats.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
 }

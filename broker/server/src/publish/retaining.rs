@@ -52,7 +52,7 @@ pub(crate) fn give_to_retained(
     change: RetainedChange,
 ) -> RetainedOutcome {
     let publication = burst.first();
-    if publication.topic.starts_with(DEVICE) && hub.devices.serves(DEVICE) {
+    if publication.topic.starts_with(DEVICE) && hub.access.devices.serves(DEVICE) {
         return RetainedOutcome::Done; // the registry has the presence of devices
     }
     let is_sys = access::is_sys(publication.topic);
@@ -149,7 +149,7 @@ pub(crate) fn try_to_keep(
     };
     let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == Pool::Reserve)?;
     if published.has_deadline {
-        hub.timers_changed.notify_one();
+        hub.timers.wake_housekeeper();
     }
     let Some(journal) = journal else { return Ok(Delivered::Queued(Ok(published.accepted))) };
     if let Some(position) = position {

@@ -41,7 +41,7 @@ pub(super) fn serve(
 /// # Errors
 /// The publication ends here. Returns the answer for the publisher.
 fn handle(hub: &Hub, batch: &mut Batch<'_>, one: &Publication<'_>) -> Result<Option<Vec<u8>>, Delivered> {
-    let Some(service) = hub.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
+    let Some(service) = hub.access.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
     // A batch of a connection can contain wills of other clients.
     let by = batch.client().filter(|by| one.publisher == Some(&by.client_id));
     match heavy::run(batch.is_overdue(hub), || service.handle_publish(by, one.topic, one.payload)) {

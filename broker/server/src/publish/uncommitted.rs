@@ -169,7 +169,7 @@ impl Uncommitted {
         }
         drop(moves);
         if has_leftover && hub.me().is_none_or(|hub| !journal.store().wake_when(commit, &alarm(&hub))) {
-            hub.timers_changed.notify_one();
+            hub.timers.wake_housekeeper();
         }
     }
 

@@ -26,14 +26,14 @@ pub(crate) fn is_anothers(hub: &Hub, state: &SessionState, newcomer: &Identity) 
     let Some(owner) = state.rights.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
         return false;
     };
-    let is_anothers = !hub.may_take_over(owner, newcomer);
+    let is_anothers = !hub.access.may_take_over(owner, newcomer);
     if is_anothers {
         let name = |identity: &Identity| identity.username.as_deref().unwrap_or_default().escape_debug().to_string();
         let client = newcomer.client_id.escape_debug();
         let user = name(newcomer);
         let owner = name(owner);
         let what = format_args!("CONNECT of {client} as user '{user}': its session is that of user '{owner}'");
-        hub.denials.tell(hub.plane.clock.now_ms(), what);
+        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
     }
     is_anothers
 }
@@ -58,10 +58,18 @@ pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_chang
     }
 }
 
+/// Ends the connections whose logins are revoked. Visits every session.
+pub(crate) fn check_logins(hub: &Hub) {
+    hub.access.count_change();
+    for session in hub.registry.all() {
+        check_login(hub, &mut session.lock());
+    }
+}
+
 /// Disconnects a client whose login is revoked, and drops a will that it may not publish any more.
-pub(crate) fn check_login(hub: &Hub, state: &mut SessionState) {
+fn check_login(hub: &Hub, state: &mut SessionState) {
     check_will(hub, state);
-    if let Some(reason) = state.attachment.identity().and_then(|identity| hub.revocation(identity)) {
+    if let Some(reason) = state.attachment.identity().and_then(|identity| hub.access.revocation(identity)) {
         tracing::info!(client = &*state.client_id, "is not let in any more, and is disconnected");
         state.attachment.request_close(reason);
         state.attachment.wake();

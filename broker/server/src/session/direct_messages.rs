@@ -6,18 +6,19 @@ use std::{sync::Arc, time::Duration};
 use primer_core::message::NEVER_MS;
 use primer_mqtt::codec::packet::QoS;
 
+use super::{
+    SharedSession,
+    delivery::{DeliveryOptions, Source},
+    intake,
+};
 use crate::{
     hub::Hub,
-    publish::batch::{Batch, Burst, Publication},
-    session::{
-        SharedSession,
-        delivery::{DeliveryOptions, Source},
-        intake,
-    },
+    publish::batch::{Batch, Burst, Provenance, Publication},
 };
 
 /// Time that the broker waits for a client that does not read.
 const PATIENCE: Duration = Duration::from_secs(10);
+
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// Client on its current connection. [`Self::has_room`] returns false once another connection has the session.
@@ -51,7 +52,7 @@ impl Direct {
     fn room(&self) -> Option<bool> {
         let state = self.session.lock();
         let is_there = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
-        is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.options.load().outbox_bytes_max / 4)
+        is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)
     }
 
     /// Says whether the connection has to stay open for the answer to a command that may end it. A connection whose end
@@ -82,6 +83,7 @@ impl Direct {
             publisher: None,
             user: None,
             shared_retain: false,
+            provenance: &Provenance::DIRECT,
         };
         let mut batch = Batch::begin(&self.hub);
         batch.next_burst();

@@ -10,7 +10,7 @@ use primer::{
 use crate::{
     cluster::sessions::rows::Rows,
     heavy,
-    hub::{Hub, Timer},
+    hub::Hub,
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
     publish::{batch::Batch, uncommitted::Due},
     schema,
@@ -18,6 +18,7 @@ use crate::{
         SharedSession, consume::lease::Leaving, disconnect_reason::Farewell, share_handover,
         state::attachment::Attachment, subscribe, will::StoredWill,
     },
+    timers::Timer,
 };
 
 /// Releases the session at the end of a connection. Calls `told` to announce the end, publishes or schedules the will,
@@ -35,10 +36,10 @@ pub(crate) fn let_go(
     let state = &mut *guard;
     session.set_online(false);
     if let Some(seconds) = session_expiry_s {
-        state.lifetime.set_expiry_s(seconds.min(hub.options.load().protocol.session_expiry_max_s));
+        state.lifetime.set_expiry_s(seconds.min(hub.settings.options().protocol.session_expiry_max_s));
     }
     let leaving = match farewell {
-        _ if hub.is_stopping() => Leaving::Dismissed,
+        _ if hub.shutdown.is_stopping() => Leaving::Dismissed,
         Farewell::Clean => Leaving::Goodbye,
         Farewell::WithWill => Leaving::Lost,
     };
@@ -75,7 +76,7 @@ pub(crate) fn let_go(
         // No acknowledgement depends on the confirmation.
         let _ = end_session(hub, session);
     } else if expiry_s != primer_mqtt::session::SESSION_NEVER_EXPIRES {
-        hub.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
+        hub.timers.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
     Rows::lock(hub).iter().for_each(|rows| rows.update(session));
     session.lock().attachment = Attachment::Free;
@@ -161,11 +162,11 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
 
 /// Removes an ended session from the timers, the routing table and the registry.
 fn unregister(hub: &Hub, session: &SharedSession, filters: impl Iterator<Item = Box<str>>) {
-    hub.disarm(&Timer::Will(Arc::clone(&session.client_id)));
-    hub.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
+    hub.timers.disarm(&Timer::Will(Arc::clone(&session.client_id)));
+    hub.timers.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
     subscribe::unroute(hub, session, &filters.collect::<Vec<_>>());
     hub.registry.remove(session);
-    hub.session_drops.forget(&session.client_id);
+    hub.stats.session_drops.forget(&session.client_id);
     session.changed.notify_waiters();
 }
 

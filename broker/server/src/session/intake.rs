@@ -13,8 +13,16 @@ use primer_core::{
     backlog::{Bounds, OverflowPolicy},
     commit::Refused,
 };
-use primer_mqtt::{ReasonCode, codec::packet::QoS, session::Sent};
+use primer_mqtt::{
+    ReasonCode,
+    codec::packet::QoS,
+    session::{Delivery, Sent},
+};
 
+use super::{
+    SessionState, SharedSession,
+    delivery::{self, Delivered, DeliveryOptions, Queued, Source},
+};
 use crate::{
     cluster::sessions::copies,
     hub::Hub,
@@ -24,10 +32,6 @@ use crate::{
         enqueue::dead_letter,
     },
     schema::Ids,
-    session::{
-        SessionState, SharedSession,
-        delivery::{self, Delivered, DeliveryOptions, Queued, Source},
-    },
 };
 
 /// Delivers publications of a burst to a session, into the connection's buffer or the queue. `which` selects the
@@ -133,11 +137,20 @@ fn send_one_now(
         drop_unsent(hub, state, Reason::SlowConsumer, publication);
         if batch.options.disconnect_slow_consumers && state.attachment.close_reason().is_none() {
             state.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
-            hub.counters.totals.slow_closed.add(1);
+            hub.stats.counters.totals.slow_closed.add(1);
         }
         return;
     }
-    match state.active.send_at_most_once(&publication.as_delivery(QoS::AtMostOnce, options)) {
+    let delivery = Delivery {
+        topic: publication.topic,
+        forward: publication.forward,
+        payload: publication.payload,
+        expiry_s: publication.expiry_s,
+        qos: QoS::AtMostOnce,
+        retain: options.retain,
+        subscription_ids: options.ids,
+    };
+    match state.active.send_at_most_once(&delivery) {
         Sent::Written => batch.count_sent(1, publication.payload.len()),
         Sent::TooLarge => drop_unsent(hub, state, Reason::TooLarge, publication),
         Sent::Offline => drop_unsent(hub, state, Reason::Offline, publication),

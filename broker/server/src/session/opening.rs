@@ -28,7 +28,7 @@ use crate::{
     access::Identity,
     cluster::sessions::replicas,
     front::arrival::Arrival,
-    hub::{Hub, Timer},
+    hub::Hub,
     inspect::traffic::Visit,
     schema,
     session::{
@@ -40,6 +40,7 @@ use crate::{
         state::{active::Active, attachment::Attachment, durable::Durable},
         will::Will,
     },
+    timers::Timer,
 };
 
 /// Time limit for a connection to release a session that another connection has requested.
@@ -168,7 +169,7 @@ impl Entering<'_> {
     pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, NotOpened> {
         let deadline = tokio::time::Instant::now() + LET_GO;
         loop {
-            let session = self.hub.registry.get_or_create(&self.hub.queue_bounds.load(), &self.identity.client_id);
+            let session = self.hub.registry.get_or_create(&self.hub.settings.queue_bounds(), &self.identity.client_id);
             if self.open_this(&session, deadline).await? {
                 return Ok(session);
             }
@@ -184,7 +185,7 @@ impl Entering<'_> {
         let _claim = Claim::new(session, self.arrival.accepted);
         let_others_run().await; // lets simultaneous connections add their claims
         loop {
-            if self.hub.is_stopping() {
+            if self.hub.shutdown.is_stopping() {
                 return Err(STOPPING);
             }
             let changed = session.changed.notified();
@@ -265,7 +266,7 @@ impl Entering<'_> {
         let is_present = state.is_established() && !terms.clean_start;
         machine.accept(commit_opening(is_present, &state.active.queue), terms, self.limits, greeting, &mut packets);
         machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
-        hub.counters.totals.taken_over.add(1);
+        hub.stats.counters.totals.taken_over.add(1);
         packets
     }
 
@@ -342,11 +343,11 @@ impl Entering<'_> {
         drop(guard);
         if silence_ms_max > 0 {
             let note = KeepAliveCheck { place: hub.registry.place(session), connection };
-            hub.watch_keep_alive(note, now_ms + u64::from(silence_ms_max));
+            hub.timers.watch_keep_alive(hub.plane.clock.now_ms(), note, now_ms + u64::from(silence_ms_max));
         }
         // A timer that fires before this point finds a connection and does nothing.
-        hub.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
-        hub.disarm(&Timer::Will(Arc::clone(&session.client_id)));
+        hub.timers.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
+        hub.timers.disarm(&Timer::Will(Arc::clone(&session.client_id)));
     }
 }
 

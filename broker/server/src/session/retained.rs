@@ -41,7 +41,7 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
             has_room(&state) && take_retained(hub, &mut state, kept, &replay, now_ms)
         };
         let page = match replay.is_at_service {
-            true => hub.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
+            true => hub.access.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
             false => hub.plane.retained.look_up(&replay.filter, after.as_deref(), &mut steps, now_ms, take),
         };
         match page {
@@ -96,8 +96,8 @@ fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, re
     };
     match state.active.send_at_most_once(&delivery) {
         Sent::Written => {
-            hub.counters.publishes_sent.add([1, 0, 0]);
-            hub.counters.totals.payload_sent_bytes.add(delivery.payload.len() as u64);
+            hub.stats.counters.publishes_sent.add([1, 0, 0]);
+            hub.stats.counters.totals.payload_sent_bytes.add(delivery.payload.len() as u64);
         }
         Sent::TooLarge => hub.plane.drops.add(Reason::TooLarge, 1),
         Sent::Offline => return false,

@@ -291,9 +291,9 @@ impl SessionState {
         let mut tally = Tally::default();
         self.send_again(hub, now_ms, &mut tally);
         self.send_ready(hub, now_ms, &mut tally);
-        hub.counters.publishes_sent.add(tally.messages);
+        hub.stats.counters.publishes_sent.add(tally.messages);
         self.traffic.sent = self.traffic.sent.wrapping_add(tally.messages.iter().sum::<u64>() as u32);
-        hub.counters.totals.payload_sent_bytes.add(tally.bytes);
+        hub.stats.counters.totals.payload_sent_bytes.add(tally.bytes);
         self.count_dropped(hub);
     }
 
@@ -695,10 +695,10 @@ impl SessionState {
     #[cold]
     pub(crate) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
         hub.plane.drops.add(reason, count);
-        hub.session_drops.add(&self.client_id, reason, count);
+        hub.stats.session_drops.add(&self.client_id, reason, count);
         self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
         let identity = self.attachment.identity().map(|identity| &**identity);
-        hub.note(&Event {
+        hub.diagnostics.note(&Event {
             kind: Kind::Drop,
             client: &self.client_id,
             identity,
@@ -760,7 +760,7 @@ impl SessionState {
                 "does not read, and its user or address has its share of the memory"
             );
             self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
-            hub.counters.totals.slow_closed.add(1);
+            hub.stats.counters.totals.slow_closed.add(1);
             self.attachment.wake();
             return self.backlog();
         }
@@ -886,14 +886,14 @@ impl SessionState {
 
     /// Returns true if the client keeps causing answers without reading them.
     pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
-        self.backlog() > hub.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+        self.backlog() > hub.settings.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
     }
 
     /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
     /// open until the client has taken all waiting messages, or until the time for that is up.
     pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
         let reason = self.attachment.close_reason()?;
-        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !hub.is_cutting();
+        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !hub.shutdown.is_cutting();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
         let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_at_work();
         let stays = self.attachment.owes_answer() || drains && waits;

@@ -31,7 +31,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     let Some(options) = record.options() else { return };
     let id = record.id;
     let (filter, group) = split(whole);
-    let address = hub.address_of(whole);
+    let address = hub.settings.address_of(whole);
     let mut state = session.lock();
     match (address, record.bookmark()) {
         (Some(FilterAddress::Queue { form, .. }), _) => {
@@ -47,7 +47,9 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         (Some(FilterAddress::Invalid(advice)), _) => {
             let client = session.client_id.escape_debug();
             let filter = whole.escape_debug();
-            hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {advice}"));
+            hub.stats
+                .denials
+                .tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {advice}"));
         }
         _ => {}
     }

@@ -107,7 +107,9 @@ impl Wanted<'_> {
         if self.refused.is_none() {
             let client = client_id.escape_debug();
             let filter = self.whole.escape_debug();
-            hub.denials.tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
+            hub.stats
+                .denials
+                .tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
             self.refused = Some(code);
             let event = Event {
                 kind: Kind::Refusal,
@@ -119,8 +121,8 @@ impl Wanted<'_> {
                 count: 1,
             };
             // A denial has an incident of its own, which finds the rule.
-            if code != hub.denial() {
-                hub.note(&event);
+            if code != hub.settings.denial() {
+                hub.diagnostics.note(&event);
             }
             self.why = Some(why);
         }
@@ -157,7 +159,7 @@ pub(crate) fn subscribe(
     identity: &Identity,
     packet: &Subscribe<'_>,
 ) -> Option<HeldSuback> {
-    let asked_at = hub.access_changes();
+    let asked_at = hub.access.changes();
     let mut wanted: Vec<Wanted<'_>> =
         packet.filters.iter().map(|(whole, options)| judge(hub, identity, whole, options)).collect();
     {
@@ -183,15 +185,15 @@ pub(crate) fn subscribe(
     let confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(known));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     let refused = codes.iter().filter(|code| ReasonCode(**code).is_error()).count();
-    hub.counters.totals.subscribes.add(1);
-    hub.counters.totals.subscribes_refused.add(refused as u64);
+    hub.stats.counters.totals.subscribes.add(1);
+    hub.stats.counters.totals.subscribes_refused.add(refused as u64);
     let why = wanted.iter().find_map(|one| one.why.as_deref().or(one.refused.map(ReasonCode::name)));
     let mut guard = session.lock();
     let state = &mut *guard;
-    if hub.access_changes() != asked_at {
+    if hub.access.changes() != asked_at {
         authorization::access_changed(hub, state); // a concurrent change of rights may have missed these subscriptions
     }
-    hub.counters.totals.packets_sent.add(1);
+    hub.stats.counters.totals.packets_sent.add(1);
     let mut held = Vec::new();
     // A refusal must not wait for the last commit, which has failed.
     let journal = hub.plane.journal().filter(|journal| stored.len() > 0 || journal.takes_writes().is_ok());
@@ -269,7 +271,7 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 
 /// Carries out an UNSUBSCRIBE and answers it.
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
-    hub.counters.totals.unsubscribes.add(1);
+    hub.stats.counters.totals.unsubscribes.add(1);
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
     if refuse_removal(hub, &mut session.lock(), packet) {
         return;
@@ -282,7 +284,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     let known = tell_cluster(hub, Rows::lock(hub), session, filters.iter().map(|whole| (*whole, None)));
     let mut guard = session.lock();
     let state = &mut *guard;
-    hub.counters.totals.packets_sent.add(1);
+    hub.stats.counters.totals.packets_sent.add(1);
     state.attachment.add_gate(known);
     let mut held = Vec::new();
     let Active { machine, outbox, .. } = &mut *state.active;
@@ -312,7 +314,7 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
     let Active { machine, outbox, .. } = &mut *state.active;
     let has_codes = machine.version().is_some_and(Version::is_v5);
     if has_codes && machine.answer_unsubscribe(packet.packet_id, &codes, outbox) {
-        hub.counters.totals.packets_sent.add(1);
+        hub.stats.counters.totals.packets_sent.add(1);
     } else {
         state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
     }
@@ -353,12 +355,15 @@ pub(crate) fn remove(hub: &Hub, state: &mut SessionState, whole: &str) -> bool {
 
 fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeOptions) -> Wanted<'a> {
     let (filter, group) = split(whole);
-    let address = hub.address_of(whole);
+    let address = hub.settings.address_of(whole);
     let is_routed = is_routed(&hub.plane.node, address);
     // The user `provision` needs no password, and so gets no wildcard and no share group.
     let is_beyond_claim = identity.is_provisioning() && whole != PROVISION_RESPONSE;
-    let reading =
-        if is_beyond_claim { Reading::None } else { reading(&*hub.decider, identity, whole, address, is_routed) };
+    let reading = if is_beyond_claim {
+        Reading::None
+    } else {
+        reading(&*hub.access.decider, identity, whole, address, is_routed)
+    };
     let mut wanted = Wanted {
         whole,
         filter,
@@ -378,13 +383,17 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
         let advice = format!("the name of a share group has at most {SHARE_NAME_BYTES_MAX} bytes");
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     } else if reading == Reading::None {
-        wanted.refuse(hub, &identity.client_id, Unserved(hub.denial(), "it may read nothing of it".to_owned()));
+        wanted.refuse(
+            hub,
+            &identity.client_id,
+            Unserved(hub.settings.denial(), "it may read nothing of it".to_owned()),
+        );
         wanted.why = None; // the code alone says as much as the operator wants to reveal
-        hub.note(&Event {
+        hub.diagnostics.note(&Event {
             topic: whole,
             ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
         });
-        hub.counters.totals.subscribes_denied.add(1);
+        hub.stats.counters.totals.subscribes_denied.add(1);
     } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(hub, address)) {
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     }

@@ -26,7 +26,7 @@ use crate::{
     hub::Hub,
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publish::{
-        batch::{Publication, RetainedChange, expires_at_ms},
+        batch::{Provenance, Publication, expires_at_ms},
         targets,
         uncommitted::Due,
     },
@@ -110,8 +110,7 @@ pub(crate) struct Will {
     user: Option<Arc<str>>,
     /// Seconds between the end of the connection and the publication.
     pub(crate) delay_s: u32,
-    /// Cause that the retained store is told.
-    pub(crate) change: RetainedChange,
+    provenance: &'static Provenance,
 }
 
 impl Will {
@@ -127,7 +126,7 @@ impl Will {
         let WillRecord { content, qos, retain, delay_s, expiry_s } = WillRecord::read(value)?;
         let message = schema::message(&content, NEVER_MS)?;
         let qos = schema::qos_from(qos)?;
-        Some(Self { message, expiry_s, qos, retain, user: None, delay_s, change: RetainedChange::RecoveredWill })
+        Some(Self { message, expiry_s, qos, retain, user: None, delay_s, provenance: &Provenance::RECOVERED_WILL })
     }
 
     /// Reads the will in the row of a session.
@@ -148,7 +147,7 @@ impl Will {
             retain: will.retain,
             user: None,
             delay_s: will.properties.will_delay().unwrap_or(0),
-            change: RetainedChange::Published,
+            provenance: &Provenance::DIRECT,
         }
     }
 
@@ -161,7 +160,7 @@ impl Will {
     pub(crate) fn is_allowed(&self, hub: &Hub, identity: &Identity) -> bool {
         targets::is_plain(self.message.topic())
             && identity.credential.holds()
-            && hub.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
+            && hub.access.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
     }
 
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
@@ -170,13 +169,13 @@ impl Will {
         will.iter_mut().for_each(|will| will.set_user(identity));
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(hub, identity)) else { return true };
         let topic = denied.message.topic();
-        let is_dropped = targets::is_plain(topic) && hub.drops_denied(topic);
+        let is_dropped = targets::is_plain(topic) && hub.settings.drops_denied(topic);
         let client = identity.client_id.escape_debug();
         let topic = topic.escape_debug();
         let qos = denied.qos as u8;
         let retain = u8::from(denied.retain);
         let what = format_args!("the will of {client} (q{qos}, r{retain}, '{topic}'): it may not write there");
-        hub.denials.tell(hub.plane.clock.now_ms(), what);
+        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
         if is_dropped {
             *will = None;
         }
@@ -188,7 +187,7 @@ impl Will {
         let client = client_id.escape_debug();
         let topic = self.message.topic().escape_debug();
         let what = format_args!("the will of {client} ('{topic}'): it may not write there any more");
-        hub.denials.tell(hub.plane.clock.now_ms(), what);
+        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
         hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 
@@ -220,6 +219,7 @@ impl Will {
             user: self.user.as_ref(),
             expires_at_ms: expires_at_ms(now_ms, self.expiry_s),
             expiry_s: self.expiry_s,
+            provenance: self.provenance,
             ..Publication::of_message(&self.message, self.qos, self.retain, now_ms)
         }
     }

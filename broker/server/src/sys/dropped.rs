@@ -57,7 +57,7 @@ impl Dropped {
 /// Returns a phrase with the session that has lost the most messages, if any.
 fn hardest_hit(hub: &Hub) -> String {
     let mut sums = BTreeMap::new();
-    for (client_id, _, messages) in hub.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
+    for (client_id, _, messages) in hub.stats.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
         *sums.entry(client_id).or_insert(0) += messages;
     }
     let most = sums.into_iter().max_by_key(|(_, messages)| *messages);

@@ -56,12 +56,12 @@ struct DisconnectedEvent<'a> {
 
 /// Reports that a client has its session.
 pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
-    if let Some(service) = hub.devices.service() {
+    if let Some(service) = hub.access.devices.service() {
         let totals = session.lock().traffic.totals();
         service.handle_connect(identity, terms.version.level(), totals);
     }
     let Identity { client_id, username, peer, .. } = identity;
-    hub.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
+    hub.diagnostics.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
         let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
         let level = version.level();
         let user = cut(username.as_deref().unwrap_or_default());
@@ -70,7 +70,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
              {keep_alive_s} s, session expiry {session_expiry_s} s"
         )
     });
-    if hub.arrivals.count(&**client_id) {
+    if hub.stats.arrivals.count(&**client_id) {
         tracing::info!(
             "New client connected from {peer} as {} (p{}, c{}, k{}{}).",
             client_id.escape_debug(), // an identifier must not forge a line of the log
@@ -125,7 +125,7 @@ fn publish_connected(hub: &Hub, session: &SharedSession) {
 /// Reports the end of a client's connection.
 pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &Ending) {
     let Identity { client_id, username, peer, .. } = identity;
-    if !hub.arrivals.is_quiet(&**client_id) {
+    if !hub.stats.arrivals.is_quiet(&**client_id) {
         tracing::info!("Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
     }
     let reason = match &ending.tell {
@@ -135,11 +135,11 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
         Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",
         Some((reason, _)) => reason.name(),
     };
-    hub.counters.disconnects.add(reason);
+    hub.stats.counters.disconnects.add(reason);
     departed(hub, session, identity, reason);
     // Nobody asks for a client without a name that has said goodbye, as each command does.
     if reason != "normal" || !is_assigned(client_id) {
-        hub.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
+        hub.diagnostics.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
     }
     let ts = hub.plane.clock.unix_ms();
     let event = DisconnectedEvent {
@@ -161,7 +161,7 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
 
 /// Tells the device service about the end of a connection.
 pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, reason: &str) {
-    let Some(service) = hub.devices.service() else { return };
+    let Some(service) = hub.access.devices.service() else { return };
     let (totals, close) = {
         let state = session.lock();
         (state.traffic.totals(), state.attachment.close_reason())
@@ -170,7 +170,7 @@ pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, 
     let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
     let is_sent_away =
         [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|one| one.name() == reason);
-    let is_interruption = is_moving || is_sent_away || hub.is_stopping() && reason != "normal";
+    let is_interruption = is_moving || is_sent_away || hub.shutdown.is_stopping() && reason != "normal";
     service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
 }
 
@@ -179,20 +179,20 @@ pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, 
 pub(crate) fn turned_away(hub: &Hub, peer: SocketAddr, has_spoken: bool, why: &dyn fmt::Display) {
     if !has_spoken {
         tracing::debug!("A connection from {peer} ended before it said anything");
-    } else if hub.turned_away.count(&peer.ip()) {
+    } else if hub.stats.turned_away.count(&peer.ip()) {
         tracing::info!("Client connection from {peer} denied: {why}");
     }
 }
 
 /// Logs, for the last minute, how many connections of each client and address have no line in the log.
 pub(crate) fn tell_repeats(hub: &Hub, now_ms: u64) {
-    for (client_id, more) in hub.arrivals.end_minute(now_ms) {
+    for (client_id, more) in hub.stats.arrivals.end_minute(now_ms) {
         let client_id = client_id.escape_debug();
         tracing::warn!(
             "Client {client_id} connected {more} more times in a minute: do two devices have this identifier?"
         );
     }
-    for (address, more) in hub.turned_away.end_minute(now_ms) {
+    for (address, more) in hub.stats.turned_away.end_minute(now_ms) {
         tracing::warn!("Client connections from {address} denied: {more} more in a minute");
     }
 }
@@ -206,12 +206,12 @@ pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
 
 /// Returns the topic of an event; `None` if there are no events about this client.
 fn topic_of(hub: &Hub, client_id: &str, what: &str) -> Option<String> {
-    if hub.options.load().sys_interval.is_zero() {
+    if hub.settings.options().sys_interval.is_zero() {
         return None;
     }
     // A client identifier may contain characters that a topic may not.
     let client_id = client_id.replace('+', "%2B").replace('#', "%23");
-    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", hub.node_name());
+    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", hub.diagnostics.node_name());
     primer_core::topic::check_topic(&topic).is_ok().then_some(topic)
 }
 

@@ -112,11 +112,11 @@ impl Snapshot {
             queued_bytes,
             served,
             delayed: hub.delayed() as u64,
-            session_drops: hub.session_drops.all(),
+            session_drops: hub.stats.session_drops.all(),
             queues: node.infos(),
             cluster: node
                 .cluster()
-                .map(|_| hub.counters.of_cluster(&node.backend().queue_copies()).into())
+                .map(|_| hub.stats.counters.of_cluster(&node.backend().queue_copies()).into())
                 .unwrap_or_default(),
             ..Self::recount(hub, &Self::default())
         }
@@ -124,7 +124,7 @@ impl Snapshot {
 
     /// Reads the counters, and locks no session or queue. Takes their sums from `walked`, and leaves their lists empty.
     pub(crate) fn recount(hub: &Hub, walked: &Self) -> Self {
-        let c = &hub.counters;
+        let c = &hub.stats.counters;
         let (subscriptions, shared_subscriptions) = {
             let trie = hub.plane.routes.read();
             (trie.len() as u64, trie.shared_len() as u64)
@@ -135,8 +135,8 @@ impl Snapshot {
             totals,
             uptime: hub.uptime(),
             unix_ms: hub.plane.clock.unix_ms(),
-            connections: hub.connections.get(),
-            connections_max: hub.connections.max(),
+            connections: hub.stats.connections.get(),
+            connections_max: hub.stats.connections.max(),
             connects_refused: c.refused_connects.get(),
             publishes_received: c.publishes_received.get(),
             publishes_sent: c.publishes_sent.get(),

@@ -44,7 +44,7 @@ pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
         ("files/count", figures.segments.to_string()),
         ("files/bytes", figures.file_bytes.to_string()),
         ("budget/bytes", figures.budget_bytes.to_string()),
-        ("incarnation", hub.report().map_or(0, |report| report.incarnation).to_string()),
+        ("incarnation", hub.diagnostics.report().map_or(0, |report| report.incarnation).to_string()),
         ("alarm", snapshot.alarm.clone().unwrap_or_else(|| "none".to_owned())),
     ];
     let values = values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value));
@@ -59,14 +59,14 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     if let Err(refusal) = journal.admits() {
         alarms.push(format!("messages are refused: {refusal}{}", figures_of(hub, refusal)));
     }
-    let report = hub.report();
+    let report = hub.diagnostics.report();
     for file in report.iter().flat_map(|report| &report.set_aside) {
         alarms.push(format!("{} did not open and is set aside ({} records were saved)", file.file, file.rows));
     }
     let left_aside = report.map_or(0, |report| report.left_aside);
     if left_aside > 0 {
         let directory =
-            hub.options.load().data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
+            hub.settings.options().data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
         alarms.push(format!(
             "{left_aside} files of an earlier start are set aside in {directory}: what is missing may have been \
              acknowledged; move or remove them when that is dealt with"
@@ -115,7 +115,7 @@ fn losses(hub: &Hub) -> Option<String> {
 
 /// Returns the place of the store, and a remedy.
 fn figures_of(hub: &Hub, refusal: Refused) -> String {
-    let Some(data) = &hub.options.load().data else { return String::new() };
+    let Some(data) = &hub.settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
         Refused::DiskLimit => {
@@ -130,7 +130,7 @@ fn figures_of(hub: &Hub, refusal: Refused) -> String {
 }
 
 pub(crate) fn daily_budget(hub: &Hub) -> u64 {
-    hub.options.load().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
+    hub.settings.options().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 
 fn is_over_budget(hub: &Hub, figures: &Figures) -> bool {

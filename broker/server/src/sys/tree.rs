@@ -54,7 +54,7 @@ impl Sys {
     /// Returns the time of the next turn. A new interval begins with a turn.
     pub(crate) fn next(&self, hub: &Hub) -> Instant {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-        match self.last.filter(|(_, interval)| *interval == hub.options.load().sys_interval) {
+        match self.last.filter(|(_, interval)| *interval == hub.settings.options().sys_interval) {
             Some((at, Duration::ZERO)) => at + YEAR,
             Some((at, interval)) => at + interval,
             None => self.started,
@@ -63,7 +63,7 @@ impl Sys {
 
     /// Publishes the values that have changed. If `$SYS` is turned off, removes the values, which would become stale.
     pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut Batch) {
-        let interval = hub.options.load().sys_interval;
+        let interval = hub.settings.options().sys_interval;
         self.last = Some((Instant::now(), interval));
         if interval.is_zero() {
             for topic in std::mem::take(&mut self.published).into_keys() {
@@ -78,7 +78,7 @@ impl Sys {
         values.push(("brokers".to_owned(), names_of_nodes(hub)));
         if batch.now_ms >= self.share_at_ms {
             values.extend(emqx(hub, &snapshot));
-            if hub.options.load().cluster.node.is_wan {
+            if hub.settings.options().cluster.node.is_wan {
                 self.share_at_ms = batch.now_ms + WAN_INTERVAL_MS;
             }
         }
@@ -183,14 +183,14 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
 fn names_of_nodes(hub: &Hub) -> String {
     let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
-    let mut names: Vec<String> = others.chain([hub.node_name()]).collect();
+    let mut names: Vec<String> = others.chain([hub.diagnostics.node_name()]).collect();
     names.sort_unstable();
     names.join(",")
 }
 
 /// Returns the figures that subscribers at all nodes of a cluster see.
 fn emqx(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
-    let node = hub.node_name();
+    let node = hub.diagnostics.node_name();
     vec![
         (format!("brokers/{node}/version"), env!("CARGO_PKG_VERSION").to_owned()),
         (format!("brokers/{node}/uptime"), (snapshot.uptime.as_secs() * 1000).to_string()),

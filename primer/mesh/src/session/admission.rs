@@ -4,8 +4,8 @@
 //! 1. The publisher's node calls [`Replica::address`](super::Replica::address), and sends the message to the holders.
 //! 2. Each holder calls [`Arrival::storage`] and [`Replica::take_in`](super::Replica::take_in), and answers with a
 //!    [`Holding`].
-//! 3. The publisher's node calls [`Reaction::to`] for each answer. If it has to stand in, it holds the message as in
-//!    step 2, and [`Holding::awaits_copies`] says whether the publisher has to wait.
+//! 3. After silence or [`NOT_HELD`], the publisher's node stands in, unless every copy is required. It holds the message
+//!    as in step 2, and [`Holding::awaits_copies`] says whether the publisher has to wait.
 
 use primer_core::commit::Refused;
 
@@ -92,19 +92,6 @@ pub struct Holding {
     pub known: u64,
 }
 
-/// Work of the publisher's node after the answer of a holder.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reaction {
-    /// Count the copy.
-    Confirm,
-    /// Refuse the publish, and end the message at the followers.
-    Withdraw(Refused),
-    /// Refuse the publish, because a copy is missing.
-    Reject,
-    /// Hold the message in place of the holder.
-    StandIn,
-}
-
 /// Reason why a holder's queue has dropped a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dropped {
@@ -182,23 +169,6 @@ impl Holding {
     #[must_use]
     pub fn awaits_copies(&self, short: UnderReplicated) -> bool {
         short == UnderReplicated::Wait && self.missing_copies() > 0 && self.refused.is_none()
-    }
-}
-
-impl Reaction {
-    /// Returns the reaction to the answer of a holder; `answer` is `None` if the holder has fallen silent.
-    /// `needs_copy` is false for a message that is only passed on to a connected client.
-    ///
-    /// Only the first holder can refuse a message. Silence and [`NOT_HELD`] leave a copy missing. If a silent holder
-    /// has the message after all, the ID makes both copies one message.
-    #[must_use]
-    pub fn to(answer: Option<Result<(), Refused>>, short: UnderReplicated, needs_copy: bool) -> Self {
-        match answer {
-            Some(Ok(())) => Self::Confirm,
-            Some(Err(why)) if why != NOT_HELD => Self::Withdraw(why),
-            _ if short == UnderReplicated::Reject && needs_copy => Self::Reject,
-            _ => Self::StandIn,
-        }
     }
 }
 

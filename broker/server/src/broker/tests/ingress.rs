@@ -218,6 +218,6 @@ async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() 
     // In MQTT 3.1.1, a refusal can only close the connection.
     let mut rest = Vec::new();
     writer.stream.read_to_end(&mut rest).await.unwrap();
-    assert_eq!((rest.len(), remembered.load(Ordering::SeqCst)), (0, 0));
+    assert_eq!((rest.len(), remembered.load(std::sync::atomic::Ordering::SeqCst)), (0, 0));
     broker.hub.plane.journal().unwrap().store().close();
 }

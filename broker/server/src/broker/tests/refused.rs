@@ -205,7 +205,7 @@ async fn a_delayed_message_is_published_again() {
 /// Creates a stored session without a connection.
 async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     let store = hub.plane.journal().unwrap().store();
-    let session = hub.registry.create(&hub.queue_bounds.load(), &Arc::from(client_id));
+    let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
     let queue = store.new_queue();
     let mut durable = Durable::new(queue, &session);
     durable.change(Change::Define { queue, name: schema::session_name(client_id) });

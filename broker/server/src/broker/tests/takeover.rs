@@ -122,7 +122,7 @@ async fn all_that_had_arrived_is_heard_and_acknowledged() {
     assert_eq!(earlier.read().await, "PubAck 7");
     assert!(earlier.read().await.starts_with("PubRec("));
     assert_eq!(earlier.read().await, "closed");
-    assert_eq!(broker.hub.counters.publishes_received.get(), MESSAGES as u64 + 2);
+    assert_eq!(broker.hub.stats.counters.publishes_received.get(), MESSAGES as u64 + 2);
     broker.shutdown(Duration::ZERO).await;
 }
 

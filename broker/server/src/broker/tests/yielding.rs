@@ -48,7 +48,7 @@ async fn a_flood_has_one_turn_before_the_other_sockets() {
         let (mut near, mut far) = tokio::net::UnixStream::pair().unwrap();
         near.write_u8(7).await.unwrap();
         far.read_u8().await.unwrap();
-        hub.counters.totals.received_bytes.get()
+        hub.stats.counters.totals.received_bytes.get()
     });
     let bytes = measure.await.unwrap();
     assert!(bytes < 1 << 20, "{bytes} bytes of the flood came first");

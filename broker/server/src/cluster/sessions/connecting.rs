@@ -85,7 +85,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let row = row.filter(|row| row.is_persistent)?;
     let session = hub.registry.get(client_id)?;
     let mut state = session.lock();
-    let may_move = state.rights.reader().is_none_or(|owner| hub.may_take_over(owner, identity));
+    let may_move = state.rights.reader().is_none_or(|owner| hub.access.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
     if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
         replica.messages.catch_up();
@@ -134,7 +134,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
             replica.note.served_ms = claim_ms;
             exchanges::adopt(&hub, &mut state);
             replicas::store_note(&mut state);
-            hub.counters.sessions_moved.add(1);
+            hub.stats.counters.sessions_moved.add(1);
         }
     }
     drop(state);

@@ -22,7 +22,7 @@ use primer::{
             Confirmation, NodeId, Receivers, UnderReplicated,
             session::{
                 MessageId, Purpose, Report, Supply,
-                admission::Reaction,
+                admission::NOT_HELD,
                 bundles::{self, Addressing, Bundles, Piece},
                 wire::{Addressee, Addressees, Notice, SessionReport},
             },
@@ -251,6 +251,35 @@ struct SentBundle {
     short: UnderReplicated,
 }
 
+/// Work of the publisher's node after the answer of a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reaction {
+    /// Count the copy.
+    Confirm,
+    /// Refuse the publish, and end the message at the followers.
+    Withdraw(Refused),
+    /// Refuse the publish, because a copy is missing.
+    Reject,
+    /// Hold the message in place of the holder.
+    StandIn,
+}
+
+impl Reaction {
+    /// Returns the reaction to the answer of a holder; `answer` is `None` if the holder has fallen silent.
+    /// `needs_copy` is false for a message that is only passed on to a connected client.
+    ///
+    /// Only the first holder can refuse a message. Silence and [`NOT_HELD`] leave a copy missing. If a silent holder
+    /// has the message after all, the ID makes both copies one message.
+    fn to(answer: Option<Result<(), Refused>>, short: UnderReplicated, needs_copy: bool) -> Self {
+        match answer {
+            Some(Ok(())) => Self::Confirm,
+            Some(Err(why)) if why != NOT_HELD => Self::Withdraw(why),
+            _ if short == UnderReplicated::Reject && needs_copy => Self::Reject,
+            _ => Self::StandIn,
+        }
+    }
+}
+
 /// Answers the publishers of a bundle, after the holder has answered or has fallen silent.
 fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<Confirmation>) {
     let SentBundle { node, message, addressees, short } = bundle;
@@ -332,5 +361,21 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
     let waker = Waker::from(Arc::new(Stored(Arc::clone(hub), commit, settled)));
     if !hub.plane.journal().is_some_and(|journal| journal.store().wake_when(commit, &waker)) {
         waker.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILED: Refused = Refused::DiskFailed;
+
+    #[test]
+    fn the_publishers_node_stands_in_unless_every_copy_is_required() {
+        for answer in [None, Some(Err(NOT_HELD))] {
+            assert_eq!(Reaction::to(answer, UnderReplicated::Wait, true), Reaction::StandIn);
+            assert_eq!(Reaction::to(answer, UnderReplicated::Reject, true), Reaction::Reject);
+        }
+        assert_eq!(Reaction::to(Some(Err(FAILED)), UnderReplicated::Accept, true), Reaction::Withdraw(FAILED));
     }
 }

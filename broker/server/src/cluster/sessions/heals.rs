@@ -28,7 +28,7 @@ pub(super) struct Counters {
 impl Counters {
     fn now(hub: &Hub) -> Self {
         let queues = hub.plane.node.backend().queue_copies();
-        Self { all: hub.counters.of_cluster(&queues), merged_by_queue: queues.merged }
+        Self { all: hub.stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
     }
 }
 
@@ -64,7 +64,7 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
             let _ = cluster.retain(&before, stamp);
             retained::store_later(hub, &topic);
         }
-        hub.counters.wills_withdrawn.add(1);
+        hub.stats.counters.wills_withdrawn.add(1);
     }
 }
 

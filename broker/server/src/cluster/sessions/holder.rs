@@ -150,7 +150,7 @@ impl BundleIntake<'_> {
         let supply = if is_stale { Supply::Stale } else { supply };
         state.ensure_buffer();
         if one.needs_copy() {
-            let needs_sync = is_first || hub.options.load().cluster.syncs_copies(topic);
+            let needs_sync = is_first || hub.settings.options().cluster.syncs_copies(topic);
             for index in 0..burst.len() {
                 let held = Held { burst, index, options, message_id: message_id_of(index), supply, is_first };
                 match hold(hub, batch, &mut state, &held) {
@@ -186,7 +186,7 @@ pub(super) struct Held<'h> {
 pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
     replicas::ensure_stored(hub, state);
     let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
-    let short = || hub.options.load().cluster.short(held.burst.first().topic);
+    let short = || hub.settings.options().cluster.short(held.burst.first().topic);
     let storage = arrival.storage(disk_health(hub, state.durable.as_deref()), state.is_connected(), short);
     let room = check_room(hub, state, held).and_then(|()| match storage {
         Storage::Disk => check_disk(hub, state, held),
@@ -305,7 +305,7 @@ fn hold_copy(
     }
     state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
-    hub.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
+    hub.stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
         state.active.queue.chill();
     }

@@ -16,10 +16,11 @@ use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 use super::{exchanges, replicas, rows::Rows};
 use crate::{
     cluster::client_ids,
-    hub::{Hub, Timer},
+    hub::Hub,
     limits::SWEEP_PAUSE_MS,
     schema::{self, subscription_key},
     session::{SessionState, SharedSession, authorization, end, stored_subscription, will::Will},
+    timers::Timer,
 };
 
 /// Carries out rows that other nodes have changed.
@@ -103,7 +104,7 @@ pub(super) fn session(rows: &Rows<'_>, client_id: &str) {
         hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
     }
     if let Some((row, stamp)) = row.filter(|row| row.is_persistent).zip(stamp) {
-        follow(rows, &hub.registry.get_or_create(&hub.queue_bounds.load(), &client_id.into()), &row, stamp);
+        follow(rows, &hub.registry.get_or_create(&hub.settings.queue_bounds(), &client_id.into()), &row, stamp);
     }
 }
 
@@ -207,7 +208,7 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
     state.lifetime.set_ends_at_ms(u64::MAX);
     if is_leader && row.expiry_s != SESSION_NEVER_EXPIRES {
         state.lifetime.set_ends_at_ms(after(row.expiry_s));
-        hub.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
+        hub.timers.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
     if let Some(will) = state.will.get() {
         let due_ms = after(will.delay_s.min(row.expiry_s));

@@ -243,7 +243,7 @@ pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
     if hub.replication.membership().is_healing(now_ms) {
         state.cancel_will(hub);
         if is_new {
-            hub.counters.conflicts.add(1);
+            hub.stats.counters.conflicts.add(1);
             hub.replication.note_conflict(serde_json::json!({"client": &*state.client_id, "kept": "other side"}));
         }
     }

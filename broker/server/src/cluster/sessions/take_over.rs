@@ -37,15 +37,15 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         TakeOver::WaitUntil(at_ms) => hub.replication.sweep_at(at_ms),
         TakeOver::ReportEnd => session.iter().for_each(|session| rows.update(session)),
         TakeOver::Adopt => {
-            hub.counters.wills_adopted.add(u64::from(row.will.is_some()));
-            hub.counters.sessions_adopted.add(1);
+            hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some()));
+            hub.stats.counters.sessions_adopted.add(1);
             let absent_ms = local.and_then(|local| local.absent_ms).unwrap_or(0);
             let adopted = SessionRow { leader: rows.own.0, is_connected: false, absent_ms, ..row };
             rows.revise(client_id, Some(&adopted.encode_to_vec()), stamp);
             reconcile::session(rows, client_id);
         }
         TakeOver::PublishWill => {
-            hub.counters.wills_adopted.add(u64::from(row.will.is_some() && row.leader != rows.own.0));
+            hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some() && row.leader != rows.own.0));
             publish_will(rows, client_id, &row, stamp);
         }
     }

@@ -121,20 +121,10 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
 /// Logs the beginning and the end of a lack of copies.
 fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
     let backend = hub.plane.node.backend();
-    let short = hub.counters.short.get() + backend.queue_copies().short;
+    let short = hub.stats.counters.short.get() + backend.queue_copies().short;
     match alarm.update(now_ms, short, has_all_copies(hub) && backend.are_queues_in_step()) {
         Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
         Some(false) => tracing::info!("All messages have their copies again"),
         None => {}
-    }
-}
-
-impl Hub {
-    /// Counts messages of sessions that have too few copies.
-    pub(crate) fn count_under_replicated(&self, messages: u64) {
-        self.counters.short.add(messages);
-        if messages > 0 && self.replication.expects_copies() {
-            self.plane.node.backend().set_frontend_under_replicated(true);
-        }
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn release_confirmed(hub: &Hub) {
     for will in confirmed {
         settle(&rows, &will);
         if outcome(hub, will.awaited.commit) == Some(false) {
-            hub.timers_changed.notify_one(); // the will can now be handed to another node
+            hub.timers.wake_housekeeper(); // the will can now be handed to another node
         }
     }
 }
@@ -102,7 +102,7 @@ fn postpone(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
     let mut batch = Batch::of_task(hub);
     Due { row: Some(will.stamp), ..due }.postpone(hub, &mut batch);
     batch.finish(hub);
-    hub.timers_changed.notify_one();
+    hub.timers.wake_housekeeper();
 }
 
 /// Returns true if a commit is durable or not needed, and false if it has failed; `None` until the disk has answered.

@@ -24,6 +24,7 @@ use self::{
     heard::{Heard, Listened},
     origin::Counted,
 };
+use crate::session::authorization;
 use crate::{
     cluster::sessions::connecting,
     connection::{Admitted, Connection, task::ConnectionTask},
@@ -50,7 +51,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
     let mut warn_at = Instant::now();
     loop {
         // The listeners are read under the lock, so that no listener returns that a reload has just removed.
-        hub.certificates.lock().extend(present().iter().filter_map(|one| one.certificate_end()));
+        hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|one| one.certificate_end()));
         if Instant::now() >= warn_at {
             warn_at += Duration::from_secs(DAY_S);
             present().iter().for_each(|listener| warn_of_end(listener));
@@ -62,7 +63,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
             match outcome {
                 Ok(Ok(true)) => {
                     tracing::info!(listener = listener.name(), "serves new certificates");
-                    crate::heavy::run(true, || hub.check_logins());
+                    crate::heavy::run(true, || authorization::check_logins(&hub));
                 }
                 Ok(Ok(false)) => {}
                 Ok(Err(error)) => tracing::error!(
@@ -85,7 +86,7 @@ where
         admit(front, stream, origin);
         return;
     }
-    let deadline = Instant::now() + front.hub.options.load().connect_timeout; // for everything before the session
+    let deadline = Instant::now() + front.hub.settings.options().connect_timeout; // for everything before the session
     let Some(counted) = count(&front.hub, &origin.listener) else { return };
     let front = Arc::clone(front);
     let heard = Heard::default();
@@ -96,7 +97,7 @@ where
             tokio::select! {
                 biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
-                () = front.hub.stop.notified() => Ok(Err("the broker is stopping".to_owned())),
+                () = front.hub.shutdown.begun() => Ok(Err("the broker is stopping".to_owned())),
             }
         });
         match entering.await {
@@ -113,17 +114,17 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     if let Some(counted) = count(&front.hub, &origin.listener) {
-        let deadline = Instant::now() + front.hub.options.load().connect_timeout;
+        let deadline = Instant::now() + front.hub.settings.options().connect_timeout;
         serve(Arc::clone(front), stream, origin, counted, deadline);
     }
 }
 
 /// Counts a connection. Returns `None` at the connection limit.
 fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted> {
-    hub.counters.totals.accepted.add(1);
+    hub.stats.counters.totals.accepted.add(1);
     let counted = Counted::new(hub, listener);
     if counted.is_none() {
-        hub.counters.totals.shed.add(1); // the caller drops the stream, which closes it
+        hub.stats.counters.totals.shed.add(1); // the caller drops the stream, which closes it
     }
     counted
 }
@@ -148,7 +149,7 @@ async fn open<S: Stream + 'static>(
     let has_spoken = tokio::select! {
         biased;
         read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
-        () = hub.stop.notified() => return None,
+        () = hub.shutdown.begun() => return None,
     };
     if !has_spoken {
         events::turned_away(hub, peer, false, &"");
@@ -157,7 +158,7 @@ async fn open<S: Stream + 'static>(
     let shaken = tokio::select! {
         biased;
         shaken = timeout_at(deadline, handshake::shake(&front, &mut stream, &origin, first)) => shaken,
-        () = hub.stop.notified() => return None,
+        () = hub.shutdown.begun() => return None,
     };
     let admitted = match shaken {
         Ok(Ok(admitted)) => admitted,
@@ -194,9 +195,9 @@ async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted
         Box::pin(connecting::await_predecessor(hub, &identity.client_id)).await;
     }
     let connection = Connection::new(Arc::clone(hub), stream, admitted, counted);
-    hub.counters.totals.logins.add(1);
-    hub.counters.totals.anonymous_logins.add(identity.proven().is_none().into());
-    hub.counters.totals.packets_sent.add(1);
+    hub.stats.counters.totals.logins.add(1);
+    hub.stats.counters.totals.anonymous_logins.add(identity.proven().is_none().into());
+    hub.stats.counters.totals.packets_sent.add(1);
     events::connected(hub, &session, &identity, &terms);
     connection
 }

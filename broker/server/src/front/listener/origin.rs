@@ -103,7 +103,7 @@ impl Listener {
     /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
     pub(crate) fn has_other_rules(&self, hub: &Hub, client: &Identity) -> bool {
         let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
-        had_own != hub.authenticator.is_realm(self.name())
+        had_own != hub.access.authenticator.is_realm(self.name())
     }
 
     /// Returns the row of a listener at a bound address or path; `place` is `None` while the machine lacks the address.
@@ -283,10 +283,10 @@ impl Counted {
     /// Returns `None` at the connection limit of the broker or of the listener.
     pub(super) fn new(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Self> {
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
-        let of_all = hub.connections.up();
+        let of_all = hub.stats.connections.up();
         let counted = Self(Arc::clone(hub), Arc::clone(listener)); // dropping it reverts the count
         let fits =
-            of_all <= hub.options.load().connections_max as u64 && of_listener <= listener.options.connections_max;
+            of_all <= hub.settings.options().connections_max as u64 && of_listener <= listener.options.connections_max;
         fits.then_some(counted)
     }
 
@@ -297,7 +297,7 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.connections.down();
+        self.0.stats.connections.down();
         self.1.lineage.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }

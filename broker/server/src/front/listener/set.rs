@@ -199,12 +199,12 @@ impl<'b> ListenerChange<'b> {
         let endpoints = std::mem::take(&mut self.planned).into_iter().map(start).collect();
         let before = front.listeners.all();
         *front.listeners.endpoints.lock() = endpoints;
-        let mut certificates = front.hub.certificates.lock();
+        let mut certificates = front.hub.diagnostics.certificates.lock();
         certificates.retain(|name, _| before.iter().all(|listener| listener.name() != name));
         certificates.extend(front.listeners.all().iter().filter_map(|listener| listener.certificate_end()));
         drop(certificates);
         let listeners = front.listeners.all().iter().map(|listener| listener.options().clone()).collect();
-        front.hub.options.store(Arc::new(Options { listeners, ..Options::clone(&front.hub.options.load()) }));
+        front.hub.settings.replace(&Arc::new(Options { listeners, ..Options::clone(&front.hub.settings.options()) }));
         front.hub.note_reload();
     }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use primer::internal::frontend::SubscriberKey;
 use primer_core::message::{Message, NEVER_MS, Parts};
-use primer_mqtt::{codec::packet::QoS, session::Delivery};
+use primer_mqtt::codec::packet::QoS;
 
-use crate::session::delivery::DeliveryOptions;
+use crate::loops::Passage;
 
 /// A publish on its way to its destinations, in the bytes in which it arrived.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +27,40 @@ pub(crate) struct Publication<'a> {
     pub(crate) user: Option<&'a Arc<str>>,
     /// Retain flag of the frame that subscribers share.
     pub(crate) shared_retain: bool,
+    pub(crate) provenance: &'a Provenance,
+}
+
+/// Way on which a publication has come to its destinations. The publications of a burst share it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Provenance {
+    /// Way from other brokers.
+    pub(crate) passage: Passage,
+    /// Number of rules that have made the publication.
+    pub(crate) hops: u8,
+    /// True if rules have made the publication from a publish at QoS 0.
+    pub(crate) is_from_qos_0: bool,
+    /// Cause of the publication, if it is retained.
+    pub(crate) retained_change: RetainedChange,
+}
+
+impl Provenance {
+    /// Provenance of a publish that has passed no other broker and no rule.
+    pub(crate) const DIRECT: Self =
+        Self { passage: Passage::NONE, hops: 0, is_from_qos_0: false, retained_change: RetainedChange::Published };
+
+    /// Provenance of a will from the store or from a row.
+    pub(crate) const RECOVERED_WILL: Self = Self { retained_change: RetainedChange::RecoveredWill, ..Self::DIRECT };
+}
+
+/// Cause of a change of a retained message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetainedChange {
+    /// A publish, which subscribers get as well.
+    Published,
+    /// A will from the store or from a row, which may have been due long ago.
+    RecoveredWill,
+    /// An operator's deletion, of which subscribers are not told.
+    Quiet,
 }
 
 /// Returns the time at which a message that arrives at `now_ms` expires.
@@ -34,8 +68,8 @@ pub(crate) fn expires_at_ms(now_ms: u64, expiry_s: Option<u32>) -> u64 {
     expiry_s.map_or(NEVER_MS, |seconds| now_ms + u64::from(seconds) * 1000)
 }
 
-/// Publications that are routed together. Invariant: at least one publication; the same topic, QoS and publisher for
-/// all; the retain flag only in a burst of one.
+/// Publications that are routed together. Invariant: at least one publication; the same topic, QoS, publisher and
+/// provenance for all; the retain flag only in a burst of one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Burst<'p, 'a>(&'p [Publication<'a>]);
 
@@ -85,6 +119,7 @@ impl<'a> Publication<'a> {
             publisher: None,
             user: None,
             shared_retain: false,
+            provenance: &Provenance::DIRECT,
         }
     }
 
@@ -95,21 +130,6 @@ impl<'a> Publication<'a> {
 
     pub(crate) const fn parts(&self) -> Parts<'a> {
         Parts { topic: self.topic, properties: self.forward, payload: self.payload, expires_at_ms: self.expires_at_ms }
-    }
-
-    pub(crate) const fn as_delivery<'w>(&self, qos: QoS, options: &DeliveryOptions<'w>) -> Delivery<'w>
-    where
-        'a: 'w,
-    {
-        Delivery {
-            topic: self.topic,
-            forward: self.forward,
-            payload: self.payload,
-            expiry_s: self.expiry_s,
-            qos,
-            retain: options.retain,
-            subscription_ids: options.ids,
-        }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
 
 /// Starts browsing in a separate task.
 pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, turn: BrowseTurn) {
-    let Some(FilterAddress::Browse { name, from, .. }) = hub.address_of(whole) else { return };
+    let Some(FilterAddress::Browse { name, from, .. }) = hub.settings.address_of(whole) else { return };
     let direct = Direct::to(hub, session);
     let Some(queue) = hub.plane.node.find_queue(name) else { return };
     let hub = Arc::clone(hub);
@@ -33,7 +33,7 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
         BrowseStart::Time(unix_ms) => (0, Some(time_of(unix_ms))),
     };
     primer::internal::system::spawn(async move {
-        let Some(FilterAddress::Browse { name, form, .. }) = hub.address_of(&whole) else { return };
+        let Some(FilterAddress::Browse { name, form, .. }) = hub.settings.address_of(&whole) else { return };
         let _turn = turn.lock().await;
         let mut next = Some(BrowseFrom::Position(Position(at)));
         let mut left = BROWSE_MAX;

@@ -59,7 +59,7 @@ impl Active {
     /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
     /// ones would drop messages.
     pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
-        let bounds = &hub.queue_bounds.load();
+        let bounds = &hub.settings.queue_bounds();
         Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
 

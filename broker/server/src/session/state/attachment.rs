@@ -7,9 +7,10 @@ use primer_mqtt::ReasonCode;
 
 use crate::{
     access::Identity,
-    hub::{Hub, Timer},
+    hub::Hub,
     inspect::traffic::AckTimer,
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
+    timers::Timer,
 };
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
@@ -105,7 +106,7 @@ impl Attachment {
             self.force_close(ReasonCode::NOT_AUTHORIZED);
             self.wake();
         } else if u128::from(left_ms) <= 2 * SWEEP_INTERVAL.as_millis() {
-            hub.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(client_id)));
+            hub.timers.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(client_id)));
         }
     }
 

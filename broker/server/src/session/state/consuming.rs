@@ -11,7 +11,7 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use super::durable::Durable;
 use crate::{
     access::Identity,
-    hub::{Hub, Timer},
+    hub::Hub,
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
@@ -23,6 +23,7 @@ use crate::{
         state::filters,
         subscription_rights,
     },
+    timers::Timer,
 };
 
 /// Subscriptions of a session to queues and logs.
@@ -170,7 +171,7 @@ impl Consuming {
         };
         let has_others = self.subscriptions.len() > 1;
         if let Some(end_ms) = self.leases.pause_after(now_ms, &lease, feed.qos == QoS::AtMostOnce, has_others) {
-            hub.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
+            hub.timers.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
         }
         let mut item = Queued::new(message, feed.qos, false, Ids::from_slice(feed.id.as_slice()), None);
         item.lease = Some(Box::new(lease));
@@ -194,7 +195,7 @@ impl Consuming {
                 durable.note(journal);
             }
             if is_replicated && !std::mem::replace(&mut self.has_moved, true) {
-                hub.arm(hub.plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
+                hub.timers.arm(hub.plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
             }
         }
     }
@@ -237,15 +238,16 @@ pub(crate) struct NewFeed<'a> {
 
 /// Returns true if `reader` may consume from the queue of a subscription.
 fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
-    reader
-        .is_none_or(|reader| subscription_rights::may_consume(&*hub.decider, hub.options.load().dialect, reader, whole))
+    reader.is_none_or(|reader| {
+        subscription_rights::may_consume(&*hub.access.decider, hub.settings.options().dialect, reader, whole)
+    })
 }
 
 /// Logs why a subscription gets no messages.
 fn tell_unserved(hub: &Hub, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
     let client = client_id.escape_debug();
     let filter = whole.escape_debug();
-    hub.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
+    hub.stats.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
 }
 
 /// Result of one turn of a subscription.

@@ -92,7 +92,7 @@ impl SessionReplica {
         let has_just_come = self.ownership.is_leader() && before.is_none_or(|(_, former)| former != leader);
         self.may_lack |= !has_just_come;
         self.messages.place(&hub.replication.view(), client_id, leader);
-        if hub.options.load().cluster.may_wait_for_copies() {
+        if hub.settings.options().cluster.may_wait_for_copies() {
             self.messages.waive_grace_period();
         }
         self.is_retiring = false;

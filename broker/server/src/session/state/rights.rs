@@ -58,7 +58,7 @@ impl ReadRights {
 
     /// Returns the client if any rule of the ACL limits it, whatever its subscriptions are.
     pub(crate) fn reader_with_rules(&self, hub: &Hub) -> Option<&Identity> {
-        self.reader.as_deref().filter(|reader| hub.decider.restricts(reader))
+        self.reader.as_deref().filter(|reader| hub.access.decider.restricts(reader))
     }
 
     /// Returns the identity whose rights have to be checked for each message, if any.
@@ -69,14 +69,16 @@ impl ReadRights {
     /// Returns true if the client may read a message of this topic, which matches one of its filters.
     #[inline]
     pub(crate) fn may_read(&self, hub: &Hub, topic: &str) -> bool {
-        self.restricted_reader().is_none_or(|reader| hub.decider.may_read(reader, topic))
+        self.restricted_reader().is_none_or(|reader| hub.access.decider.may_read(reader, topic))
     }
 
     /// Returns true if a queued message may be sent. Messages that are only in the store are checked after loading.
     #[inline]
     pub(super) fn may_send(&self, hub: &Hub, item: &Queued) -> bool {
         match (self.restricted_reader(), &item.message) {
-            (Some(reader), Some(message)) if item.lease.is_none() => hub.decider.may_read(reader, message.topic()),
+            (Some(reader), Some(message)) if item.lease.is_none() => {
+                hub.access.decider.may_read(reader, message.topic())
+            }
             _ => true,
         }
     }
@@ -84,7 +86,7 @@ impl ReadRights {
     /// Returns true if another user has opened the session under the newcomer's own name. The newcomer then gets
     /// a new session.
     pub(crate) fn is_planted(&self, hub: &Hub, newcomer: &Identity) -> bool {
-        let owner = self.reader.as_ref().filter(|owner| hub.authenticator.may_stay(owner));
+        let owner = self.reader.as_ref().filter(|owner| hub.access.authenticator.may_stay(owner));
         let (Some(owner), Some(user)) = (owner.and_then(|owner| owner.proven()), newcomer.proven()) else {
             return false;
         };
@@ -94,5 +96,5 @@ impl ReadRights {
 }
 
 fn may_read_all(hub: &Hub, reader: &Identity, whole: &str) -> bool {
-    is_readable(&*hub.decider, hub.options.load().dialect, reader, whole)
+    is_readable(&*hub.access.decider, hub.settings.options().dialect, reader, whole)
 }

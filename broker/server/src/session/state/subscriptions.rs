@@ -76,7 +76,7 @@ impl Subscriptions {
     fn need(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) -> Need {
         // A filter stays in the routing table if a queue of its name comes into being.
         let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != Need::Nothing);
-        if subscriber.has_ended || !(was_routed || is_routed(&hub.plane.node, hub.address_of(whole))) {
+        if subscriber.has_ended || !(was_routed || is_routed(&hub.plane.node, hub.settings.address_of(whole))) {
             return Need::Nothing;
         }
         let is_member = split(whole).1.is_some();
@@ -119,6 +119,6 @@ pub(crate) fn cost(whole: &str) -> usize {
 
 /// Returns the topics of a filter that a client may read; `None` if it may read all.
 fn scope(hub: &Hub, reader: &Identity, filter: &str) -> Option<Arc<Scope>> {
-    let may_read_all = hub.decider.may_subscribe(reader, filter) == Reading::All;
-    if may_read_all { None } else { hub.decider.scope(reader, filter).map(Arc::new) }
+    let may_read_all = hub.access.decider.may_subscribe(reader, filter) == Reading::All;
+    if may_read_all { None } else { hub.access.decider.scope(reader, filter).map(Arc::new) }
 }

@@ -6,8 +6,9 @@ use primer::internal::journal::QueueId;
 
 use crate::{
     access::Identity,
-    hub::{Hub, Timer},
+    hub::Hub,
     session::will::{StoredWill, Will},
+    timers::Timer,
 };
 
 /// Will of the last connection, until it is published or dropped.
@@ -53,7 +54,7 @@ impl WillSlot {
     /// Sets the timer that publishes the will of a disconnected session.
     pub(crate) fn schedule(&mut self, hub: &Hub, client_id: &Arc<str>, due_ms: u64) {
         self.due_ms = due_ms;
-        hub.arm(due_ms, Timer::Will(Arc::clone(client_id)));
+        hub.timers.arm(due_ms, Timer::Will(Arc::clone(client_id)));
     }
 
     /// Makes the will count in the shares of its client's user.

@@ -60,7 +60,7 @@ impl Keeper {
     /// The user has its share of the memory, of the disk, or of the number of delayed messages.
     pub(crate) fn find_pool_to_delay(&self, hub: &Hub, bytes: usize) -> Result<Pool, Refused> {
         hub.parties.delayed.release(hub.plane.clock.now_ms());
-        let left = hub.options.load().node.delayed_max.saturating_sub(hub.delayed());
+        let left = hub.settings.options().node.delayed_max.saturating_sub(hub.delayed());
         if Budget::has_share(self.0.delayed.used(), left) {
             return Err(Refused::StoreFull);
         }

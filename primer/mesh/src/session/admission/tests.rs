@@ -59,12 +59,3 @@ fn a_follower_without_room_drops_nothing_and_keeps_the_order() {
     assert_eq!(replica.take_in(0, arrival(2, false), Ok(()), 0), Intake::Keep(PARKING_DISTANCE));
     assert_eq!(replica.take_in(0, arrival(3, true), Err(full), 0), Intake::ByPolicy(PARKING_DISTANCE));
 }
-
-#[test]
-fn the_publishers_node_stands_in_unless_every_copy_is_required() {
-    for answer in [None, Some(Err(NOT_HELD))] {
-        assert_eq!(Reaction::to(answer, UnderReplicated::Wait, true), Reaction::StandIn);
-        assert_eq!(Reaction::to(answer, UnderReplicated::Reject, true), Reaction::Reject);
-    }
-    assert_eq!(Reaction::to(Some(Err(FAILED)), UnderReplicated::Accept, true), Reaction::Withdraw(FAILED));
-}
