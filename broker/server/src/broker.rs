@@ -386,7 +386,7 @@ impl Broker {
         if let Some(cluster) = self.hub.plane.node.cluster() {
             leaving::before_stop(&self.hub, cluster, HAND_OVER).await;
             // A will that stays in its row is published once more.
-            let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub)).await;
+            let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub.replication)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
         self.hub.plane.node.backend().begin_stop();
@@ -433,7 +433,7 @@ impl Broker {
                     let mut state = session.lock();
                     if state.is_connected() {
                         state.attachment.request_close(ReasonCode::SERVER_SHUTTING_DOWN);
-                        if state.must_close(&self.hub).is_some() {
+                        if state.must_close(&self.hub.shutdown).is_some() {
                             state.attachment.wake();
                         }
                     }
@@ -448,7 +448,7 @@ impl Broker {
         let mut batch = Batch::begin(&self.hub);
         for session in self.hub.registry.all() {
             let is_lasting = |state: &SessionState| {
-                state.durable.is_some() || state.replica.is_some() && leaving::has_successor(&self.hub)
+                state.durable.is_some() || state.replica.is_some() && leaving::has_successor(&self.hub.replication)
             };
             if is_lasting(&session.lock()) {
                 continue;

@@ -28,7 +28,8 @@ use serde_json::{Value, json};
 use crate::{
     access::{Identity, QoS},
     accounts,
-    hub::Hub,
+    diagnostics::Diagnostics,
+    hub::{Hub, Plane},
     inspect::model::AuditKind,
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publish::batch::Publication,
@@ -44,8 +45,8 @@ const OBJECTS: [&str; 14] = [
 ];
 
 /// Returns the handler that a topic names.
-fn handler(hub: &Hub, topic: &str) -> Option<Arc<dyn Commands>> {
-    hub.plane.node.backend().commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
+fn handler(plane: &Plane, topic: &str) -> Option<Arc<dyn Commands>> {
+    plane.node.backend().commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
 }
 
 /// Accepts a request from an authorised client, and starts a task that executes the request.
@@ -58,7 +59,7 @@ pub(crate) fn take_in(
     identity: &Identity,
     publication: &Publication<'_>,
 ) -> Result<(), Refused> {
-    let commands = handler(hub, publication.topic).ok_or(Refused::InvalidTopic)?;
+    let commands = handler(&hub.plane, publication.topic).ok_or(Refused::InvalidTopic)?;
     let hub = hub.me().ok_or(Refused::Stopping)?;
     let answering = Answering::new(&hub, session, publication);
     let len = publication.payload.len();
@@ -84,7 +85,7 @@ pub(crate) fn take_in(
     primer::internal::system::spawn(async move {
         let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
         let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
-        if audit(&hub, &identity, &*commands, &body, &answers) {
+        if audit(&hub.diagnostics, &identity, &*commands, &body, &answers) {
             hub.diagnostics.audit.save(&hub.plane.node).await;
         }
         if answering.direct.has_room().await {
@@ -130,7 +131,13 @@ impl std::fmt::Debug for Rights {
 }
 
 /// Records the commands of a request that change anything. Returns false if none has succeeded.
-fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], answers: &[Value]) -> bool {
+fn audit(
+    diagnostics: &Diagnostics,
+    identity: &Identity,
+    commands: &dyn Commands,
+    body: &[u8],
+    answers: &[Value],
+) -> bool {
     let is_audited = |answer: &Value| answer["command"].as_str().is_some_and(|name| commands.is_audited(name));
     if !answers.iter().any(is_audited) {
         return false;
@@ -150,9 +157,9 @@ fn audit(hub: &Hub, identity: &Identity, commands: &dyn Commands, body: &[u8], a
             what.extend(switches(asked));
         }
         if answer.get("error").is_some() {
-            hub.diagnostics.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
+            diagnostics.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
         } else {
-            hub.diagnostics.note_change(identity, command, &what);
+            diagnostics.note_change(identity, command, &what);
             has_change = true;
         }
     }

@@ -108,7 +108,7 @@ impl DeviceHost {
             if !state.is_connected() && state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_leader()) {
                 return;
             }
-            state.cancel_will(&self.0);
+            state.cancel_will(&self.0.replication);
             if state.is_connected() {
                 state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
                 state.attachment.wake();

@@ -9,10 +9,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     accounts, bans,
     cluster::{
+        replication::Replication,
         retained,
         sessions::{replicas, rows::Rows},
     },
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, recovery},
     restore,
@@ -21,7 +22,7 @@ use crate::{
         state::{attachment::Connected, loading},
     },
     sys::{self, dropped::Dropped, events, tree::Sys},
-    timers::Timer,
+    timers::{Timer, Timers},
 };
 
 /// Milliseconds until the next check of a connection that was woken, or of a session that outlives its expiry.
@@ -46,7 +47,7 @@ async fn run(hub: Arc<Hub>) {
     if let Some(cluster) = hub.plane.node.cluster() {
         cluster.ready().await; // wills may have subscribers at other nodes
     }
-    let mut sys = Sys::new(&hub);
+    let mut sys = Sys::new(&hub.plane);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_relief = Instant::now();
     let mut answered = 0;
@@ -55,7 +56,7 @@ async fn run(hub: Arc<Hub>) {
     let mut ban_changes = 0;
     let mut dropped = Dropped::default();
     loop {
-        let next = next_turn(&hub, next_sweep.min(sys.next(&hub)));
+        let next = next_turn(&hub.plane, &hub.timers, next_sweep.min(sys.next(&hub.settings)));
         tokio::select! {
             biased;
             () = sleep_until(next) => {}
@@ -75,12 +76,12 @@ async fn run(hub: Arc<Hub>) {
         recovery::look(&hub, &mut batch);
         run_timers(&hub, &mut batch);
         wake_silent(&hub, batch.now_ms);
-        expire_retained(&hub, &mut batch);
+        expire_retained(&hub.plane, &hub.replication, &mut batch);
         make_room(&hub, &mut answered).await;
         handle_damage(&hub).await;
         tell_alarm(&hub, &mut alarm);
         let now = Instant::now();
-        if now >= next_relief && eviction::is_urgent(&hub) {
+        if now >= next_relief && eviction::is_urgent(&hub.plane) {
             batch.finish(&hub);
             next_relief = eviction::relieve_urgently(&hub).await;
         }
@@ -90,7 +91,7 @@ async fn run(hub: Arc<Hub>) {
             sweep(&hub, batch.now_ms).await;
             retained::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
-            accounts::files::announce(&hub);
+            accounts::files::announce(&hub.plane, &hub.access);
             if hub.diagnostics.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
                 primer::internal::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
@@ -101,10 +102,10 @@ async fn run(hub: Arc<Hub>) {
             hub.diagnostics.watch.end_leases(batch.now_ms);
             hub.diagnostics.topics.forget_old(batch.now_ms);
             eviction::relieve(&hub).await;
-            dropped.tell(&hub, now);
-            events::tell_repeats(&hub, batch.now_ms);
+            dropped.tell(&hub.plane, &hub.stats, now);
+            events::tell_repeats(&hub.stats, batch.now_ms);
         }
-        if now >= sys.next(&hub) {
+        if now >= sys.next(&hub.settings) {
             sys.publish(&hub, &mut batch);
         }
         batch.finish(&hub);
@@ -113,15 +114,15 @@ async fn run(hub: Arc<Hub>) {
 }
 
 /// Returns the time of the next turn, which is `latest` unless something is due earlier.
-fn next_turn(hub: &Hub, latest: Instant) -> Instant {
-    let relief = hub.plane.budget.is_short().then(|| Instant::now() + RELIEF_INTERVAL);
-    let deadline = next_deadline(hub).map(|at_ms| hub.plane.clock.instant(at_ms).into());
+fn next_turn(plane: &Plane, timers: &Timers, latest: Instant) -> Instant {
+    let relief = plane.budget.is_short().then(|| Instant::now() + RELIEF_INTERVAL);
+    let deadline = next_deadline(plane, timers).map(|at_ms| plane.clock.instant(at_ms).into());
     relief.into_iter().chain(deadline).fold(latest, Instant::min)
 }
 
-fn next_deadline(hub: &Hub) -> Option<u64> {
-    let timer = hub.timers.next_ms();
-    let retained = hub.plane.retained.next_expiry_ms();
+fn next_deadline(plane: &Plane, timers: &Timers) -> Option<u64> {
+    let timer = timers.next_ms();
+    let retained = plane.retained.next_expiry_ms();
     timer.into_iter().chain(retained).min()
 }
 
@@ -158,22 +159,17 @@ async fn handle_damage(hub: &Hub) {
     }
 }
 
-fn expire_retained(hub: &Hub, batch: &mut Batch) {
+fn expire_retained(plane: &Plane, replication: &Replication, batch: &mut Batch) {
     let mut expired: Vec<Message> = Vec::new();
-    hub.plane.retained.expire(
-        &hub.plane.budget,
-        batch.now_ms,
-        TURN_MAX,
-        |RetainedMessage { message, kept, .. }| {
-            if let Some((journal, kept)) = hub.plane.journal().zip(kept) {
-                batch.draft.change(kept.gone(journal.retained.id));
-            }
-            if hub.plane.node.cluster().is_some() {
-                expired.push(message);
-            }
-        },
-    );
-    expired.iter().for_each(|message| retained::expire(hub, batch.now_ms, message.topic()));
+    plane.retained.expire(&plane.budget, batch.now_ms, TURN_MAX, |RetainedMessage { message, kept, .. }| {
+        if let Some((journal, kept)) = plane.journal().zip(kept) {
+            batch.draft.change(kept.gone(journal.retained.id));
+        }
+        if plane.node.cluster().is_some() {
+            expired.push(message);
+        }
+    });
+    expired.iter().for_each(|message| retained::expire(plane, replication, batch.now_ms, message.topic()));
 }
 
 fn run_timers(hub: &Hub, batch: &mut Batch) {
@@ -188,9 +184,9 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 }
             }
             Some(Timer::GrantEnd(client_id)) => {
-                hub.registry
-                    .get(&client_id)
-                    .inspect(|session| session.lock().attachment.watch_grant(hub, &session.client_id));
+                hub.registry.get(&client_id).inspect(|session| {
+                    session.lock().attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id)
+                });
             }
             Some(Timer::PauseEnd(client_id)) => {
                 hub.registry.get(&client_id).inspect(|session| session.lock().attachment.wake());
@@ -203,7 +199,8 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             Some(Timer::SessionEnd(client_id)) => {
                 let Some(session) = hub.registry.get(&client_id) else { continue };
                 let is_expired = session.lock().is_expired(batch.now_ms);
-                if is_expired && replicas::outlives_expiry(hub, &session.lock(), batch.now_ms) {
+                if is_expired && replicas::outlives_expiry(&hub.plane, &hub.replication, &session.lock(), batch.now_ms)
+                {
                     hub.timers.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.
@@ -249,11 +246,11 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         }
         state.active.machine.give_back();
         state.active.queue.give_back();
-        state.active.follow_bounds(hub);
+        state.active.follow_bounds(&hub.settings);
         state.durable.iter_mut().for_each(|durable| durable.give_back());
-        replicas::retire(hub, &mut state);
+        replicas::retire(&hub.plane, &hub.replication, &mut state);
         state.active.mark_age(now_ms);
-        state.attachment.watch_grant(hub, &session.client_id);
+        state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
         // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges
         // late would keep that memory.
         state.active.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
@@ -264,7 +261,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
             state.active.queue.expire(now_ms);
             state.count_dropped(hub);
             if !state.is_connected() {
-                state.account(hub);
+                state.account(&hub.plane);
             }
         }
     }

@@ -50,7 +50,7 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
     front.follow_options();
     hub.note_reload();
     hub.timers.wake_housekeeper(); // for the interval of `$SYS`
-    Ok(hub.registry.all().iter().filter(|session| !session.lock().active.follow_bounds(hub)).count())
+    Ok(hub.registry.all().iter().filter(|session| !session.lock().active.follow_bounds(&hub.settings)).count())
 }
 
 /// Returns `wanted`, with the present values of everything that is fixed at the start.

@@ -32,7 +32,7 @@ use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
 use crate::{
     cluster::{retained, sessions::replicas},
-    hub::Hub,
+    hub::{Hub, Plane},
     publish::uncommitted::Due,
     schema::{self, Ids, ReplicaNote},
     session::{
@@ -145,7 +145,7 @@ impl Found {
     /// process.
     pub(crate) fn restore(mut self, hub: &Hub, journal: &Journal, state: &StoreState) -> Vec<Due> {
         let mut draft = Draft::default();
-        self.restore_retained(hub, journal, &mut draft);
+        self.restore_retained(&hub.plane, journal, &mut draft);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();
         let mut leftovers = Vec::new();
         let newest: BTreeMap<_, _> = state.queues().map(|(queue, known)| (known.name.clone(), queue)).collect();
@@ -186,7 +186,7 @@ impl Found {
         for (durable, stubs) in leftovers {
             let mut draft = Draft::default();
             let rest = share_handover::end(
-                hub,
+                &hub.plane,
                 &mut draft,
                 StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
             );
@@ -199,13 +199,13 @@ impl Found {
         wills
     }
 
-    fn restore_retained(&mut self, hub: &Hub, journal: &Journal, draft: &mut Draft) {
+    fn restore_retained(&mut self, plane: &Plane, journal: &Journal, draft: &mut Draft) {
         // The last message of a topic counts, in case an earlier message is still there.
         self.retained.sort_unstable_by_key(|own| own.position);
         for own in self.retained.drain(..) {
             journal.retained.take(own.position);
             let kept = journal::StoredMessage { position: own.position, at: own.at };
-            if retained::is_deleted(hub, own.message.topic(), &own.note) {
+            if retained::is_deleted(plane, own.message.topic(), &own.note) {
                 draft.change(kept.gone(journal.retained.id));
                 continue;
             }
@@ -220,9 +220,9 @@ impl Found {
                 stamp: schema::retained_stamp(&own.note).map(Box::new),
                 deposit: None,
             };
-            match hub.plane.retained.publish(&hub.plane.budget, new, true) {
+            match plane.retained.publish(&plane.budget, new, true) {
                 Ok(published) => {
-                    retained::restore(hub, &own.message, qos, &own.note);
+                    retained::restore(plane, &own.message, qos, &own.note);
                     if let Some(replaced) = published.replaced.and_then(|replaced| replaced.kept) {
                         draft.change(replaced.gone(journal.retained.id));
                     }
@@ -291,7 +291,7 @@ impl Found {
         state.durable = Some(Box::new(durable));
         // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
         if gone_at != 0 {
-            Self::restore_replica(hub, state, &messages, known, gone_at);
+            Self::restore_replica(&hub.plane, state, &messages, known, gone_at);
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
         if !is_over && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
@@ -300,7 +300,7 @@ impl Found {
         if let Some(will) = state.will.get() {
             let delay_ms = u64::from(will.delay_s.min(state.lifetime.expiry_s())) * 1000;
             let due_ms = hub.plane.clock.from_steady_ms(Some(gone_at + delay_ms));
-            state.will.schedule(hub, &session.client_id, due_ms);
+            state.will.schedule(&hub.timers, &session.client_id, due_ms);
         }
         drop(guard);
         restore_subscriptions(hub, session, known);
@@ -308,12 +308,12 @@ impl Found {
         if let Some(identity) = known.entries.get(schema::USER).and_then(schema::read_identity) {
             authorization::restore_reader(hub, &mut state, identity);
         }
-        state.account(hub);
+        state.account(&hub.plane);
         is_over
     }
 
     fn restore_replica(
-        hub: &Hub,
+        plane: &Plane,
         state: &mut crate::session::SessionState,
         messages: &FoundMessages,
         known: &QueueState,
@@ -324,18 +324,17 @@ impl Found {
             done.add(&MessageIdSet::from(&Runs::decode(value).unwrap_or_default()));
         }
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
-        replicas::replicate(hub, state, note, done, |position| messages.message_ids.get(position));
+        replicas::replicate(plane, state, note, done, |position| messages.message_ids.get(position));
         let Some(replica) = &mut state.replica else { return };
         let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.active.machine.set_last_packet_id(primer::internal::system::random() as u16);
-        let absent_ms = hub.plane.clock.stamp().steady_ms.saturating_sub(gone_at);
-        replica.ownership.handle_disconnect(hub.plane.clock.now_ms(), absent_ms);
+        let absent_ms = plane.clock.stamp().steady_ms.saturating_sub(gone_at);
+        replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
-        replica.exchanges =
-            ExchangeReplica::restore(replica.note.served_ms, hub.plane.clock.stored_steady_ms(), stored);
+        replica.exchanges = ExchangeReplica::restore(replica.note.served_ms, plane.clock.stored_steady_ms(), stored);
     }
 
     fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {
@@ -390,8 +389,8 @@ fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<D
     let mut will = Will::from_stored(known.entries.get(schema::WILL)?)?;
     let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
     identity.iter().for_each(|identity| will.set_user(identity));
-    if identity.is_some_and(|identity| !will.is_allowed(hub, &identity)) {
-        will.give_up(hub, client_id);
+    if identity.is_some_and(|identity| !will.is_allowed(&hub.access, &identity)) {
+        will.give_up(&hub.plane, &hub.stats, client_id);
         return None;
     }
     Some(Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))

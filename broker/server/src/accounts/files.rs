@@ -7,16 +7,17 @@ use primer::internal::cluster::Peer;
 
 use crate::{
     access::Fingerprints,
-    hub::Hub,
+    access_control::AccessControl,
+    hub::Plane,
     inspect::model::{Finding, Severity},
 };
 
 const TABLE: &str = "access_files";
 
 /// Tells the other nodes the fingerprints of this node's files, if these have changed.
-pub(crate) fn announce(hub: &Hub) {
-    let node = &hub.plane.node;
-    let Some((guard, cluster)) = hub.access.authenticator.guard().zip(node.cluster()) else { return };
+pub(crate) fn announce(plane: &Plane, access: &AccessControl) {
+    let node = &plane.node;
+    let Some((guard, cluster)) = access.authenticator.guard().zip(node.cluster()) else { return };
     let own = guard.fingerprints();
     let is_compared = own.values().any(Option::is_some) || node.backend().find_table(TABLE).is_some();
     if !is_compared {
@@ -32,19 +33,19 @@ pub(crate) fn announce(hub: &Hub) {
 }
 
 /// Returns the alarms about files that have no effect, or that differ between the nodes.
-pub(crate) fn alarms(hub: &Hub) -> Vec<Finding> {
-    let unused = hub.access.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
+pub(crate) fn alarms(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
+    let unused = access.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
     let advice = "remove its key from [access]. If it was never imported, `primer acl import` first adds its content";
     let unused = unused.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
     let advice = "run `primer acl import` unless you have, and remove the file from [access]";
-    let overridden = hub.access.authenticator.guard().and_then(|guard| guard.unused_accounts());
+    let overridden = access.authenticator.guard().and_then(|guard| guard.unused_accounts());
     let overridden = overridden.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
-    unused.chain(overridden).chain(differences(hub)).collect()
+    unused.chain(overridden).chain(differences(plane, access)).collect()
 }
 
 /// Returns an alarm for each file that differs between this node and a node that answers.
-fn differences(hub: &Hub) -> Vec<Finding> {
-    let node = &hub.plane.node;
+fn differences(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
+    let node = &plane.node;
     let Some((table, cluster)) = node.backend().find_shared_table(TABLE).zip(node.cluster()) else { return Vec::new() };
     let with_files = |peer: Peer| {
         let files: Fingerprints = serde_json::from_slice(&table.get(&peer.id.to_string())?).ok()?;
@@ -53,7 +54,7 @@ fn differences(hub: &Hub) -> Vec<Finding> {
     let serving = cluster.brokers().into_iter().filter(|peer| peer.is_steady() && !peer.member.is_witness);
     let mut nodes: Vec<_> = serving.filter_map(with_files).collect();
     nodes.sort();
-    let own = hub.access.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
+    let own = access.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
     own.keys().filter_map(|file| of_file(file, &nodes)).collect()
 }
 

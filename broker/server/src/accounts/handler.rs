@@ -201,7 +201,7 @@ async fn get_access(Context { hub, guard }: Context, _: GetAccess) -> Result<Acc
         admits_anonymous: guard.admits_anonymous(),
         users_file: realm.users_file.as_deref().map(shown),
         rules_file: realm.rules_file.as_deref().map(shown),
-        exceptions: rights::exceptions(&hub, &guard),
+        exceptions: rights::exceptions(&hub.settings, &guard),
         applies_rules: realm.has_rules(),
     })
 }
@@ -275,7 +275,7 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
         Some("clients without a login are still admitted; `primer user require on` ends that".to_owned())
     } else if !realm.has_rules() {
         Some(RULES_ARE_OFF.to_owned())
-    } else if rules.is_empty() && realm.rules_for(&rights::identity(&context.hub, Some(&name))).is_empty() {
+    } else if rules.is_empty() && realm.rules_for(&rights::identity(&context.hub.access, Some(&name))).is_empty() {
         Some(format!("{name} may do nothing yet: `primer acl create --user {name} readwrite TOPIC` gives a right"))
     } else {
         None

@@ -13,7 +13,10 @@ use std::{
 use primer::{Table, internal::system};
 use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
 
-use crate::hub::Hub;
+use crate::{
+    hub::{Hub, Plane},
+    settings::Settings,
+};
 
 /// Keys of the table, each with the name of its file.
 const MARKERS: [(&str, &str); 2] = [(REQUIRE_LOGIN, "REQUIRE_LOGIN"), (REQUIRE_RULE, "REQUIRE_RULE")];
@@ -23,7 +26,7 @@ pub(super) async fn saved(hub: &Arc<Hub>) {
     let turn = Arc::clone(&hub.access.marker_writer).lock_owned().await;
     let hub = Arc::clone(hub);
     let saving = system::spawn_blocking(move || {
-        save(&hub, &hub.plane.node.table(super::TABLE));
+        save(&hub.settings, &hub.plane.node.table(super::TABLE));
         drop(turn);
     });
     // The task is cancelled only when the process ends.
@@ -31,8 +34,8 @@ pub(super) async fn saved(hub: &Arc<Hub>) {
 }
 
 /// Makes the files agree with the table. Blocks.
-pub(super) fn save(hub: &Hub, table: &Table) {
-    let Some(directory) = directory(hub) else { return };
+pub(super) fn save(settings: &Settings, table: &Table) {
+    let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS {
         if let Err(error) = set(&directory, name, table.get(key).is_some()) {
             tracing::warn!(%error, "cannot change the file {name} in the data directory");
@@ -42,10 +45,10 @@ pub(super) fn save(hub: &Hub, table: &Table) {
 
 /// Turns on each requirement that has its file, and that the store has lost. Called before the node joins its cluster,
 /// so that every change in the cluster wins against these entries.
-pub(super) fn restore(hub: &Hub, table_name: &str) {
-    let Some(directory) = directory(hub) else { return };
+pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
+    let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS.into_iter().filter(|(_, name)| directory.join(name).exists()) {
-        let table = hub.plane.node.table(table_name);
+        let table = plane.node.table(table_name);
         if table.get(key).is_none() {
             tracing::warn!(
                 "The store has lost the requirement that the file {name} records, and it is turned on again. Check the \
@@ -58,8 +61,8 @@ pub(super) fn restore(hub: &Hub, table_name: &str) {
 }
 
 /// Returns the data directory, unless the host program has a disk of its own.
-fn directory(hub: &Hub) -> Option<PathBuf> {
-    let options = hub.settings.options();
+fn directory(settings: &Settings) -> Option<PathBuf> {
+    let options = settings.options();
     let data = options.data.as_ref().filter(|_| options.ports.disk.is_none())?;
     Some(data.directory.clone())
 }

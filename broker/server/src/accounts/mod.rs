@@ -12,7 +12,12 @@ mod rights;
 use std::sync::Arc;
 
 pub(crate) use self::handler::serve;
-use crate::{access::Guard, heavy, hub::Hub, session::authorization};
+use crate::{
+    access::Guard,
+    heavy,
+    hub::{Hub, Plane},
+    session::authorization,
+};
 
 /// Topic of the commands.
 pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
@@ -24,18 +29,18 @@ pub const TABLE: &str = "access";
 pub const KEYS_TABLE: &str = "api_keys";
 
 /// Returns true if the node has a user, a rule, a requirement or an API key.
-pub(crate) fn exist(hub: &Hub) -> bool {
-    let mut tables = [TABLE, KEYS_TABLE].into_iter().filter_map(|name| hub.plane.node.backend().find_table(name));
+pub(crate) fn exist(plane: &Plane) -> bool {
+    let mut tables = [TABLE, KEYS_TABLE].into_iter().filter_map(|name| plane.node.backend().find_table(name));
     tables.any(|table| !table.entries("").is_empty())
 }
 
 /// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages
 /// and wills are dropped if their rights are missing.
 pub(crate) fn restore(hub: &Hub) {
-    markers::restore(hub, TABLE);
+    markers::restore(&hub.settings, &hub.plane, TABLE);
     if let Some((guard, table)) = hub.access.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
         guard.set_accounts(&table);
-        markers::save(hub, &table);
+        markers::save(&hub.settings, &table);
     }
 }
 

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    hub::Hub,
+    access_control::AccessControl,
+    hub::{Hub, Plane},
     limits::{ACCOUNTS_PATIENCE, REPLICA_TICK},
 };
 
@@ -61,30 +62,29 @@ pub(crate) fn start(hub: &Arc<Hub>) {
         return;
     }
     if cluster.is_first() {
-        return remember(hub);
+        return remember(&hub.plane);
     }
-    if super::exist(hub) {
+    if super::exist(&hub.plane) {
         tracing::warn!("This node brings its users, rules and API keys into the cluster: check `primer user ls`");
     }
     hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
     primer::internal::system::spawn(async move {
-        while !have_arrived(&hub, &cluster).await {
+        while !have_arrived(&hub.plane, &cluster).await {
             if hub.shutdown.is_stopping() {
                 return;
             }
             sleep(POLL_INTERVAL).await;
         }
         super::follow_cluster(&hub);
-        remember(&hub);
+        remember(&hub.plane);
         hub.access.lacks_accounts.store(false, Ordering::Release);
     });
 }
 
 /// Returns true while the node admits nobody.
-pub(crate) fn is_waiting(hub: &Hub) -> bool {
-    hub.access.lacks_accounts.load(Ordering::Acquire)
-        && hub.plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
+pub(crate) fn is_waiting(plane: &Plane, access: &AccessControl) -> bool {
+    access.lacks_accounts.load(Ordering::Acquire) && plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
 }
 
 /// Applies the accounts that have arrived, before a login. Returns false if the node has none yet. Waits a moment for
@@ -92,7 +92,7 @@ pub(crate) fn is_waiting(hub: &Hub) -> bool {
 pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
     let Some(cluster) = hub.plane.node.cluster() else { return true };
     let end = Instant::now() + ACCOUNTS_PATIENCE;
-    while is_waiting(hub) {
+    while is_waiting(&hub.plane, &hub.access) {
         if cluster.peers().len() == 1 || Instant::now() >= end {
             return false;
         }
@@ -102,33 +102,33 @@ pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
     true
 }
 
-async fn have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
+async fn have_arrived(plane: &Plane, cluster: &Cluster) -> bool {
     // Asked before the call, so that the rows with bans and devices are in their tables after it.
     let has_met_all = cluster.has_met_all();
     if cluster.has_ended() || !(has_met_all || cluster.has_rows_of_a_peer()) {
         return false;
     }
-    let replies = hub.plane.node.backend().call_others(&GetKnowledge, |_| true).await;
+    let replies = plane.node.backend().call_others(&GetKnowledge, |_| true).await;
     let others = || replies.by_node.iter().map(|(_, knowledge)| knowledge);
-    let own = accounts(hub);
+    let own = accounts(plane);
     let are_all_new = has_met_all && replies.missing.is_empty() && others().all(|other| *other == Knowledge::MetAll);
     are_all_new || others().any(|other| *other == own)
 }
 
 fn knowledge(hub: &Hub) -> Knowledge {
-    if !is_waiting(hub) {
-        return accounts(hub);
+    if !is_waiting(&hub.plane, &hub.access) {
+        return accounts(&hub.plane);
     }
     if hub.plane.node.cluster().is_some_and(Cluster::has_met_all) { Knowledge::MetAll } else { Knowledge::Nothing }
 }
 
-fn accounts(hub: &Hub) -> Knowledge {
-    let entries = hub.plane.node.backend().find_table(super::TABLE).map(|table| table.entries("")).unwrap_or_default();
+fn accounts(plane: &Plane) -> Knowledge {
+    let entries = plane.node.backend().find_table(super::TABLE).map(|table| table.entries("")).unwrap_or_default();
     Knowledge::Accounts(fingerprint(&serde_json::to_vec(&entries).unwrap_or_default()))
 }
 
-fn remember(hub: &Hub) {
+fn remember(plane: &Plane) {
     tracing::info!("This node has the users of its cluster");
     // A node whose disk loses the entry only waits once more.
-    let _ = hub.plane.node.table(OWN_TABLE).set(HAS_ACCOUNTS, Some(b"1"));
+    let _ = plane.node.table(OWN_TABLE).set(HAS_ACCOUNTS, Some(b"1"));
 }

@@ -8,15 +8,17 @@ use primer_core::topic;
 use super::commands::{Access, AccessDecision, EffectiveRights, GetRights};
 use crate::{
     access::{Action, Authenticator, Guard, Identity, QoS, Reading, Realm},
+    access_control::AccessControl,
     bans,
     device_port::DeviceLogin,
     hub::Hub,
     inspect::why,
+    settings::Settings,
 };
 
 pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
     let realm = guard.in_force();
-    let identity = identity(hub, request.user.as_deref());
+    let identity = identity(&hub.access, request.user.as_deref());
     let rules = realm.rules_for(&identity);
     let may_do_nothing = realm.has_rules() && realm.roles.is_none() && rules.is_empty();
     let who = request.user.as_deref().unwrap_or("A client without a login");
@@ -39,7 +41,7 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
     if hub.access.decider.may_publish(&identity, super::TOPIC, QoS::AtLeastOnce, false) {
         summary.push(format!("{who} may change users and rules, and so can gain any right."));
     }
-    summary.extend(exceptions(hub, guard));
+    summary.extend(exceptions(&hub.settings, guard));
 
     let mut decisions = Vec::new();
     if let Some(filter) = &request.topic {
@@ -53,10 +55,10 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
 }
 
 /// Returns a sentence for each setting of this node that gives access beside the users and rules.
-pub(super) fn exceptions(hub: &Hub, guard: &Guard) -> Vec<String> {
+pub(super) fn exceptions(settings: &Settings, guard: &Guard) -> Vec<String> {
     // A set, because a listener has an entry for each of its addresses.
     let mut all = BTreeSet::new();
-    for listener in &hub.settings.options().listeners {
+    for listener in &settings.options().listeners {
         let name = &listener.name;
         if guard.is_realm(name) {
             all.insert(format!("The listener {name} has its own access settings, and ignores these users and rules."));
@@ -71,9 +73,9 @@ pub(super) fn exceptions(hub: &Hub, guard: &Guard) -> Vec<String> {
 }
 
 /// Returns the identity of a device, or of a user whose client identifier is the user name.
-pub(super) fn identity(hub: &Hub, name: Option<&str>) -> Identity {
+pub(super) fn identity(access: &AccessControl, name: Option<&str>) -> Identity {
     let nowhere = (Ipv4Addr::UNSPECIFIED, 0).into();
-    match name.and_then(|id| hub.access.devices.service()?.login_of(id)) {
+    match name.and_then(|id| access.devices.service()?.login_of(id)) {
         Some(DeviceLogin { names: Some((id, user)), grant }) => {
             Identity { grant: Some(Arc::new(grant)), ..Identity::remote(id, Some(user), nowhere) }
         }
@@ -83,7 +85,7 @@ pub(super) fn identity(hub: &Hub, name: Option<&str>) -> Identity {
 
 fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Action) -> AccessDecision {
     let access = if action == Action::Read { Access::Read } else { Access::Write };
-    if let Some(reason) = why::denial(hub, identity, topic, action) {
+    if let Some(reason) = why::denial(&hub.settings, &hub.access, identity, topic, action) {
         return AccessDecision { access, is_allowed: false, reason };
     }
     let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == Reading::Some;

@@ -88,7 +88,13 @@ impl Inlet {
         let session = &self.session;
         let identity = &self.identity;
         let bridge = Some(self.remote);
-        let from = Publisher { session, identity, queue: None, is_late: readiness::takes_no_publishes(hub), bridge };
+        let from = Publisher {
+            session,
+            identity,
+            queue: None,
+            is_late: readiness::takes_no_publishes(&hub.plane, &hub.shutdown),
+            bridge,
+        };
         for Entering { incoming, is_dispatched, token, note } in messages {
             let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
@@ -136,7 +142,7 @@ impl Inlet {
     /// Returns the reason code for a refusal.
     #[must_use]
     pub fn code_of(&self, why: Refused) -> ReasonCode {
-        refusal::code_of(&self.hub, why)
+        refusal::code_of(&self.hub.settings, why)
     }
 
     /// Applies the answers of the store and of other nodes. Returns false if the task has to wait for the next answer.

@@ -90,7 +90,7 @@ type Taken = delivery::Taken<Arc<Confirmation>>;
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = holder::receive(hub, batch, &arrived.forwarded.message, addressees);
-    let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(hub, why).0);
+    let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(&hub.settings, why).0);
     Taken::of_copy(answer, holding.awaits_store)
 }
 
@@ -117,7 +117,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         match delivered {
             Delivered::Gone => return,
             Delivered::Queued(Ok(_)) => result = Outcome::Accepted,
-            Delivered::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(hub, why).0),
+            Delivered::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(&hub.settings, why).0),
             Delivered::Stored => taken.awaits_store = true,
             Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}
@@ -125,7 +125,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         taken.handle_outcome(places, result);
     });
     if is_retained {
-        retained::after_arrival(hub, now_ms, recipients, topic, payload);
+        retained::after_arrival(&hub.plane, &hub.replication, now_ms, recipients, topic, payload);
     }
     for (index, number) in elsewhere {
         taken[index].elsewhere.extend(batch.confirmation(number));
@@ -136,7 +136,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
             hub.plane.node.backend().deliver(&message);
         }
     }
-    batch.store(hub, burst);
+    batch.store(&hub.plane, burst);
     taken
 }
 
@@ -159,7 +159,7 @@ async fn answer_later(
         }
         stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
     }
-    let code = |why| refusal::code_of(&hub, why).0;
+    let code = |why| refusal::code_of(&hub.settings, why).0;
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());
     let stored = stored.map_err(code);
     answers.extend(here.iter().map(|(to, taken)| (*to, taken.reply(taken.after_commit(stored)))));

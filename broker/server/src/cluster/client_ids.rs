@@ -14,17 +14,17 @@ use primer::internal::cluster::{
     Cluster, Stamp,
     session::claim::{self, Connected},
 };
+use primer_mqtt::session::Terms;
 use tokio::{task::JoinSet, time::timeout};
 
+use super::{replication::Replication, sessions::replicas};
 use crate::{
     access::{Identity, is_assigned},
-    cluster::sessions::replicas,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::MOVE_PATIENCE,
     schema,
-    session::{SessionState, authorization},
+    session::{SessionState, authorization, registry::Registry},
 };
-use primer_mqtt::session::Terms;
 
 /// Call that asks whether the receiver has a session that a client must not take over. Its body is the identity.
 pub(super) const MAY_CONNECT: &str = "$cluster/owner";
@@ -40,9 +40,9 @@ pub(crate) fn is_fresh(identity: &Identity, terms: &Terms) -> bool {
 
 /// Returns true if another user has a session with the client's identifier at another node. A node that does not answer
 /// in time has no say, because its users may have come here.
-pub(crate) async fn is_anothers_elsewhere(hub: &Hub, identity: &Arc<Identity>) -> bool {
-    let Some(cluster) = hub.plane.node.cluster() else { return false };
-    if hub.registry.get(&identity.client_id).is_some_and(|session| session.lock().replica.is_some()) {
+pub(crate) async fn is_anothers_elsewhere(plane: &Plane, registry: &Registry, identity: &Arc<Identity>) -> bool {
+    let Some(cluster) = plane.node.cluster() else { return false };
+    if registry.get(&identity.client_id).is_some_and(|session| session.lock().replica.is_some()) {
         return false;
     }
     let membership = cluster.membership();
@@ -72,16 +72,16 @@ pub(super) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
 /// connection and its session. Returns false if the local connection has to yield.
 ///
 /// Each refusal allows one such answer, so that two nodes do not outbid each other for ever.
-pub(super) fn defend(hub: &Hub, state: &mut SessionState, theirs: Stamp) -> bool {
+pub(super) fn defend(plane: &Plane, replication: &Replication, state: &mut SessionState, theirs: Stamp) -> bool {
     let connected = state.attachment.connected_mut().filter(|one| one.intruders > 0 && !one.expects_successor);
-    let (Some(cluster), Some(connected)) = (hub.plane.node.cluster(), connected) else { return false };
+    let (Some(cluster), Some(connected)) = (plane.node.cluster(), connected) else { return false };
     connected.intruders -= 1;
     let identity = Arc::clone(&connected.identity);
     cluster.observe(theirs);
     let claim = cluster.next_claim(&identity.client_id);
     state.claim = Some(Box::new(claim));
     tell(cluster, claim, &identity);
-    hub.replication.defer(&identity.client_id); // the row follows the claim
+    replication.defer(&identity.client_id); // the row follows the claim
     true
 }
 
@@ -103,7 +103,7 @@ pub(super) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connect
     let mut state = session.lock();
     let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);
     let Some(identity) = state.attachment.identity().cloned().filter(|_| is_later) else { return };
-    if defend(hub, &mut state, stamp) {
+    if defend(&hub.plane, &hub.replication, &mut state, stamp) {
         return;
     }
     replicas::yield_to_later(hub, &mut state);

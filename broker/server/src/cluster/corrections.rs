@@ -11,6 +11,7 @@ use crate::{
         batch::{Batch, Burst, Publication},
         fanout,
     },
+    session::registry::Registry,
 };
 
 /// Sends the corrections that are due.
@@ -26,7 +27,7 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
         if hash(message.payload()) == value || message.is_expired(now_ms) {
             continue;
         }
-        if has_more_to_come(hub, &recipient) {
+        if has_more_to_come(&hub.registry, &recipient) {
             last_values.lock().add(now_ms, recipient, &topic, value);
             continue;
         }
@@ -42,9 +43,9 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
 }
 
 /// Returns true for a session at this node whose queue may still bring the retained value.
-fn has_more_to_come(hub: &Hub, recipient: &Recipient) -> bool {
+fn has_more_to_come(registry: &Registry, recipient: &Recipient) -> bool {
     let Recipient::Session(client_id) = recipient else { return false };
-    let Some(session) = hub.registry.get(client_id) else { return false };
+    let Some(session) = registry.get(client_id) else { return false };
     let state = session.lock();
     let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_leader()) else { return false };
     !state.is_connected() || state.active.queue.has_ready() || replica.messages.is_catching_up()

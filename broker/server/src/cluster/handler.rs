@@ -18,7 +18,13 @@ use super::{
     heal_reports, questions,
     sessions::leaving,
 };
-use crate::{accounts, hub::Hub, restored};
+use crate::{
+    accounts,
+    hub::{Hub, Plane},
+    restored,
+    session::registry::Registry,
+    settings::Settings,
+};
 
 const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
 
@@ -30,6 +36,7 @@ const CONFIGURED: &str = "the configuration names a cluster: join that one witho
 const HAS_ACCOUNTS: &str = "this broker has users, rules or API keys of its own, which would count at all nodes. For a \
     further box of a site, run `primer init --join` in an empty directory. `primer cluster join --with-accounts` \
     brings them along; of two users with one name, and of two certificate authorities, only one remains";
+
 const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
     them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
     empty data directory. If no other node has these messages, add --with-messages";
@@ -51,27 +58,27 @@ pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
 }
 
 /// Returns the cluster, or the reason why the broker is alone.
-fn cluster(hub: &Hub) -> Result<&Cluster, &'static str> {
-    let why_alone = if restored::holds_cluster(&hub.plane.node) { RESTORED } else { ALONE };
-    hub.plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone)
+fn cluster(plane: &Plane) -> Result<&Cluster, &'static str> {
+    let why_alone = if restored::holds_cluster(&plane.node) { RESTORED } else { ALONE };
+    plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone)
 }
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
-    let cluster = cluster(&hub)?;
+    let cluster = cluster(&hub.plane)?;
     let was_alone = cluster.peers().len() == 1;
     if was_alone {
         super::dissolve(&hub).await?;
     } else {
-        check_nothing_stays(&hub)?;
+        check_nothing_stays(&hub.plane)?;
         leaving::drain_on_request(&hub).await?;
-        check_nothing_stays(&hub)?; // clients could publish until the drain
+        check_nothing_stays(&hub.plane)?; // clients could publish until the drain
         super::leave(&hub, cluster).await?;
     }
     Ok(Left { id: cluster.node().to_string(), was_alone })
 }
 
-fn check_nothing_stays(hub: &Hub) -> Result<(), String> {
-    match only_here(hub) {
+fn check_nothing_stays(plane: &Plane) -> Result<(), String> {
+    match only_here(plane) {
         0 => Ok(()),
         count => Err(format!(
             "{count} messages in local queues are only at this node: consume or purge them first. To give them \
@@ -81,54 +88,54 @@ fn check_nothing_stays(hub: &Hub) -> Result<(), String> {
 }
 
 async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError> {
-    let cluster = cluster(&hub)?;
+    let cluster = cluster(&hub.plane)?;
     let node = request.node.map_or(Ok(cluster.node()), |name| find(cluster, &name).map(|peer| peer.id))?;
     let objection = questions::objection(&hub, cluster, node).await;
     Ok(Readiness {
         is_ready: objection.is_none(),
         objections: objection.into_iter().collect(),
-        only_here: (node == cluster.node()).then(|| only_here(&hub)),
+        only_here: (node == cluster.node()).then(|| only_here(&hub.plane)),
     })
 }
 
 async fn drain(hub: Arc<Hub>, _: Drain) -> Result<Uncopied, CommandError> {
-    cluster(&hub)?;
+    cluster(&hub.plane)?;
     leaving::drain_on_request(&hub).await?;
-    Ok(Uncopied { only_here: only_here(&hub) })
+    Ok(Uncopied { only_here: only_here(&hub.plane) })
 }
 
 async fn resume(hub: Arc<Hub>, _: Resume) -> Result<Uncopied, CommandError> {
-    cluster(&hub)?;
-    leaving::set_draining(&hub, false);
-    Ok(Uncopied { only_here: only_here(&hub) })
+    cluster(&hub.plane)?;
+    leaving::set_draining(&hub.plane, &hub.replication, false);
+    Ok(Uncopied { only_here: only_here(&hub.plane) })
 }
 
 async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, CommandError> {
-    cluster(&hub)?;
+    cluster(&hub.plane)?;
     heal_reports::of_cluster(&hub, node.as_deref()).await
 }
 
 /// Returns the number of messages that are never copied. The outbox of a log is local too, but a drain empties it.
-fn only_here(hub: &Hub) -> usize {
-    let infos = hub.plane.node.infos().into_iter();
+fn only_here(plane: &Plane) -> usize {
+    let infos = plane.node.infos().into_iter();
     let local = infos.filter(|queue| queue.definition.local && !queue.name.starts_with(OUTBOX));
     local.map(|queue| queue.messages).sum()
 }
 
 /// Returns true if any message waits in a queue or a session.
-fn has_messages(hub: &Hub) -> bool {
-    hub.plane.node.infos().iter().any(|queue| queue.messages > 0)
-        || hub.registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
+fn has_messages(plane: &Plane, registry: &Registry) -> bool {
+    plane.node.infos().iter().any(|queue| queue.messages > 0)
+        || registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
 }
 
 async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {
     if hub.plane.node.cluster().is_none() {
-        if super::invitation(&hub).is_some() {
+        if super::invitation(&hub.settings, &hub.plane).is_some() {
             return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
         }
         super::join_now(&hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
     }
-    invite(&hub)
+    invite(&hub.settings, &hub.plane)
 }
 
 fn new_secret() -> Result<Secret, &'static str> {
@@ -136,15 +143,15 @@ fn new_secret() -> Result<Secret, &'static str> {
 }
 
 /// Returns the line that starts another node.
-fn invite(hub: &Hub) -> Result<Invited, CommandError> {
-    let secret = tls::newest_secret(&hub.plane.node, &super::invitation(hub).ok_or(ALONE)?.secret);
-    let invitation = Invitation { secret, seeds: vec![super::own_address(hub)] };
-    Ok(Invited { join: invitation.to_string(), is_kept: super::is_kept(hub) })
+fn invite(settings: &Settings, plane: &Plane) -> Result<Invited, CommandError> {
+    let secret = tls::newest_secret(&plane.node, &super::invitation(settings, plane).ok_or(ALONE)?.secret);
+    let invitation = Invitation { secret, seeds: vec![super::own_address(settings)] };
+    Ok(Invited { join: invitation.to_string(), is_kept: super::is_kept(settings, plane) })
 }
 
 async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
     let Join { join: line, with_messages, with_accounts } = request;
-    if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub) {
+    if restored::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub.plane, &hub.registry) {
         return Err(WOULD_REPEAT.into());
     }
     let invitation = match line {
@@ -154,14 +161,15 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
         Some(line) => {
             let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
             invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
-            if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub) {
+            if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub.plane) {
                 return Err(HAS_ACCOUNTS.into());
             }
             super::join_now(&hub, &invitation).await?;
             invitation
         }
         None => {
-            let known = super::invitation(&hub).ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
+            let known = super::invitation(&hub.settings, &hub.plane)
+                .ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
             super::rejoin(&hub, &known).await?;
             known
         }
@@ -172,9 +180,9 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
 }
 
 async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
-    let cluster = cluster(&hub)?;
+    let cluster = cluster(&hub.plane)?;
     let node = &hub.plane.node;
-    let given = super::invitation(&hub).ok_or(ALONE)?.secret;
+    let given = super::invitation(&hub.settings, &hub.plane).ok_or(ALONE)?.secret;
     tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
     if let Some(known) = cluster.routes_known() {
         // A node that does not answer gets the secret when it returns.
@@ -182,7 +190,7 @@ async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
     }
     stored(node).await?;
     let absent = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
-    Ok(Rotated { invited: invite(&hub)?, absent })
+    Ok(Rotated { invited: invite(&hub.settings, &hub.plane)?, absent })
 }
 
 fn name_of(peer: &Peer) -> String {
@@ -190,7 +198,7 @@ fn name_of(peer: &Peer) -> String {
 }
 
 async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
-    let peers = cluster(&hub)?.peers();
+    let peers = cluster(&hub.plane)?.peers();
     let name = |id| peers.iter().find(|peer| peer.id == id).map(name_of);
     let node = |peer: &Peer| {
         let link = peer.link.as_ref();
@@ -244,7 +252,7 @@ fn identifier(text: &str) -> Option<NodeId> {
 }
 
 async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<Forgotten, CommandError> {
-    let cluster = cluster(&hub)?;
+    let cluster = cluster(&hub.plane)?;
     let node = match find(cluster, &name) {
         Ok(peer) if peer.id == cluster.node() => {
             return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster").into());
@@ -265,7 +273,7 @@ async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<F
 }
 
 async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
-    let cluster = cluster(&hub)?;
+    let cluster = cluster(&hub.plane)?;
     if !identifier(&id).is_some_and(|node| cluster.readmit(node)) {
         let why = format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused");
         return Err(why.into());

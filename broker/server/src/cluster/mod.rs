@@ -24,24 +24,26 @@ use primer::internal::{
     frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };
-pub use primer::internal::{
-    system::host_name,
-    tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
-};
 
 pub(crate) use self::arrivals::deliver;
 pub use self::options::ClusterOptions;
 use crate::{
     accounts::new_node,
-    hub::Hub,
+    hub::{Hub, Plane},
     inspect::model::AuditKind,
     limits::{DRAIN_PATIENCE, STORE_PATIENCE},
     restored,
+    settings::Settings,
     sys::events,
+};
+pub use primer::internal::{
+    system::host_name,
+    tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
 };
 
 /// Key of the invitation, if the cluster was created or joined while the broker was running.
 const INVITATION: &str = "join";
+
 /// Key that only the node has that has created the cluster.
 const CREATED: &str = "created";
 
@@ -58,24 +60,25 @@ pub fn is_membership_table(name: &str) -> bool {
 }
 
 /// Returns the invitation from the options, or from an earlier command.
-pub(crate) fn invitation(hub: &Hub) -> Option<Invitation> {
-    let options = &hub.settings.options().cluster;
+pub(crate) fn invitation(settings: &Settings, plane: &Plane) -> Option<Invitation> {
+    let options = &settings.options().cluster;
     if let Some(secret) = &options.secret {
-        let seeds = if options.node.seeds.is_empty() { vec![own_address(hub)] } else { options.node.seeds.clone() };
+        let seeds =
+            if options.node.seeds.is_empty() { vec![own_address(settings)] } else { options.node.seeds.clone() };
         return Some(Invitation { secret: secret.clone(), seeds });
     }
-    let saved = hub.plane.node.table(OWN_TABLE).get(INVITATION)?;
+    let saved = plane.node.table(OWN_TABLE).get(INVITATION)?;
     std::str::from_utf8(&saved).ok()?.parse().ok()
 }
 
-fn own_address(hub: &Hub) -> String {
-    let advertised = hub.settings.options().cluster.node.addresses.first().cloned();
-    advertised.unwrap_or_else(|| tls::own_address(hub.settings.options().cluster.bind))
+fn own_address(settings: &Settings) -> String {
+    let advertised = settings.options().cluster.node.addresses.first().cloned();
+    advertised.unwrap_or_else(|| tls::own_address(settings.options().cluster.bind))
 }
 
 /// Returns true if the broker is in the cluster after its next start as well.
-fn is_kept(hub: &Hub) -> bool {
-    hub.settings.options().cluster.secret.is_some() || hub.plane.journal().is_some()
+fn is_kept(settings: &Settings, plane: &Plane) -> bool {
+    settings.options().cluster.secret.is_some() || plane.journal().is_some()
 }
 
 /// Sets the handlers for the requests of other brokers.
@@ -118,7 +121,7 @@ fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
 /// Prepares the node for its cluster, before the first subscription.
 /// [`Backend::run_cluster`](primer::internal::frontend::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
-    let Some(invitation) = invitation(hub) else { return Ok(()) };
+    let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
     if restored::holds_cluster(&hub.plane.node) {
         tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
         return Ok(());
@@ -192,7 +195,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
     let table = hub.plane.node.table(OWN_TABLE);
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
-        known.seeds = vec![own_address(hub)];
+        known.seeds = vec![own_address(&hub.settings)];
         // The sync below makes the row durable.
         let _ = table.set(CREATED, Some(b"1")).map_err(|error| error.to_string())?;
     } else {
@@ -225,7 +228,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     for session in hub.registry.all() {
         session.lock().announce_all(hub);
     }
-    retained::announce(hub);
+    retained::announce(&hub.plane);
     restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.

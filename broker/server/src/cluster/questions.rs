@@ -65,5 +65,5 @@ pub(super) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
 }
 
 async fn own_objection(hub: &Hub) -> Option<String> {
-    leaving::objection(hub).await.map(|objection| leaving::explain(hub, objection))
+    leaving::objection(hub).await.map(|objection| leaving::explain(&hub.plane, objection))
 }

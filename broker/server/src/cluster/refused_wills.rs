@@ -30,7 +30,7 @@ pub(super) const TAKE_WILL: &str = "$cluster/will";
 /// stop and cannot publish them.
 pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let has_failed = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
-    let needs_help = has_failed || hub.replication.is_draining() && !recovery::may_publish(hub);
+    let needs_help = has_failed || hub.replication.is_draining() && !recovery::may_publish(&hub.plane);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
     let sound: Vec<&Candidate> = view.staying().filter(|one| !one.is_unwritable).collect();

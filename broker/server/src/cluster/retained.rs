@@ -14,10 +14,10 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 use serde_json::json;
 
-use super::retained_notes::Notes;
+use super::{replication::Replication, retained_notes::Notes};
 use crate::{
     access,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{UNSTORED_GROWTH_BYTES_MAX, UNSTORED_TOPICS_MAX},
     publish::{
         batch::{Batch, Burst, Publication, RetainedChange, qos_of},
@@ -25,10 +25,12 @@ use crate::{
     },
     schema,
     session::{Subscription, delivery::Delivered},
+    settings::Settings,
 };
 
 /// Maximum number of refused messages that are tried again at once.
 const AGAIN_MAX: usize = 1024;
+
 /// Maximum length of a payload in the report of a partition.
 const SHOWN_CHARS_MAX: usize = 200;
 
@@ -67,10 +69,10 @@ pub(crate) fn retain(
     let kept =
         keep(hub, batch, publication, Keeping { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
     let is_refused = kept.is_err();
-    let kept = retaining::answer(hub, kept);
+    let kept = retaining::answer(&hub.plane, kept);
     let message = batch.own_message(Burst::one(publication), 0);
     if is_refused {
-        if !counts_despite_refusal(hub, cluster, &notes, &message) {
+        if !counts_despite_refusal(&hub.plane, cluster, &notes, &message) {
             return Retention { kept, has_row: false, confirmation: None };
         }
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
@@ -84,11 +86,11 @@ pub(crate) fn retain(
 ///
 /// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. No
 /// store is charged for such messages, so their growth and the number of new topics have limits of their own.
-fn counts_despite_refusal(hub: &Hub, cluster: &Cluster, notes: &Notes, message: &Message) -> bool {
-    let is_fault_of_disk = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
+fn counts_despite_refusal(plane: &Plane, cluster: &Cluster, notes: &Notes, message: &Message) -> bool {
+    let is_fault_of_disk = plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
     let has_place = cluster.retained(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
-    let stored_bytes = hub.plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
-    let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !hub.plane.budget.lacks_room_to_keep();
+    let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
+    let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_room_to_keep();
     is_fault_of_disk && has_place && has_room
 }
 
@@ -108,7 +110,7 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 /// The feed has chosen the last writer, so the function does not ask which stamp is higher. Local publishes change
 /// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
 fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
-    let recipients = live_recipients(hub, cluster, topic); // the routing table is locked before the notes
+    let recipients = live_recipients(&hub.settings, &hub.plane, cluster, topic); // the routing table is locked before the notes
     let mut notes = hub.replication.retained_notes.lock();
     let present = hub.plane.retained.get(topic);
     // Without a row, the other nodes have deleted the message, and have forgotten that while this node was cut off.
@@ -159,29 +161,36 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         let last = (!was_refused).then(|| present.as_ref().map_or(&[][..], |kept| kept.message.payload()));
         hub.replication.note_stale(batch.now_ms, &recipients, topic, last);
     }
-    batch.store(hub, Burst::one(&publication));
+    batch.store(&hub.plane, Burst::one(&publication));
 }
 
 /// Records that subscribers have got a retained message of another node. No session may be locked.
-pub(super) fn after_arrival(hub: &Hub, now_ms: u64, recipients: &[Recipient], topic: &str, payload: &[u8]) {
-    hub.replication.after_retained(&hub.plane.node, now_ms, recipients, topic, payload);
+pub(super) fn after_arrival(
+    plane: &Plane,
+    replication: &Replication,
+    now_ms: u64,
+    recipients: &[Recipient],
+    topic: &str,
+    payload: &[u8],
+) {
+    replication.after_retained(&plane.node, now_ms, recipients, topic, payload);
     // The row can come on another connection. Its thread may be about to store it, and to take the message for lost.
-    let stored = hub.plane.retained.get(topic);
+    let stored = plane.retained.get(topic);
     if stored.as_ref().map_or(&[][..], |kept| kept.message.payload()) != payload {
-        hub.replication.note_stale(now_ms, recipients, topic, Some(payload));
+        replication.note_stale(now_ms, recipients, topic, Some(payload));
     }
 }
 
 /// Returns the subscribers at this node for which the message of a topic's row is on its way, and not in a queue.
-fn live_recipients(hub: &Hub, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
+fn live_recipients(settings: &Settings, plane: &Plane, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
     let qos = cluster.retained(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
-    let routes = hub.plane.routes.read();
+    let routes = plane.routes.read();
     let has_subscriber = |recipient: &&Recipient| {
         let mut has_any = false;
         routes.matching(topic, |node| has_any |= node.direct().any(|(_, one)| is_among(recipient, one, qos)));
         has_any
     };
-    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && hub.settings.options().queue_qos0;
+    let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && settings.options().queue_qos0;
     Recipient::LIVE.iter().filter(|recipient| !is_queued(recipient)).filter(has_subscriber).cloned().collect()
 }
 
@@ -242,8 +251,8 @@ fn keep(
 }
 
 /// Returns true if a retained message in the store is deleted: the process has ended before it could remove it.
-pub(crate) fn is_deleted(hub: &Hub, topic: &str, note: &[u8]) -> bool {
-    let row = hub.plane.node.cluster().and_then(|cluster| cluster.retained(topic));
+pub(crate) fn is_deleted(plane: &Plane, topic: &str, note: &[u8]) -> bool {
+    let row = plane.node.cluster().and_then(|cluster| cluster.retained(topic));
     matches!(row.zip(schema::retained_stamp(note)), Some(((None, deleted), published)) if deleted > published)
 }
 
@@ -251,8 +260,8 @@ pub(crate) fn is_deleted(hub: &Hub, topic: &str, note: &[u8]) -> bool {
 ///
 /// The message keeps its stored stamp, and so loses against each publish or deletion that the node has missed. A
 /// message without a stamp was published while the node was in no cluster, and so after a deletion that it has saved.
-pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
-    let Some(cluster) = hub.plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
+pub(crate) fn restore(plane: &Plane, message: &Message, qos: u8, note: &[u8]) {
+    let Some(cluster) = plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
     let after_deletion = || match cluster.retained(message.topic())? {
         (None, deleted) => Some(deleted.after(deleted)),
         (Some(_), _) => None,
@@ -264,9 +273,9 @@ pub(crate) fn restore(hub: &Hub, message: &Message, qos: u8, note: &[u8]) {
 
 /// Tells the cluster about all retained messages of a node that joins while it is running. Messages of the cluster are
 /// later.
-pub(super) fn announce(hub: &Hub) {
-    for kept in hub.plane.retained.all() {
-        restore(hub, &kept.message, kept.qos, &[]);
+pub(super) fn announce(plane: &Plane) {
+    for kept in plane.retained.all() {
+        restore(plane, &kept.message, kept.qos, &[]);
     }
 }
 
@@ -274,9 +283,9 @@ pub(super) fn announce(hub: &Hub) {
 ///
 /// The row stays at the other nodes. Writing the local message back would replace what they have acknowledged since
 /// this disk has failed.
-pub(crate) fn store_later(hub: &Hub, topic: &str) {
-    if let Some(refused) = hub.plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
-        hub.replication.retained_notes.lock().refused.insert(topic.into(), refused);
+pub(crate) fn store_later(plane: &Plane, replication: &Replication, topic: &str) {
+    if let Some(refused) = plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
+        replication.retained_notes.lock().refused.insert(topic.into(), refused);
     }
 }
 
@@ -284,9 +293,9 @@ pub(crate) fn store_later(hub: &Hub, topic: &str) {
 ///
 /// The deletion is stamped just after the message, and not with the present time, so that a later publish stays even if
 /// this node has not heard of it.
-pub(crate) fn expire(hub: &Hub, now_ms: u64, topic: &str) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
-    let _order_guard = hub.replication.retained_notes.lock();
+pub(crate) fn expire(plane: &Plane, replication: &Replication, now_ms: u64, topic: &str) {
+    let Some(cluster) = plane.node.cluster() else { return };
+    let _order_guard = replication.retained_notes.lock();
     if let Some((Some(present), stamp)) = cluster.retained(topic)
         && present.message.is_expired(now_ms)
         && stamp.is_by(cluster.node())

@@ -24,7 +24,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// everything that the client had sent until then: a publish, or a DISCONNECT that cancels the will. Returns false
     /// while there may be more input.
     pub(super) fn hear_out(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
-        let close = self.session.lock().must_close(&self.hub);
+        let close = self.session.lock().must_close(&self.hub.shutdown);
         let is_ending = close.is_some() || self.activity.lost_because.is_some();
         if (is_ending || self.hub.shutdown.is_stopping()) && self.activity.last_bytes > 0 {
             if !self.read_last(cx)? {

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use tokio::time::{Sleep, sleep_until};
 
-use crate::{front::rate::Bucket, hub::Hub, quotas::Permit};
+use crate::{front::rate::Bucket, hub::Plane, quotas::Permit, settings::Settings};
 
 #[derive(Debug)]
 pub(super) struct Limiter {
@@ -17,9 +17,9 @@ pub(super) struct Limiter {
 
 impl Limiter {
     /// Returns the limiter of a new connection; `None` without limits.
-    pub(super) fn of(hub: &Hub, permit: Option<Permit>) -> Option<Box<Self>> {
-        let options = &hub.settings.options();
-        let now_ms = hub.plane.clock.now_ms();
+    pub(super) fn of(settings: &Settings, plane: &Plane, permit: Option<Permit>) -> Option<Box<Self>> {
+        let options = &settings.options();
+        let now_ms = plane.clock.now_ms();
         // A client gains nothing by connecting again.
         let wait_ms = permit.as_ref().map_or(0, |permit| permit.spend(0, now_ms));
         (options.publish_rate_max > 0 || options.byte_rate_max > 0 || permit.is_some()).then(|| {
@@ -27,7 +27,7 @@ impl Limiter {
                 publishes: Bucket::new(options.publish_rate_max),
                 bytes: Bucket::new(options.byte_rate_max),
                 permit,
-                pause: Box::pin(sleep_until(hub.plane.clock.instant(now_ms + wait_ms).into())),
+                pause: Box::pin(sleep_until(plane.clock.instant(now_ms + wait_ms).into())),
                 is_paused: wait_ms > 0,
             })
         })

@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Self {
         let Admitted { session, identity, terms, packet_bytes_max, reloads, permit, mut rest, .. } = admitted;
         rest.shrink_to_fit(); // usually empty, and the buffer of the handshake is not kept
-        let limiter = Limiter::of(&hub, permit);
+        let limiter = Limiter::of(&hub.settings, &hub.plane, permit);
         let (silence_ms_max, queue) = {
             let state = session.lock();
             (state.attachment.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
@@ -487,10 +487,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             buffers::shrink(&mut state.active.outbox);
             buffers::shrink(&mut self.activity.writing);
         }
-        state.account(&self.hub);
+        state.account(&self.hub.plane);
         self.session.note_room(&state);
         let waits_for = self.waits_for(&state);
-        if state.must_close(&self.hub).is_some() {
+        if state.must_close(&self.hub.shutdown).is_some() {
             return false;
         }
         let awaits_nodes = self.activity.unconfirmed.is_some();
@@ -521,7 +521,9 @@ impl<S> Drop for Connection<S> {
             charges.party.set(0);
         }
         if !self.has_let_go {
-            let report = || events::departed(&self.hub, &self.session, &self.identity, events::CLOSED);
+            let report = || {
+                events::departed(&self.hub.access, &self.hub.shutdown, &self.session, &self.identity, events::CLOSED)
+            };
             end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
         }
     }

@@ -11,11 +11,11 @@ impl<S> Connection<S> {
         let hub = &*self.hub;
         self.reloads = hub.settings.reloads(); // first, so that a further reload is not missed
         let permit = hub.access.quotas.keep(&hub.settings.options(), &self.identity);
-        let has_other_rules = self.counted.listener().has_other_rules(hub, &self.identity);
+        let has_other_rules = self.counted.listener().has_other_rules(&hub.access, &self.identity);
         if self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused) {
             self.session.set_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent
         }
-        self.limiter = Limiter::of(hub, permit);
+        self.limiter = Limiter::of(&hub.settings, &hub.plane, permit);
         if has_other_rules {
             self.activity.last_bytes = 0; // rules that were never meant for this client would judge its last packets
         }

@@ -146,7 +146,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
             self.activity.is_unflushed |= parsed.awaits_answers;
             self.observe_pace(&mut batch, tally.answerable() - answerable_before);
-            let is_overdue = used > parsed.used && batch.is_overdue(&hub);
+            let is_overdue = used > parsed.used && batch.is_overdue(&hub.plane);
             let mut result = heavy::run(is_overdue, || self.carry_out(&mut batch, &steps));
             STEPS.set(recycle(steps));
             if result.is_ok()
@@ -256,7 +256,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.session.note_room(state);
         }
         parsed.awaits_answers = awaits_answers(state);
-        state.account_aliases(&self.hub);
+        state.account_aliases(&self.hub.plane);
         state.attachment.note_traffic(parsed.used);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
         if tally.answerable() > 0 {
@@ -275,7 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns the violation of a client that does not read its answers.
     fn check_reading(&self, state: &SessionState) -> Option<Violation> {
-        state.never_reads(&self.hub).then(|| {
+        state.never_reads(&self.hub.settings).then(|| {
             self.hub.stats.counters.totals.slow_closed.add(1);
             let detail = "the client causes answers and does not read them";
             Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
@@ -294,7 +294,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         {
             let burst = burst_len(rest);
             count += 1;
-            is_overdue |= count.is_multiple_of(STEPS_PER_CLOCK_READ) && batch.is_overdue(&self.hub);
+            is_overdue |= count.is_multiple_of(STEPS_PER_CLOCK_READ) && batch.is_overdue(&self.hub.plane);
             match step {
                 Step::Publish { .. } => {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
@@ -361,14 +361,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {
-                self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub, &method).map_err(ended)?));
+                self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub.access, &method).map_err(ended)?));
             }
             ReasonCode::CONTINUE_AUTHENTICATION if self.activity.exchange.is_some() => {}
             _ => return Err(ended(ReasonCode::PROTOCOL_ERROR)),
         }
         let Some(exchange) = &mut self.activity.exchange else { return Ok(()) };
         let data = outcome.properties.authentication_data().unwrap_or_default();
-        let (reason, data) = match exchange.step(&self.hub, data).map_err(ended)? {
+        let (reason, data) = match exchange.step(&self.hub.access, data).map_err(ended)? {
             Reply::Continue(data) => (ReasonCode::CONTINUE_AUTHENTICATION, data),
             Reply::Done(username, data) => {
                 if self.identity.username.as_ref() != Some(&username) {

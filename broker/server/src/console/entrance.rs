@@ -119,7 +119,7 @@ impl WebEntrance {
     pub fn admits(&self, actor: &Actor) -> bool {
         let hub = &self.front.hub;
         let identity = Identity { client_id: NO_CLIENT.into(), ..actor.as_user() };
-        !accounts::new_node::is_waiting(hub) && !bans::is_banned(&hub.plane.node, &identity)
+        !accounts::new_node::is_waiting(&hub.plane, &hub.access) && !bans::is_banned(&hub.plane.node, &identity)
     }
 
     /// Returns true if a user of the broker may give the commands of a handler over MQTT.
@@ -144,6 +144,6 @@ impl WebEntrance {
             return turn.was_right();
         }
         turn.was_wrong();
-        events::turned_away(&self.front.hub, actor.peer, true, &"wrong name or password over HTTP");
+        events::turned_away(&self.front.hub.stats, actor.peer, true, &"wrong name or password over HTTP");
     }
 }

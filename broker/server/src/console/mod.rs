@@ -108,7 +108,7 @@ impl Console {
     /// Returns false while a new node waits for the users and rules of its cluster.
     #[must_use]
     pub fn has_accounts(&self) -> bool {
-        !new_node::is_waiting(&self.hub)
+        !new_node::is_waiting(&self.hub.plane, &self.hub.access)
     }
 
     /// Returns the listeners.

@@ -90,7 +90,7 @@ impl Console {
             session: &session,
             identity: &identity,
             queue: None,
-            is_late: readiness::takes_no_publishes(&hub),
+            is_late: readiness::takes_no_publishes(&hub.plane, &hub.shutdown),
             bridge: None,
         };
         let mut batch = Batch::begin_as(&self.hub, Arc::clone(&identity));
@@ -133,7 +133,7 @@ impl Console {
         let mut collector = AckCollector::of(&mut acks, Some(ack));
         let change = RetainedChange::Quiet;
         retaining::give_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector, change);
-        collector.close(&self.hub, &mut batch, Burst::one(&empty));
+        collector.close(&self.hub.settings, &self.hub.plane, &mut batch, Burst::one(&empty));
         outcome(Arc::clone(&self.hub), batch, acks).await.map(drop)
     }
 
@@ -190,7 +190,7 @@ fn outcome(
         match acks.release().expect("every destination has answered") {
             Outcome::Committed(proof) => Ok(proof.reached()),
             Outcome::Refused { why, .. } => {
-                Err(PublishError { code: refusal::code_of(&hub, why), text: why.to_string() })
+                Err(PublishError { code: refusal::code_of(&hub.settings, why), text: why.to_string() })
             }
         }
     }

@@ -143,7 +143,7 @@ impl Console {
             let mut some = session.lock().subscriptions.filters().after("");
             while let Some(last) = some.last() {
                 for filter in &some {
-                    if let Some(options) = stored_subscription::get(&self.hub, &session, filter)
+                    if let Some(options) = stored_subscription::get(&self.hub.plane, &session, filter)
                         .and_then(|value| SubscriptionRecord::read(&value)?.options())
                     {
                         visit(SubscriptionInfo { client: &session.client_id, filter, options });
@@ -240,7 +240,7 @@ impl Console {
                 let _ = known.wait().await;
             }
         }
-        let mut bookmark = stored_subscription::get(hub, &session, whole)
+        let mut bookmark = stored_subscription::get(&hub.plane, &session, whole)
             .and_then(|value| SubscriptionRecord::read(&value)?.bookmark());
         if let (Some(FilterAddress::Log { name, group, from, form }), None) =
             (options.and(hub.settings.address_of(whole)), bookmark)
@@ -256,13 +256,13 @@ impl Console {
         let confirmation = {
             let rows = Rows::lock(hub);
             stored_subscription::set(hub, &session, whole, value.as_deref());
-            if stored_subscription::get(hub, &session, whole).is_some() != value.is_some()
+            if stored_subscription::get(&hub.plane, &session, whole).is_some() != value.is_some()
                 && !session.lock().has_ended()
             {
                 stored_subscription::set(hub, &session, whole, None);
                 return Err(refused(&"has too many levels"));
             }
-            subscribe::tell_cluster(hub, rows, &session, std::iter::once((whole, value)))
+            subscribe::tell_cluster(&hub.plane, rows, &session, std::iter::once((whole, value)))
         };
         if let Some(confirmation) = confirmation {
             // Absent nodes learn of the change when they return.
@@ -272,7 +272,7 @@ impl Console {
         if state.has_ended() {
             // The session has ended meanwhile, perhaps without seeing the new route and charge.
             drop((state.end(hub), state));
-            subscribe::unroute(hub, &session, &[whole]);
+            subscribe::unroute(&hub.plane, &session, &[whole]);
             return Err(SessionError::Unknown);
         }
         if let Some(options) = options.filter(|_| !is_shared && hub.settings.address_of(whole).is_none())
@@ -343,7 +343,7 @@ impl Console {
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.leader())),
             is_connected: foreign.map_or(state.is_connected(), |replica| replica.ownership.is_connected()),
-            is_durable: state.is_durable(&self.hub),
+            is_durable: state.is_durable(&self.hub.plane),
             is_stub: state.is_stub(),
             connected_unix_ms: visit.map(|visit| visit.connected_at_ms),
             disconnected_unix_ms: visit.filter(|_| !state.is_connected()).map(|visit| visit.left_at_ms),

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use primer_access::device_secret::looks_like_secret;
 use primer_mqtt::ReasonCode;
 
+use super::{listener::Origin, login_throttle::LoginAttempt};
 use crate::{
     access::{Attempt, Denial, Grant, Ruling, Standing},
+    access_control::AccessControl,
     device_port::DeviceLogin,
-    front::{listener::Origin, login_throttle::LoginAttempt},
-    hub::Hub,
+    hub::Plane,
 };
 
 /// Contents of a CONNECT that an authenticator needs.
@@ -31,16 +32,21 @@ pub(super) struct Admission {
 
 impl Login {
     /// Admits or refuses the client.
-    pub(super) async fn check(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Admission, Denial> {
+    pub(super) async fn check(
+        self,
+        plane: &Plane,
+        access: &AccessControl,
+        turn: Option<&LoginAttempt<'_>>,
+    ) -> Result<Admission, Denial> {
         let username = self.username.clone();
         let attempt = self.attempt();
-        let registry = hub.access.devices.service().filter(|_| !attempt.is_certified);
+        let registry = access.devices.service().filter(|_| !attempt.is_certified);
         if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
             let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };
             let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
             return Ok(Admission { client_id, username, standing, grant: Some(grant) });
         }
-        let ruling = match hub.access.authenticator.consult(&hub.plane.node, &attempt) {
+        let ruling = match access.authenticator.consult(&plane.node, &attempt) {
             Some(asking) => asking.await,
             None => Ruling::NotMine(None),
         };
@@ -51,7 +57,7 @@ impl Login {
                 Ok(Admission { client_id: None, username: user, standing, grant: Some(grant) })
             }
             Ruling::No(denial) | Ruling::NotMine(Some(denial)) => Err(denial),
-            Ruling::NotMine(None) => match self.authenticate(hub, turn).await {
+            Ruling::NotMine(None) => match self.authenticate(access, turn).await {
                 Ok(standing) => Ok(Admission { client_id: None, username, standing, grant: None }),
                 Err(reason) => Err((reason, "check the user name and the password")),
             },
@@ -60,15 +66,19 @@ impl Login {
 
     /// Calls the authenticator. If it is slow, the call runs on a thread of its own, and only a few at a time, so that
     /// other work can continue.
-    async fn authenticate(self, hub: &Hub, turn: Option<&LoginAttempt<'_>>) -> Result<Standing, ReasonCode> {
-        if !hub.access.authenticator.is_slow() {
-            return hub.access.authenticator.authenticate(&self.attempt());
+    async fn authenticate(
+        self,
+        access: &AccessControl,
+        turn: Option<&LoginAttempt<'_>>,
+    ) -> Result<Standing, ReasonCode> {
+        if !access.authenticator.is_slow() {
+            return access.authenticator.authenticate(&self.attempt());
         }
         let permit = match turn {
             Some(turn) => Some(turn.core().await),
             None => None, // without a user name, there is no password to check
         };
-        let authenticator = Arc::clone(&hub.access.authenticator);
+        let authenticator = Arc::clone(&access.authenticator);
         let check = primer::internal::system::spawn_blocking(move || {
             let _permit = permit;
             authenticator.authenticate(&self.attempt())
@@ -93,7 +103,7 @@ impl Login {
 
 /// Returns true if the registry will find the secret of a device in a login. The secret is the user name, if that has
 /// the shape of one, and else the password.
-pub(super) fn is_device(hub: &Hub, username: &str, password: &[u8]) -> bool {
+pub(super) fn is_device(access: &AccessControl, username: &str, password: &[u8]) -> bool {
     let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
-    hub.access.devices.service().is_some_and(|registry| registry.is_secret(secret))
+    access.devices.service().is_some_and(|registry| registry.is_secret(secret))
 }

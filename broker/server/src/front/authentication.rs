@@ -7,7 +7,7 @@ use primer_mqtt::{
     auth::scram::{Decoy, METHOD, ScramServer, ServerStep},
 };
 
-use crate::{hub::Hub, limits::AUTHENTICATION_STEPS_MAX};
+use crate::{access_control::AccessControl, limits::AUTHENTICATION_STEPS_MAX};
 
 /// Number of PBKDF2 iterations for SCRAM credentials. Credentials with another number reveal that a user exists,
 /// because unknown users appear to have this one. RFC 7677 recommends at least 4096.
@@ -34,14 +34,14 @@ impl Exchange {
     ///
     /// # Errors
     /// 0x8C if the method is not offered, 0x80 if the system provides no random bytes.
-    pub(crate) fn begin(hub: &Hub, method: &str) -> Result<Self, ReasonCode> {
-        if method != METHOD || !hub.access.authenticator.offers_scram() {
+    pub(crate) fn begin(access: &AccessControl, method: &str) -> Result<Self, ReasonCode> {
+        if method != METHOD || !access.authenticator.offers_scram() {
             return Err(ReasonCode::BAD_AUTHENTICATION_METHOD);
         }
         let mut nonce = [0; 18];
         primer::internal::system::fill_secret(&mut nonce).map_err(|_| ReasonCode::UNSPECIFIED_ERROR)?;
         Ok(Self {
-            scram: ScramServer::new(nonce, Decoy { secret: hub.access.secret, iterations: SCRAM_ITERATIONS }),
+            scram: ScramServer::new(nonce, Decoy { secret: access.secret, iterations: SCRAM_ITERATIONS }),
             steps: 0,
         })
     }
@@ -50,12 +50,12 @@ impl Exchange {
     ///
     /// # Errors
     /// Reason code of the CONNACK or DISCONNECT that ends the attempt. The code does not reveal which part was wrong.
-    pub(crate) fn step(&mut self, hub: &Hub, data: &[u8]) -> Result<Reply, ReasonCode> {
+    pub(crate) fn step(&mut self, access: &AccessControl, data: &[u8]) -> Result<Reply, ReasonCode> {
         self.steps += 1;
         if self.steps > AUTHENTICATION_STEPS_MAX {
             return Err(ReasonCode::NOT_AUTHORIZED);
         }
-        match self.scram.step(data, |username| hub.access.authenticator.credentials(username)) {
+        match self.scram.step(data, |username| access.authenticator.credentials(username)) {
             Ok(ServerStep::Continue(data)) => Ok(Reply::Continue(data)),
             Ok(ServerStep::Done { username, server_final }) => Ok(Reply::Done(username.into(), server_final)),
             Err(error) => {

@@ -14,23 +14,24 @@ use primer_mqtt::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::{
+    Front,
+    admission::{Admission, Login, is_device},
+    authentication::{Exchange, Reply},
+    linger::drain,
+    listener::{Origin, Stream},
+    login_throttle::LoginAttempt,
+    readiness,
+    request::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
+};
 use crate::{
     access::{Denial, Grant, Identity, Issuer, Standing, without_secret},
+    access_control::AccessControl,
     accounts::new_node,
     bans,
     cluster::{client_ids, sessions::connecting},
     connection::Admitted,
-    front::{
-        Front,
-        admission::{Admission, Login, is_device},
-        authentication::{Exchange, Reply},
-        linger::drain,
-        listener::{Origin, Stream},
-        login_throttle::LoginAttempt,
-        readiness,
-        request::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
-    },
-    hub::Hub,
+    hub::{Hub, Plane},
     inspect::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
@@ -68,7 +69,9 @@ pub(crate) async fn shake(
     if let Some(name) = &origin.certified {
         request.username = Some(Arc::clone(name));
     }
-    if hub.plane.node.cluster().is_some() && !Box::pin(connecting::await_nodes(hub, stream, &mut buffer)).await {
+    if hub.plane.node.cluster().is_some()
+        && !Box::pin(connecting::await_nodes(&hub.plane, &hub.replication, stream, &mut buffer)).await
+    {
         return Err(Refusal::Abandoned);
     }
     if !is_operator(&request, origin) && !new_node::has_accounts(&front.hub).await {
@@ -80,7 +83,7 @@ pub(crate) async fn shake(
     let mut admission = (Standing::Proven, None);
     let turn = wait_for_turn(front, &request, origin).await;
     if request.terms.authentication_method.is_none() {
-        match admit(hub, &mut request, origin, turn).await {
+        match admit(&hub.plane, &hub.access, &mut request, origin, turn).await {
             Ok(admitted) => admission = admitted,
             Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
         }
@@ -214,8 +217,10 @@ async fn open(
         if let Some(why) = readiness::refusal(hub, identity, terms.session_expiry_s) {
             return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, why));
         }
-        Box::pin(connecting::use_links(hub, identity, will)).await;
-        if !client_ids::is_fresh(identity, terms) && Box::pin(client_ids::is_anothers_elsewhere(hub, identity)).await {
+        Box::pin(connecting::use_links(&hub.plane, &hub.parties, identity, will)).await;
+        if !client_ids::is_fresh(identity, terms)
+            && Box::pin(client_ids::is_anothers_elsewhere(&hub.plane, &hub.registry, identity)).await
+        {
             return Err(opening::ANOTHERS);
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;
@@ -325,7 +330,7 @@ async fn wait_for_turn<'h>(front: &'h Front, request: &Request, origin: &Origin)
     let guess = match username {
         Some(name) => {
             let password = request.password.as_deref().unwrap_or_default();
-            if is_device(&front.hub, name, password) {
+            if is_device(&front.hub.access, name, password) {
                 return None;
             }
             Guess { user: hash(name.as_bytes()), password: hash(password) }
@@ -356,7 +361,8 @@ fn end_turn(turn: Option<LoginAttempt<'_>>, outcome: Result<(), ReasonCode>, wro
 
 /// Checks the user name and the password, and records the outcome for the login throttle.
 async fn admit(
-    hub: &Hub,
+    plane: &Plane,
+    access: &AccessControl,
     request: &mut Request,
     origin: &Origin,
     turn: Option<LoginAttempt<'_>>,
@@ -367,10 +373,10 @@ async fn admit(
     let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
     if origin.certified.is_none() {
         let password = request.password.as_deref().unwrap_or_default();
-        request.credential = hub.access.authenticator.credential(origin.listener.name(), username.as_deref(), password);
+        request.credential = access.authenticator.credential(origin.listener.name(), username.as_deref(), password);
     }
     let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
-    let admitted = login.check(hub, turn.as_ref()).await;
+    let admitted = login.check(plane, access, turn.as_ref()).await;
     let is_stranger = admitted.as_ref().is_ok_and(|one| one.grant.as_ref().is_some_and(Grant::is_to_provision));
     let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
     end_turn(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
@@ -396,10 +402,10 @@ async fn authenticate(
     let hub = &*front.hub;
     let refused = |reason| Refusal::Refused(reason, "enhanced authentication");
     let method = request.terms.authentication_method.as_deref().unwrap_or_default();
-    let mut exchange = Exchange::begin(hub, method).map_err(refused)?;
+    let mut exchange = Exchange::begin(&hub.access, method).map_err(refused)?;
     let mut data = request.data.clone().unwrap_or_default();
     loop {
-        match exchange.step(hub, &data).map_err(refused)? {
+        match exchange.step(&hub.access, &data).map_err(refused)? {
             Reply::Done(username, data) => return Ok((username, data)),
             Reply::Continue(answer) => {
                 let mut bytes = Vec::new();

@@ -19,12 +19,17 @@ use primer::{
 use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
+use super::Front;
 use crate::{
     access::{COMMAND_LINE_PREFIX, Identity},
+    access_control::AccessControl,
     accounts::new_node,
-    front::Front,
-    hub::Hub,
+    cluster::replication::Replication,
+    hub::{Hub, Plane},
     options::{CertificateName, ListenerOptions},
+    session::registry::Registry,
+    settings::Settings,
+    shutdown::Shutdown,
 };
 
 /// Time without a turn of the timers after which the broker is stuck, in milliseconds.
@@ -71,9 +76,9 @@ pub(crate) fn check(front: &Front) -> Checks {
     let lacks_address = front.listeners.rows().iter().any(|listener| !listener.is_open);
     [
         ("listeners", lacks_address.then(|| "a listener waits for its address".to_owned())),
-        ("logins", admits_nobody(hub).then(|| NO_LOGINS.to_owned())),
+        ("logins", admits_nobody(&hub.settings, &hub.access).then(|| NO_LOGINS.to_owned())),
         ("timers", (!is_live(hub)).then(|| "the timers have had no turn for 30 s".to_owned())),
-        ("store", fault_of_store(hub)),
+        ("store", fault_of_store(&hub.plane)),
         ("cluster", out_of_service(hub).or_else(|| not_yet_in_service(hub)).map(str::to_owned)),
         ("shutdown", hub.shutdown.is_stopping().then(|| "the broker is stopping".to_owned())),
     ]
@@ -85,22 +90,22 @@ pub(crate) fn is_live(hub: &Hub) -> bool {
 }
 
 /// Returns true if the broker is stopping, or has left its cluster. No other node would get a new message.
-pub(crate) fn takes_no_publishes(hub: &Hub) -> bool {
-    hub.shutdown.is_stopping() || hub.plane.node.cluster().is_some_and(Cluster::has_left)
+pub(crate) fn takes_no_publishes(plane: &Plane, shutdown: &Shutdown) -> bool {
+    shutdown.is_stopping() || plane.node.cluster().is_some_and(Cluster::has_left)
 }
 
 /// Returns true if no login can succeed, as on a box that has kept its configuration and lost its data directory.
-fn admits_nobody(hub: &Hub) -> bool {
+fn admits_nobody(settings: &Settings, access: &AccessControl) -> bool {
     let needs_no_user = |listener: &ListenerOptions| {
         listener.allow_anonymous == Some(true) || listener.certificate_name != CertificateName::Unused
     };
-    hub.access.authenticator.guard().is_some_and(|guard| !guard.has_logins())
-        && !hub.settings.options().listeners.iter().any(needs_no_user)
-        && !hub.access.devices.service().is_some_and(|devices| devices.has_logins())
+    access.authenticator.guard().is_some_and(|guard| !guard.has_logins())
+        && !settings.options().listeners.iter().any(needs_no_user)
+        && !access.devices.service().is_some_and(|devices| devices.has_logins())
 }
 
-fn fault_of_store(hub: &Hub) -> Option<String> {
-    let journal = hub.plane.journal()?;
+fn fault_of_store(plane: &Plane) -> Option<String> {
+    let journal = plane.journal()?;
     match journal.admits() {
         _ if journal.is_hung() => Some("the disk has finished no write for seconds".to_owned()),
         // A burst would only move on with its publisher, and overload the next node.
@@ -121,7 +126,7 @@ fn out_of_service(hub: &Hub) -> Option<&'static str> {
 }
 
 fn not_yet_in_service(hub: &Hub) -> Option<&'static str> {
-    if new_node::is_waiting(hub) {
+    if new_node::is_waiting(&hub.plane, &hub.access) {
         return Some(new_node::REFUSAL);
     }
     let is_awake = hub.plane.node.cluster()?.is_awake(hub.plane.clock.now_ms());
@@ -133,7 +138,7 @@ pub(crate) fn refusal(hub: &Hub, identity: &Identity, session_expiry_s: u32) -> 
     if is_command_line(identity, session_expiry_s) && !hub.plane.node.cluster()?.has_left() {
         return None;
     }
-    let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && fault_of_store(hub).is_some();
+    let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && fault_of_store(&hub.plane).is_some();
     out_of_service(hub).or(yields.then_some("the disk of this node takes no messages: use another node"))
 }
 
@@ -143,9 +148,9 @@ fn is_command_line(identity: &Identity, session_expiry_s: u32) -> bool {
 
 /// Ends the connections of all devices with 0x9C, "Use another server". Returns the number of those that are still open,
 /// apart from clients that wait for the answer to a command: that may be the command to drain.
-pub(crate) fn send_clients_away(hub: &Hub) -> usize {
+pub(crate) fn send_clients_away(registry: &Registry) -> usize {
     let mut open = 0;
-    for session in hub.registry.all() {
+    for session in registry.all() {
         let mut state = session.lock();
         let is_device =
             state.attachment.identity().is_some_and(|identity| !is_command_line(identity, state.lifetime.expiry_s()));
@@ -172,21 +177,24 @@ pub(crate) async fn watch(front: Arc<Front>) {
             journal.look_for_hang();
         }
         if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
-            failing_looks = if fault_of_store(hub).is_some() { failing_looks + 1 } else { 0 };
-            misplaced_looks = if is_placed(hub) { 0 } else { misplaced_looks + 1 };
+            failing_looks = if fault_of_store(&hub.plane).is_some() { failing_looks + 1 } else { 0 };
+            misplaced_looks = if is_placed(&hub.plane, &hub.replication) { 0 } else { misplaced_looks + 1 };
             let is_unready = check(&front).iter().any(|(_, fault)| fault.is_some());
             tell_others(cluster, is_unready, misplaced_looks > LASTING_LOOKS);
-            yield_clients(hub, failing_looks > LASTING_LOOKS && is_another_ready(cluster) && !needs_consumers(hub));
+            yield_clients(
+                hub,
+                failing_looks > LASTING_LOOKS && is_another_ready(cluster) && !needs_consumers(&hub.plane),
+            );
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
 /// Returns true if the sessions, queues and logs of this node have their copies where they should be.
-fn is_placed(hub: &Hub) -> bool {
-    let backend = hub.plane.node.backend();
-    let is_copied = hub.replication.is_in_step() && backend.are_queues_in_step() && backend.are_logs_placed();
-    is_copied && !hub.replication.view().passes_over_zone()
+fn is_placed(plane: &Plane, replication: &Replication) -> bool {
+    let backend = plane.node.backend();
+    let is_copied = replication.is_in_step() && backend.are_queues_in_step() && backend.are_logs_placed();
+    is_copied && !replication.view().passes_over_zone()
 }
 
 fn tell_others(cluster: &Cluster, is_unready: bool, is_rebalancing: bool) {
@@ -205,9 +213,9 @@ fn is_another_ready(cluster: &Cluster) -> bool {
 }
 
 /// Returns true if the disk is full, and has messages that no consumer at another node can take away.
-fn needs_consumers(hub: &Hub) -> bool {
-    let refusal = hub.plane.journal().and_then(|journal| journal.admits().err());
-    let has_local_messages = || hub.plane.node.infos().iter().any(|queue| queue.definition.local && queue.messages > 0);
+fn needs_consumers(plane: &Plane) -> bool {
+    let refusal = plane.journal().and_then(|journal| journal.admits().err());
+    let has_local_messages = || plane.node.infos().iter().any(|queue| queue.definition.local && queue.messages > 0);
     matches!(refusal, Some(Refused::DiskLimit | Refused::DiskFull)) && has_local_messages()
 }
 
@@ -219,6 +227,6 @@ fn yield_clients(hub: &Hub, yields: bool) {
     }
     // Each time, because a handshake may have been under way.
     if yields || out_of_service(hub).is_some() {
-        send_clients_away(hub);
+        send_clients_away(&hub.registry);
     }
 }

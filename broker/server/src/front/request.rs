@@ -13,9 +13,10 @@ use primer_mqtt::{
     session::{ServerOptions, Terms, refuse_connect},
 };
 
+use super::transport;
 use crate::{
     access::{Credential, without_secret},
-    front::transport,
+    access_control::AccessControl,
     hub::Hub,
     inspect::{
         incidents::{CONNECT_REFUSED, Event},
@@ -128,7 +129,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     Ok(Request {
         prefetch,
         client_id,
-        username: connect.username.and_then(|given| user_name(hub, given)).map(Into::into),
+        username: connect.username.and_then(|given| user_name(&hub.access, given)).map(Into::into),
         will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
@@ -144,8 +145,8 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
 /// Returns the name of the user. An empty one is none, as in mosquitto: many libraries send it for an unset option.
 ///
 /// A broker with twins removes the metrics that AWS's SDKs append to the name.
-fn user_name<'n>(hub: &Hub, given: &'n str) -> Option<&'n str> {
-    let with_metrics = given.split_once("?SDK=").filter(|_| hub.access.devices.serves(SHADOW));
+fn user_name<'n>(access: &AccessControl, given: &'n str) -> Option<&'n str> {
+    let with_metrics = given.split_once("?SDK=").filter(|_| access.devices.serves(SHADOW));
     let name = with_metrics.map_or(given, |(name, _)| name);
     Some(name).filter(|name| !name.is_empty())
 }

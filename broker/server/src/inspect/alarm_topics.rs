@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{alarms, model::Finding};
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::SWEEP_INTERVAL,
     publish::{
         batch::{Batch, Publication},
@@ -35,7 +35,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
         if hub.settings.options().sys_interval.is_zero() {
             continue;
         }
-        let queues = backlogs(&hub);
+        let queues = backlogs(&hub.plane);
         publish_changes(&hub, &alarms::between(&hub, &queues, &older.1, older.0.elapsed()).await);
         if newer.0.elapsed() >= 6 * SWEEP_INTERVAL || newer.1.len() != queues.len() {
             older = std::mem::replace(&mut newer, (Instant::now(), queues));
@@ -44,8 +44,8 @@ pub(crate) async fn run(hub: Arc<Hub>) {
 }
 
 /// Returns the queues with messages or losses, without those that another broker leads and reports.
-fn backlogs(hub: &Hub) -> Vec<QueueInfo> {
-    let node = &hub.plane.node;
+fn backlogs(plane: &Plane) -> Vec<QueueInfo> {
+    let node = &plane.node;
     let brokers = node.cluster().map(|cluster| cluster.brokers()).unwrap_or_default();
     let is_anothers = |info: &QueueInfo| brokers.iter().any(|peer| peer.link.is_some() && info.leader == Some(peer.id));
     node.infos().into_iter().filter(|info| (info.messages > 0 || info.has_trimmed) && !is_anothers(info)).collect()

@@ -25,23 +25,35 @@ use super::{
     overview::queue_row,
     packets::list,
 };
-use crate::{accounts, hub::Hub, limits::CERTIFICATE_DAYS_WARNED, sys};
+use crate::{
+    accounts,
+    diagnostics::Diagnostics,
+    hub::{Hub, Plane},
+    limits::CERTIFICATE_DAYS_WARNED,
+    sys,
+};
 
 /// Time for which an incident counts as present, in milliseconds.
 pub(super) const RECENT_MS: u64 = 60_000;
+
 /// Number of recent take-overs that point to two devices. A device that reconnects causes a single take-over.
 const TAKE_OVERS_MIN: u64 = 3;
+
 /// Number of recent endings that point to a device that cannot stay connected.
 const ENDINGS_MIN: u64 = 10;
+
 /// Number of recent refused logins that are more than a slip of the finger.
 const REFUSED_LOGINS_MIN: u64 = 3;
+
 /// Time to the high watermark below which a growing queue is an alarm, in milliseconds.
 const FULL_SOON_MS: u64 = 3_600_000;
+
 /// Share of the high watermark from which a queue is an alarm, however slowly it grows.
 const NEARLY_FULL: f64 = 0.8;
 
 /// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
 pub(super) const STALLED_MS: u64 = 60_000;
+
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
@@ -49,7 +61,7 @@ const ALARMS_MAX: usize = 50;
 pub(crate) async fn between(hub: &Hub, now: &[QueueInfo], before: &[QueueInfo], elapsed: Duration) -> Vec<Finding> {
     let row = |info: &QueueInfo| {
         let at = before.binary_search_by(|known| known.name.cmp(&info.name));
-        queue_row(hub, info, at.map_or(info, |at| &before[at]), elapsed.as_secs_f64().max(0.001))
+        queue_row(&hub.plane, info, at.map_or(info, |at| &before[at]), elapsed.as_secs_f64().max(0.001))
     };
     all(hub, &now.iter().filter(|info| info.messages > 0 || info.has_trimmed).map(row).collect::<Vec<_>>()).await
 }
@@ -71,12 +83,17 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
         ));
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
-    all.extend(of_disk(hub).into_iter().chain(of_certificates(hub)).chain(of_rules(hub).await.unwrap_or_default()));
+    all.extend(
+        of_disk(&hub.plane)
+            .into_iter()
+            .chain(of_certificates(&hub.plane, &hub.diagnostics))
+            .chain(of_rules(&hub.plane).await.unwrap_or_default()),
+    );
     all.extend(hub.plane.node.cluster().and_then(of_placement));
-    all.extend(accounts::files::alarms(hub));
+    all.extend(accounts::files::alarms(&hub.plane, &hub.access));
     all.extend(queues.iter().filter_map(of_queue));
-    all.extend(of_component(hub, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
-    all.extend(of_component(hub, "device").await.unwrap_or_default());
+    all.extend(of_component(&hub.plane, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
+    all.extend(of_component(&hub.plane, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
     let mut recent = hub.diagnostics.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
@@ -168,9 +185,9 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
         .collect()
 }
 
-fn of_disk(hub: &Hub) -> Option<Finding> {
-    let journal = hub.plane.journal().filter(|journal| journal.admits().is_ok())?;
-    let (severity, text) = match journal.admits_kept(&hub.plane.budget) {
+fn of_disk(plane: &Plane) -> Option<Finding> {
+    let journal = plane.journal().filter(|journal| journal.admits().is_ok())?;
+    let (severity, text) = match journal.admits_kept(&plane.budget) {
         Err(_) => (Fault, "queues and retained messages have their whole share of the disk, and refuse more"),
         Ok(()) if journal.is_above(90) => (Warning, "messages take over 90 % of their room on the disk"),
         Ok(()) => return None,
@@ -178,8 +195,8 @@ fn of_disk(hub: &Hub) -> Option<Finding> {
     Some(Finding::new(severity, "disk", text, "empty the longest queues and sessions, or raise --disk-limit"))
 }
 
-fn of_certificates(hub: &Hub) -> Vec<Finding> {
-    let now_s = (hub.plane.clock.unix_ms() / 1_000).cast_signed();
+fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
+    let now_s = (plane.clock.unix_ms() / 1_000).cast_signed();
     let alarm = |(name, ends_s): (&String, &i64)| {
         let (severity, when) = match (ends_s - now_s).div_euclid(24 * 3600) {
             ..0 => (Fault, "has expired".to_owned()),
@@ -193,12 +210,11 @@ fn of_certificates(hub: &Hub) -> Vec<Finding> {
             "replace the files; no restart is needed",
         ))
     };
-    hub.diagnostics.certificates.lock().iter().filter_map(alarm).collect()
+    diagnostics.certificates.lock().iter().filter_map(alarm).collect()
 }
 
-async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
-    let resting = hub
-        .plane
+async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
+    let resting = plane
         .node
         .backend()
         .commands("rules")?
@@ -216,9 +232,8 @@ async fn of_rules(hub: &Hub) -> Option<Vec<Finding>> {
     Some(resting["rules"].as_array()?.iter().map(alarm).collect())
 }
 
-async fn of_component(hub: &Hub, name: &str) -> Option<Vec<Finding>> {
-    let alarms = hub
-        .plane
+async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
+    let alarms = plane
         .node
         .backend()
         .commands(name)?

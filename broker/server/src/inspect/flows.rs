@@ -15,8 +15,9 @@ use super::{
     watch::Sample,
 };
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{LOOKS_MAX, SHOWN_BYTES_MAX},
+    outlet::Outlets,
 };
 
 /// Maximum number of names in a column of a flow.
@@ -65,7 +66,7 @@ pub(super) async fn all(hub: &Hub) -> Vec<Flow> {
     let mut lanes: BTreeMap<_, Lane<'_>> = BTreeMap::new();
     for (topic, one) in topics {
         let (qos, retain) = one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
-        let way = way_of(hub, topic, qos, retain);
+        let way = way_of(&hub.plane, &hub.outlets, topic, qos, retain);
         let kinds = [&way.rules, &way.queues, &way.subscribers]
             .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
         let lane = lanes
@@ -102,8 +103,8 @@ pub(super) fn sort(flows: &mut [Flow]) {
 }
 
 /// Returns the subscribers of this node that get any of the topics, with similar names joined.
-pub(super) fn subscribers(hub: &Hub, topics: &[String]) -> Vec<String> {
-    joined(&topics.iter().flat_map(|topic| way_of(hub, topic, QoS::AtMostOnce, false).subscribers).collect())
+pub(super) fn subscribers(plane: &Plane, outlets: &Outlets, topics: &[String]) -> Vec<String> {
+    joined(&topics.iter().flat_map(|topic| way_of(plane, outlets, topic, QoS::AtMostOnce, false).subscribers).collect())
 }
 
 fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
@@ -134,14 +135,14 @@ fn passed(sample: &Sample, now_ms: u64) -> Passed {
     }
 }
 
-fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
-    let node = &hub.plane.node;
+fn way_of(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool) -> Way {
+    let node = &plane.node;
     let topic = crate::publish::targets::undelayed(whole);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.backend().queues_of(topic).unwrap_or_default(),
     };
-    queues.extend(hub.outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
+    queues.extend(outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
     let mut way = Way {
         rules: node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
@@ -153,7 +154,7 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
         way.subscribers.insert(format!("$log/{}", appender.log()));
         way.is_stored |= node.backend().journal().is_some();
     }
-    hub.plane.routes.read().matching(topic, |found| {
+    plane.routes.read().matching(topic, |found| {
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
         let is_alone = node.cluster().is_none();
         let direct = found.direct().take(LOOKS_MAX / 10);
@@ -163,7 +164,7 @@ fn way_of(hub: &Hub, whole: &str, qos: QoS, retain: bool) -> Way {
         let members = found.groups().flat_map(|(_, group)| group.members().values());
         let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
         way.is_stored |=
-            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().is_durable(hub));
+            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().is_durable(plane));
     });
     way
 }

@@ -69,8 +69,9 @@ impl Inspector {
         let mut parts: Vec<_> = by_node.into_iter().map(|(_, part)| part).collect();
         // Retained messages belong to the cluster, and each node has all of them.
         if node.is_none() {
-            parts
-                .extend(primer::internal::system::spawn_blocking(move || super::topics::retained(&hub, &filter)).await);
+            parts.extend(
+                primer::internal::system::spawn_blocking(move || super::topics::retained(&hub.plane, &filter)).await,
+            );
         }
         Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
     }

@@ -30,17 +30,21 @@ use super::{
     traffic::Traffic,
 };
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{SWEEP_SLICE, WATCH_LEASE_MS},
     session::SharedSession,
+    settings::Settings,
 };
 
 /// Shortest pause between two walks.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
+
 /// Longest pause between two walks.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+
 /// Pause as a multiple of the duration of a walk, which then takes half a percent of a core.
 const PAUSE_FACTOR: u32 = 200;
+
 /// Number of messages from which a queue has a backlog, and not just a few long jobs.
 const BACKLOG_MIN: usize = 10;
 
@@ -111,7 +115,10 @@ impl Walk {
         let mut walk =
             Self { at_ms, publishes, store: hub.plane.journal().map(|one| one.store().figures()), ..Self::default() };
         let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
-        let store = walk.store.zip(before.store).map(|(now, before)| store_row(hub, &now, &before, seconds));
+        let store = walk
+            .store
+            .zip(before.store)
+            .map(|(now, before)| store_row(&hub.settings, &hub.plane, &now, &before, seconds));
         let mut all = Overview {
             node: hub.diagnostics.node_name(),
             uptime_ms: at_ms,
@@ -151,7 +158,11 @@ impl Walk {
                 if info.is_paused || info.groups.iter().all(|group| group.figures.ready() == 0) {
                     at_limit.clear();
                 }
-                all.queues.push(QueueRow { clients, at_limit, ..queue_row(hub, &info, then, ago_ms as f64 / 1_000.0) });
+                all.queues.push(QueueRow {
+                    clients,
+                    at_limit,
+                    ..queue_row(&hub.plane, &info, then, ago_ms as f64 / 1_000.0)
+                });
                 now.queues.insert(Arc::clone(&info.name), info);
             }
             idle += let_others_run().await;
@@ -232,12 +243,12 @@ fn client_row(
     (state.is_served_here().then(row), traffic)
 }
 
-pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
+pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
     let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
     let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
     let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
     let fills_disk = now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Keeping::Memory;
-    let disk_left = hub.plane.journal().filter(|_| fills_disk).and_then(|journal| journal.full_in_ms());
+    let disk_left = plane.journal().filter(|_| fills_disk).and_then(|journal| journal.full_in_ms());
     let time_left = |(now, before, max): (u64, u64, u64)| {
         (now > before || now >= max).then(|| {
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
@@ -247,7 +258,7 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
     // A queue that trims swings between its two watermarks, and that is one trouble.
     let is_trimming = now.has_trimmed || now.counts.trimmed > 0 && fill > 0.85;
     let is_over = 2 * now.messages > before.messages && now.counts.refused > before.counts.refused;
-    let oldest_ms = now.oldest.map(|at| hub.plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
+    let oldest_ms = now.oldest.map(|at| plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
     // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
     let owes_most = |group: &GroupInfo| {
         group.figures.consumers > 0 && 2 * group.figures.pending.saturating_sub(group.figures.waiting) > now.messages
@@ -259,10 +270,7 @@ pub(crate) fn queue_row(hub: &Hub, now: &QueueInfo, before: &QueueInfo, seconds:
         is_trimming,
         unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
         is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
-        is_from_leader: now
-            .leader
-            .zip(hub.plane.node.cluster())
-            .is_none_or(|(leader, cluster)| leader == cluster.node()),
+        is_from_leader: now.leader.zip(plane.node.cluster()).is_none_or(|(leader, cluster)| leader == cluster.node()),
         name: now.name.to_string(),
         messages: now.messages as u64,
         oldest_ms,
@@ -293,18 +301,18 @@ fn unattended_group(queue: &QueueInfo) -> Option<&str> {
         .map(|group| &*group.name)
 }
 
-fn store_row(hub: &Hub, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {
+fn store_row(settings: &Settings, plane: &Plane, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {
     let rate = |of: fn(&Figures) -> u64| (of(now) - of(before)) as f64 / seconds;
     StoreRow {
         written_today_bytes: now.written_today_bytes,
-        daily_budget_bytes: crate::sys::store::daily_budget(hub),
+        daily_budget_bytes: crate::sys::store::daily_budget(settings),
         write_rate: rate(|one| one.written_bytes),
         payload_rate: rate(|one| one.payload_bytes),
         commit_rate: rate(|one| one.commits),
         live_bytes: now.live_bytes,
         file_bytes: now.file_bytes,
         limit_bytes: now.budget_bytes,
-        full_in_ms: hub.plane.journal().and_then(|journal| journal.full_in_ms()),
+        full_in_ms: plane.journal().and_then(|journal| journal.full_in_ms()),
     }
 }
 

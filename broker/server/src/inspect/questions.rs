@@ -58,7 +58,11 @@ impl Call for ListSubscribers {
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let hub = Arc::clone(hub);
-        spawn_blocking(move || self.0.iter().map(|topics| flows::subscribers(&hub, topics)).collect()).await.ok()
+        spawn_blocking(move || {
+            self.0.iter().map(|topics| flows::subscribers(&hub.plane, &hub.outlets, topics)).collect()
+        })
+        .await
+        .ok()
     }
 }
 

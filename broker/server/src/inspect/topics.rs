@@ -11,7 +11,7 @@ use primer_core::address::SYS;
 
 use super::model::{LiveTopics, Passed, TopicRow, cut};
 use crate::{
-    hub::Hub,
+    hub::Plane,
     limits::{SAMPLE_BYTES_MAX, SAMPLE_WINDOW_MS, WATCH_LEASE_MS},
     publish::batch::Burst,
 };
@@ -90,15 +90,15 @@ impl RecentTopics {
 }
 
 /// Returns the retained topics that contain `filter`, which is in lower case. Their rates are 0.
-pub(super) fn retained(hub: &Hub, filter: &str) -> LiveTopics {
-    let store = &hub.plane.retained;
+pub(super) fn retained(plane: &Plane, filter: &str) -> LiveTopics {
+    let store = &plane.retained;
     let mut all =
         std::iter::successors(store.first_from(""), |last| store.first_from(&format!("{}\0", last.message.topic())));
     let mut topics = Vec::new();
     for one in all.by_ref().take(TOPICS_MAX) {
         let topic = one.message.topic();
         if !topic.starts_with(SYS) && topic.to_lowercase().contains(filter) {
-            let age_ms = hub.plane.clock.unix_ms().saturating_sub(u64::from(one.unix_s) * 1_000);
+            let age_ms = plane.clock.unix_ms().saturating_sub(u64::from(one.unix_s) * 1_000);
             let last = passed(cut(topic), one.publisher.as_deref(), one.message.payload());
             topics.push(TopicRow { rate: 0.0, last: Passed { age_ms, qos: one.qos, retain: true, ..last } });
         }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     access::{Action, Grant, Identity, Reading},
+    access_control::AccessControl,
     hub::Hub,
     limits::LOOKS_MAX,
     publish::targets::undelayed,
@@ -30,10 +31,12 @@ use crate::{
         SharedSession,
         subscription_rights::{self, split},
     },
+    settings::Settings,
 };
 
 /// Number of incidents of each kind in an answer.
 const SHOWN_MAX: usize = 5;
+
 /// Age of the oldest message from which a full window counts as stuck, in milliseconds.
 const STUCK_MS: u64 = 5_000;
 
@@ -79,7 +82,7 @@ pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
 fn explained(hub: &Hub, entry: &Entry) -> Incident {
     let mut incident = Incident { node: hub.diagnostics.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
-        let rule = denial(hub, identity, &incident.topic, *action).unwrap_or_else(|| {
+        let rule = denial(&hub.settings, &hub.access, identity, &incident.topic, *action).unwrap_or_else(|| {
             let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());
             match action {
                 Action::Write if is_conditional => "allowed at QoS 0 without retain; the client's rules depend on both",
@@ -93,10 +96,16 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
 }
 
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
-pub(crate) fn denial(hub: &Hub, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+pub(crate) fn denial(
+    settings: &Settings,
+    access: &AccessControl,
+    identity: &Identity,
+    topic: &str,
+    action: Action,
+) -> Option<String> {
     const INTERNAL: &str = "only operators reach the queues of bridges and rules";
-    let decider = &*hub.access.decider;
-    let address = hub.settings.address_of(topic);
+    let decider = &*access.decider;
+    let address = settings.address_of(topic);
     let (is_allowed, topic) = match action {
         Action::Write if Address::of(undelayed(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
         Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
@@ -269,7 +278,7 @@ impl Inquiry<'_> {
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
-                self.right(denial(self.hub, identity, &whole, Action::Read))?;
+                self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
                 let is_hidden = !self.hub.access.decider.may_read(identity, topic);
                 if is_hidden {
                     self.right(Some(self.hub.access.decider.explain(identity, topic, Action::Read)))?;
@@ -284,7 +293,7 @@ impl Inquiry<'_> {
                 continue;
             }
             self.add(Fine, "subscription", format!("consumes the queue {name} in the group {}", cut(group)), "")?;
-            self.right(denial(self.hub, identity, &whole, Action::Read))?;
+            self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
             let figures = info.groups.iter().find(|known| known.name == group).map(|known| known.figures);
             let ready = figures.map_or(0, |figures| figures.ready());
             match figures.map(|figures| figures.consumers) {
@@ -398,10 +407,9 @@ impl Inquiry<'_> {
         };
         if let Some(entry) = self.incidents.iter().find(is_refused) {
             let Incident { client, detail, .. } = explained(self.hub, entry);
-            let still_holds = entry
-                .denied
-                .as_deref()
-                .is_none_or(|(identity, action)| denial(self.hub, identity, topic, *action).is_some());
+            let still_holds = entry.denied.as_deref().is_none_or(|(identity, action)| {
+                denial(&self.hub.settings, &self.hub.access, identity, topic, *action).is_some()
+            });
             let text = format!(
                 "the publisher {client} was refused {} ago: {detail}",
                 span(entry.age_ms(&self.hub.plane.clock))

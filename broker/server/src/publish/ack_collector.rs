@@ -5,14 +5,11 @@ use primer::internal::journal::{CommitId, Sync};
 use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
-use crate::{
-    hub::Hub,
-    publish::{
-        batch::{Batch, Burst},
-        targets,
-    },
-    session::delivery::Delivered,
+use super::{
+    batch::{Batch, Burst},
+    targets,
 };
+use crate::{hub::Plane, session::delivery::Delivered, settings::Settings};
 
 /// Notifier of a connection, which acknowledges the publishes of one client.
 pub(crate) type Acks = Notifier<PublishToken>;
@@ -147,7 +144,7 @@ impl<'v> AckCollector<'v> {
 
     /// Ends the burst after the last destination. The store answers when the batch is durable, or at once if the topic
     /// does not wait for the store.
-    pub(crate) fn close(&mut self, hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
+    pub(crate) fn close(&mut self, settings: &Settings, plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
         let Some(first) = self.first else { return };
         if self.has_duplicate {
             batch.await_earlier_drafts();
@@ -159,14 +156,14 @@ impl<'v> AckCollector<'v> {
         let sync = if batch.options.durability.is_empty() {
             None
         } else {
-            hub.settings.sync_of(targets::undelayed(burst.first().topic))
+            settings.sync_of(targets::undelayed(burst.first().topic))
         };
         if sync != Some(Sync::Background) {
             batch.draft.asks_for(sync);
             self.of_queues.append(&mut self.stored);
         }
         for index in self.stored.drain(..) {
-            if let Some(answer) = hub.plane.journal().and_then(|journal| Accepted::by(journal, CommitId::NOW)) {
+            if let Some(answer) = plane.journal().and_then(|journal| Accepted::by(journal, CommitId::NOW)) {
                 self.acks.record_silently(first.after(index), answer);
             }
         }

@@ -14,20 +14,22 @@ use primer::{
 use primer_core::{commit::Refused, message::Parts};
 use primer_mqtt::codec::packet::QoS;
 
-use crate::{
-    hub::Hub,
-    publish::{
-        ack_collector::AckCollector,
-        batch::{Batch, Burst},
-    },
-    session::delivery::Delivered,
+use super::{
+    ack_collector::AckCollector,
+    batch::{Batch, Burst},
 };
+use crate::{hub::Plane, session::delivery::Delivered};
 
 /// Gives a burst to the logs of its topic.
 #[inline(never)]
-pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    let appenders = hub.plane.node.backend().appenders_of(burst.first().topic).unwrap_or_else(|why| {
-        hub.plane.drops.add(reason_of(why), burst.len() as u64);
+pub(crate) fn give_to_logs(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
+    let appenders = plane.node.backend().appenders_of(burst.first().topic).unwrap_or_else(|why| {
+        plane.drops.add(reason_of(why), burst.len() as u64);
         (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
         Vec::new()
     });
@@ -42,9 +44,9 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
             hops: one.provenance.hops,
         };
         let delivered = if batch.has_publisher() || collector.is_awaited() {
-            append(hub, batch, appender, &parts, origin, one.qos)
+            append(plane, batch, appender, &parts, origin, one.qos)
         } else {
-            append_through_outbox(hub, batch, appender, &parts, origin, one.qos)
+            append_through_outbox(plane, batch, appender, &parts, origin, one.qos)
         };
         collector.count(index, delivered);
     }
@@ -52,21 +54,21 @@ pub(crate) fn give_to_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_
 
 /// Gives a message that a rule has created to `$log/NAME`. `qos` is that of the original publish.
 pub(crate) fn append_product(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     address: &str,
     message: &Message,
     qos: QoS,
 ) -> Result<Delivered, Refused> {
-    match (hub.plane.node.backend().appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
-        (Ok([appender]), Ok(built)) => Ok(append(hub, batch, appender, &built.parts(), message.origin(), qos)),
+    match (plane.node.backend().appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
+        (Ok([appender]), Ok(built)) => Ok(append(plane, batch, appender, &built.parts(), message.origin(), qos)),
         (_, Ok(_)) => Err(Refused::NoSuchLog),
         (_, Err(_)) => Err(Refused::InvalidTopic),
     }
 }
 
 fn append(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     appender: &Arc<Appender>,
     parts: &Parts<'_>,
@@ -74,7 +76,7 @@ fn append(
     qos: QoS,
 ) -> Delivered {
     let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);
-    match appender.append(&hub.plane.node, parts, origin, patience) {
+    match appender.append(&plane.node, parts, origin, patience) {
         Err(why) => Delivered::Queued(Err(why)),
         Ok(appending) => {
             if appending.is_congested {
@@ -91,14 +93,14 @@ fn append(
 
 /// Appends a will or a delayed message, which leaves its old place in the commit of the batch.
 fn append_through_outbox(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     appender: &Arc<Appender>,
     parts: &Parts<'_>,
     origin: Origin<'_>,
     qos: QoS,
 ) -> Delivered {
-    let node = &hub.plane.node;
+    let node = &plane.node;
     if let Err(why) = appender.append_with(node, parts, origin, &mut batch.draft) {
         return Delivered::Queued(Err(why)); // a will is then published again
     }

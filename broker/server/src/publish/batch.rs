@@ -25,7 +25,7 @@ pub(crate) use self::burst::{Burst, Provenance, Publication, RetainedChange, exp
 use self::frames::Frames;
 use crate::{
     access::Identity,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
     options::Options,
     schema,
@@ -192,8 +192,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Returns true if the batch has taken so long that its further work has to run beside the runtime's workers.
-    pub(crate) fn is_overdue(&self, hub: &Hub) -> bool {
-        self.may_step_aside && hub.plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
+    pub(crate) fn is_overdue(&self, plane: &Plane) -> bool {
+        self.may_step_aside && plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
     }
 
     /// Returns true if the batch exceeds the work of one turn.
@@ -270,8 +270,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Moves the current burst into the draft, once all destinations are known.
-    pub(crate) fn store(&mut self, hub: &Hub, burst: Burst<'_, '_>) {
-        let Some(journal) = hub.plane.journal() else { return };
+    pub(crate) fn store(&mut self, plane: &Plane, burst: Burst<'_, '_>) {
+        let Some(journal) = plane.journal() else { return };
         let is_of_client = self.client().is_some();
         for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {

@@ -15,18 +15,19 @@ use primer_core::{
 };
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
+use super::{
+    ack_collector::{AckCollector, Acks},
+    batch::{Batch, Burst, Provenance, Publication},
+    enqueue,
+    fanout::{self, Marking},
+    pipeline::{self, Arrival, Publisher},
+};
 use crate::{
     access::Identity,
-    hub::Hub,
-    loops::{Exit, Source, Trust},
+    access_control::AccessControl,
+    hub::{Hub, Plane},
+    loops::{Exit, Loops, Source, Trust},
     outlet::{Outlet, OutletRoute},
-    publish::{
-        ack_collector::{AckCollector, Acks},
-        batch::{Batch, Burst, Provenance, Publication},
-        enqueue,
-        fanout::{self, Marking},
-        pipeline::{self, Arrival, Publisher},
-    },
     session::SharedSession,
 };
 
@@ -43,9 +44,9 @@ pub(crate) struct Screened {
 }
 
 /// Decides on a client's marks. A forged number can suppress the messages of others, so with an ACL that takes a right.
-pub(crate) fn trust(hub: &Hub, identity: &Identity) -> Trust {
-    let may_write = |topic: &&str| hub.access.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
-    if !hub.access.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
+pub(crate) fn trust(access: &AccessControl, identity: &Identity) -> Trust {
+    let may_write = |topic: &&str| access.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
+    if !access.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
 }
 
 /// Processes a burst that may have passed other brokers. Messages that this broker has had are only acknowledged.
@@ -130,14 +131,14 @@ pub(crate) fn give_to_bridges(
     if exits == 0 {
         return;
     }
-    with_marks(hub, batch, burst, exits, |batch, marked| {
+    with_marks(&hub.plane, &hub.loops, batch, burst, exits, |batch, marked| {
         if let Some(marking) = marking {
             fanout::route_to_bridges(hub, batch, marked, &marking, |index, delivered| {
                 collector.count(index, delivered);
             });
         }
         for (outlet, route) in routes {
-            give_to_outbox(hub, batch, marked, outlet, route, collector);
+            give_to_outbox(&hub.plane, batch, marked, outlet, route, collector);
         }
     });
 }
@@ -146,27 +147,28 @@ pub(crate) fn give_to_bridges(
 pub(crate) fn give_again(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, outlet: &Outlet) -> bool {
     let burst = Burst::one(publication);
     let Some(route) = route_of(hub, burst, outlet) else { return false };
-    with_marks(hub, batch, burst, 1, |batch, marked| {
-        give_to_outbox(hub, batch, marked, outlet, route, &mut AckCollector::of_nobody(&mut Acks::default()));
+    with_marks(&hub.plane, &hub.loops, batch, burst, 1, |batch, marked| {
+        give_to_outbox(&hub.plane, batch, marked, outlet, route, &mut AckCollector::of_nobody(&mut Acks::default()));
     });
     true
 }
 
 /// Calls `give` with the marked copy of a burst, and then stores the copy.
 fn with_marks(
-    hub: &Hub,
+    plane: &Plane,
+    loops: &Loops,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     exits: u32,
     give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
 ) {
-    let own = hub.loops.name(&hub.plane.node, batch.now_ms);
+    let own = loops.name(&plane.node, batch.now_ms);
     let Provenance { passage, hops, .. } = *burst.first().provenance;
     let exit = Exit { now_ms: batch.now_ms, own, passage, rules: hops, exits };
     let mut properties = Vec::with_capacity(64 * burst.len());
     let mut ends = Vec::with_capacity(burst.len());
     for one in burst.iter() {
-        hub.loops.handle_exit(exit, &one.parts(), &mut properties);
+        loops.handle_exit(exit, &one.parts(), &mut properties);
         ends.push(properties.len());
     }
     let mut begin = 0;
@@ -176,7 +178,7 @@ fn with_marks(
     let Some(marked) = Burst::new(&marked) else { return };
     batch.next_burst();
     give(batch, marked);
-    batch.store(hub, marked);
+    batch.store(plane, marked);
 }
 
 /// Returns the route on which an outlet takes a burst. Counts the messages that the outlet wants and does not get.
@@ -199,7 +201,7 @@ fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&
 }
 
 fn give_to_outbox(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     outlet: &Outlet,
@@ -217,7 +219,7 @@ fn give_to_outbox(
     let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
     let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
     let queue = route.lasting_queue(burst.first().retain).unwrap_or(&route.queue);
-    enqueue::enqueue_in_transit(hub, batch, burst, queue, terms, |index, delivered| {
+    enqueue::enqueue_in_transit(plane, batch, burst, queue, terms, |index, delivered| {
         if !route.is_live_only {
             collector.count_queue(index, delivered);
         }
@@ -226,8 +228,8 @@ fn give_to_outbox(
 
 /// Holds the output of another broker's bridge during a probe for a ring.
 #[cold]
-pub(super) fn hold_output(hub: &Hub, session: &SharedSession, now_ms: u64) {
-    let left = Duration::from_millis(hub.loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
+pub(super) fn hold_output(loops: &Loops, session: &SharedSession, now_ms: u64) {
+    let left = Duration::from_millis(loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
     let gate = Confirmation::of(1);
     session.lock().attachment.add_gate([gate.clone()]);
     primer::internal::system::spawn(async move {

@@ -14,25 +14,29 @@ use primer::{
 use primer_core::commit::Refused;
 use tokio::time::{sleep, timeout};
 
+use super::{
+    batch::{Batch, Publication},
+    pipeline::{self, Via},
+    recovery,
+};
 use crate::{
-    hub::Hub,
-    publish::{
-        batch::{Batch, Publication},
-        pipeline::{self, Via},
-        recovery,
-    },
+    hub::{Hub, Plane},
     schema,
 };
 
 /// Maximum number of messages in one commit.
 const BATCH_MAX: usize = 256;
+
 /// Maximum number of overdue messages that are sorted together. Each acknowledgement out of turn costs time in
 /// proportion to the number of leases.
 const SORTED_MAX: usize = 65_536;
+
 /// Divisor of the free memory for the messages that are sorted together.
 const SORTED_MEMORY_PART: usize = 4;
+
 /// Time for which due messages wait for further ones that the queue reads from the disk.
 const READ_PATIENCE: Duration = Duration::from_secs(1);
+
 /// Pause after a failure, or after the deletion of the queue.
 const AGAIN: Duration = Duration::from_secs(1);
 
@@ -50,7 +54,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
 async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
     let options =
         ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX as u32) };
-    let may_publish = || !hub.shutdown.is_stopping() && recovery::may_publish(hub);
+    let may_publish = || !hub.shutdown.is_stopping() && recovery::may_publish(&hub.plane);
     if !may_publish() {
         return Ok(());
     }
@@ -61,7 +65,7 @@ async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
         if due.is_empty() {
             return Ok(());
         }
-        add_overdue(hub, &queue, &mut consumer, &mut due).await;
+        add_overdue(&hub.plane, &queue, &mut consumer, &mut due).await;
         let mut due = by_due_time(due).into_iter();
         while due.len() > 0 {
             let is_published = may_publish() && publish_turn(hub, &mut due).commit().await.is_ok();
@@ -77,11 +81,11 @@ async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
 }
 
 /// Adds all further messages that are due, because the queue delivers a backlog in the order of arrival.
-async fn add_overdue(hub: &Hub, queue: &Queue, consumer: &mut Consumer, due: &mut Vec<Delivery>) {
+async fn add_overdue(plane: &Plane, queue: &Queue, consumer: &mut Consumer, due: &mut Vec<Delivery>) {
     if count_due(queue) <= due.len() {
         return;
     }
-    let bytes_max = hub.plane.budget.free() / SORTED_MEMORY_PART;
+    let bytes_max = plane.budget.free() / SORTED_MEMORY_PART;
     let mut bytes = bytes_of(due);
     while due.len() < SORTED_MAX && bytes < bytes_max {
         // With more credit, the queue also finds out which of the following messages are not due yet.

@@ -31,7 +31,7 @@ pub(super) fn hold(
     publication: &Publication<'_>,
     delay: Delay<'_>,
 ) -> enqueue::Answers {
-    hold_within_share(hub, batch, publication, delay).unwrap_or_else(|why| enqueue::refusal(hub, why))
+    hold_within_share(hub, batch, publication, delay).unwrap_or_else(|why| enqueue::refusal(&hub.plane, why))
 }
 
 fn hold_within_share(
@@ -40,7 +40,7 @@ fn hold_within_share(
     publication: &Publication<'_>,
     delay: Delay<'_>,
 ) -> Result<enqueue::Answers, Refused> {
-    let keeper = Keeper::of(hub, delay.by.map(|by| &**by));
+    let keeper = Keeper::of(&hub.parties, delay.by.map(|by| &**by));
     let pool = keeper.as_ref().map_or(Ok(Pool::Share), |keeper| keeper.find_pool_to_delay(hub, publication.len()))?;
     let delay_ms = u64::from(delay.seconds) * 1000;
     let note = schema::delayed_note(publication.qos, publication.retain, delay.by.map(|by| &**by));
@@ -49,7 +49,7 @@ fn hold_within_share(
     let how = Offering { delay_ms: Some(delay_ms), note: Some(note), has_reserve, ..Offering::default() };
     let answers = enqueue::enqueue_delayed(hub, batch, publication, how)?;
     if let Some(keeper) = keeper {
-        keeper.add_delayed(hub, pool, batch.now_ms + delay_ms, publication.len());
+        keeper.add_delayed(&hub.parties, pool, batch.now_ms + delay_ms, publication.len());
     }
     Ok(answers)
 }

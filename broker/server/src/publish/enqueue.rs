@@ -20,14 +20,14 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
+use super::{
+    ack_collector::AckCollector,
+    append,
+    batch::{Batch, Burst, Publication, of_program},
+};
 use crate::{
-    hub::Hub,
-    publish::{
-        ack_collector::AckCollector,
-        append,
-        batch::{Batch, Burst, Publication, of_program},
-    },
-    session::delivery::Delivered,
+    hub::{Hub, Plane},
+    session::{delivery::Delivered, registry::Registry},
 };
 
 /// User property with the topic that consumers see for a message published to `$queue/NAME`.
@@ -44,7 +44,8 @@ pub(crate) fn is_queue(topic: &str) -> bool {
 /// Gives a burst to the queues of its topic, for delivery after `delay_ms` if set. The collector gets the result of
 /// each publication at each queue.
 pub(crate) fn enqueue(
-    hub: &Hub,
+    plane: &Plane,
+    registry: &Registry,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     delay_ms: Option<u64>,
@@ -53,12 +54,12 @@ pub(crate) fn enqueue(
     let is_unpromised = collector.is_unpromised(burst);
     let mut answer = |index, delivered| collector.count_queue(index, delivered);
     let topic = burst.first().topic;
-    let queues = match hub.plane.node.backend().queues_of(topic) {
+    let queues = match plane.node.backend().queues_of(topic) {
         Ok(queues) => queues,
         Err(error) => {
             tracing::debug!(topic, %error, "a publish names a queue that cannot be");
             let why = Refused::InvalidTopic;
-            hub.plane.drops.add(reason_of(why), burst.len() as u64);
+            plane.drops.add(reason_of(why), burst.len() as u64);
             (0..burst.len()).for_each(|index| answer(index, Delivered::Queued(Err(why))));
             return;
         }
@@ -66,24 +67,24 @@ pub(crate) fn enqueue(
     let is_tapped = !is_queue(topic);
     let how = || Offering { delay_ms, is_tapped, is_unpromised, ..Offering::default() };
     for mut queue in queues {
-        if !may_begin(hub, burst.first(), &queue) {
-            hub.plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
+        if !may_begin(plane, registry, burst.first(), &queue) {
+            plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
             (0..burst.len()).for_each(|index| answer(index, Delivered::Queued(Err(Refused::QueueFull))));
             queue.forget_unless_used();
             continue;
         }
         let mut accepted = 0;
         for index in 0..burst.len() {
-            let mut delivered = give(hub, batch, burst, index, &queue, how());
+            let mut delivered = give(plane, batch, burst, index, &queue, how());
             if let Err(Refused::Deleted) = delivered {
                 // Deleted after the look-up: a bound queue is no destination any more, a queue that the topic names is
                 // created again.
                 let Some(next) = is_queue(topic).then(|| queue.backend().successor()).flatten() else { break };
                 queue = next;
-                delivered = give(hub, batch, burst, index, &queue, how());
+                delivered = give(plane, batch, burst, index, &queue, how());
             }
             if let Err(why) = &delivered {
-                hub.plane.drops.add(reason_of(*why), 1);
+                plane.drops.add(reason_of(*why), 1);
             }
             accepted += u64::from(delivered.is_ok());
             answer(index, delivered.unwrap_or_else(|why| Delivered::Queued(Err(why))));
@@ -99,14 +100,14 @@ pub(crate) fn enqueue(
 
 /// Gives a burst to the outbox of a bridge.
 pub(crate) fn enqueue_in_transit(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     queue: &Queue,
     terms: InTransit,
     mut answer: impl FnMut(usize, Delivered),
 ) {
-    let is_written = hub.plane.journal().is_some() && terms.deferral.is_none();
+    let is_written = plane.journal().is_some() && terms.deferral.is_none();
     let tickets: Vec<_> = (0..burst.len()).filter(|_| is_written).map(|index| batch.ticket(index)).collect();
     let offer = |index| {
         let how = Offering { in_transit: Some(terms), ticket: tickets.get(index), ..Offering::default() };
@@ -119,7 +120,7 @@ pub(crate) fn enqueue_in_transit(
         accepted += u64::from(given.is_ok());
         // The bridge creates a deleted outbox again within a second, so the publisher is told to try again.
         let given = given.map_err(|why| if why == Refused::Deleted { Refused::QueueFull } else { why });
-        answer(index, given.unwrap_or_else(|why| refused(hub, why)));
+        answer(index, given.unwrap_or_else(|why| refused(plane, why)));
     }
     if let Delivered::Elsewhere(copied) = await_copies(batch, burst.first().qos, queue, accepted) {
         (0..burst.len()).for_each(|index| answer(index, Delivered::Elsewhere(copied)));
@@ -144,12 +145,12 @@ fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -
 pub(crate) type Answers = [Delivered; 2];
 
 /// Counts a refusal, and returns it as the answers.
-pub(crate) fn refusal(hub: &Hub, why: Refused) -> Answers {
-    [refused(hub, why), Delivered::Gone]
+pub(crate) fn refusal(plane: &Plane, why: Refused) -> Answers {
+    [refused(plane, why), Delivered::Gone]
 }
 
-fn refused(hub: &Hub, why: Refused) -> Delivered {
-    hub.plane.drops.add(reason_of(why), 1);
+fn refused(plane: &Plane, why: Refused) -> Delivered {
+    plane.drops.add(reason_of(why), 1);
     Delivered::Queued(Err(why))
 }
 
@@ -170,18 +171,18 @@ pub(crate) fn enqueue_delayed(
         .filter(|_| hub.delayed() < hub.settings.options().node.delayed_max)
         .ok_or(Refused::StoreFull)?;
     let burst = Burst::one(publication);
-    let given = give(hub, batch, burst, 0, &queue, how);
-    batch.store(hub, burst);
+    let given = give(&hub.plane, batch, burst, 0, &queue, how);
+    batch.store(&hub.plane, burst);
     Ok([given?, await_copies(batch, publication.qos, &queue, 1)])
 }
 
 /// Returns true if a publish may go to this queue. A queue that the publish creates is charged to the publisher.
-fn may_begin(hub: &Hub, publication: &Publication<'_>, queue: &Queue) -> bool {
+fn may_begin(plane: &Plane, registry: &Registry, publication: &Publication<'_>, queue: &Queue) -> bool {
     if !queue.backend().takes_begun() {
         return true;
     }
-    let publisher = publication.publisher.and_then(|client_id| hub.registry.get(client_id));
-    publisher.is_none_or(|session| session.lock().memory.membership().begins(&hub.plane.node, &hub.plane.budget, queue))
+    let publisher = publication.publisher.and_then(|client_id| registry.get(client_id));
+    publisher.is_none_or(|session| session.lock().memory.membership().begins(&plane.node, &plane.budget, queue))
 }
 
 /// Returns the topic that consumers are to see for a message, if the publisher has set a valid topic.
@@ -191,51 +192,63 @@ pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> 
 }
 
 /// Gives one message to the queue of `address`. Consumers see the topic of the publication.
-pub(crate) fn enqueue_shown(hub: &Hub, batch: &mut Batch<'_>, address: &str, publication: &Publication<'_>) -> Answers {
+pub(crate) fn enqueue_shown(
+    plane: &Plane,
+    registry: &Registry,
+    batch: &mut Batch<'_>,
+    address: &str,
+    publication: &Publication<'_>,
+) -> Answers {
     batch.next_burst();
     let burst = Burst::one(publication);
-    let queue = hub.plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
+    let queue = plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
-        let may = may_begin(hub, publication, &queue);
+        let may = may_begin(plane, registry, publication, &queue);
         let offered =
-            if may { give(hub, batch, burst, 0, &queue, Offering::default()) } else { Err(Refused::QueueFull) };
+            if may { give(plane, batch, burst, 0, &queue, Offering::default()) } else { Err(Refused::QueueFull) };
         let offered = offered.map(|here| [here, await_copies(batch, publication.qos, &queue, 1)]);
         if offered.is_err() {
             queue.forget_unless_used();
         }
         offered
     });
-    batch.store(hub, burst);
-    offered.unwrap_or_else(|why| refusal(hub, why))
+    batch.store(plane, burst);
+    offered.unwrap_or_else(|why| refusal(plane, why))
 }
 
 /// Gives a message that a rule has created to the queue with this name, or to `$log/NAME`. `qos` is that of the
 /// original publish.
-pub(crate) fn enqueue_product(hub: &Hub, batch: &mut Batch<'_>, queue: &str, message: &Message, qos: QoS) -> Answers {
+pub(crate) fn enqueue_product(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    queue: &str,
+    message: &Message,
+    qos: QoS,
+) -> Answers {
     let offered = if queue.starts_with(LOG) {
-        append::append_product(hub, batch, queue, message, qos).map(|answer| [answer, Delivered::Gone])
+        append::append_product(plane, batch, queue, message, qos).map(|answer| [answer, Delivered::Gone])
     } else {
-        offer_product(hub, batch, queue, message, qos)
+        offer_product(plane, batch, queue, message, qos)
     };
-    offered.unwrap_or_else(|why| refusal(hub, why))
+    offered.unwrap_or_else(|why| refusal(plane, why))
 }
 
 fn offer_product(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     queue: &str,
     message: &Message,
     qos: QoS,
 ) -> Result<Answers, Refused> {
     batch.next_burst();
-    let queue = hub.plane.node.queue(queue).map_err(|_| Refused::InvalidTopic)?;
+    let queue = plane.node.queue(queue).map_err(|_| Refused::InvalidTopic)?;
     let default_topic = queue_topic(queue.name());
     let built = message.stored(batch.now_ms, &default_topic).map_err(|_| Refused::InvalidTopic)?;
     let publication = of_program(&built, message, batch.now_ms);
-    let ticket = hub.plane.journal().map(|_| batch.ticket(0));
+    let ticket = plane.journal().map(|_| batch.ticket(0));
     let offered = queue.backend().offer_message(message, &built, ticket.as_ref());
     let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
-    batch.store(hub, Burst::one(&publication));
+    batch.store(plane, Burst::one(&publication));
     delivered
 }
 
@@ -256,7 +269,7 @@ fn take(batch: &mut Batch<'_>, index: usize, offered: Offered) -> Delivered {
 /// Moves a message for which a session has no room to the dead letters of the sessions. The group of the dead letter is
 /// the client identifier.
 pub(crate) fn dead_letter(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
@@ -267,14 +280,14 @@ pub(crate) fn dead_letter(
         group: Arc::clone(client_id),
         reason: "overflow",
         deliveries: 0,
-        died_unix_ms: hub.plane.clock.unix_ms(),
+        died_unix_ms: plane.clock.unix_ms(),
     };
-    let dead = hub.plane.node.dead_letters(SESSIONS).map_err(|_| Refused::QueueFull)?;
-    give(hub, batch, burst, index, &dead, Offering { letter: Some(letter), ..Offering::default() })
+    let dead = plane.node.dead_letters(SESSIONS).map_err(|_| Refused::QueueFull)?;
+    give(plane, batch, burst, index, &dead, Offering { letter: Some(letter), ..Offering::default() })
 }
 
 fn give(
-    hub: &Hub,
+    plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
@@ -282,7 +295,7 @@ fn give(
     how: Offering<'_>,
 ) -> Result<Delivered, Refused> {
     let message = batch.own_message(burst, index);
-    let ticket = hub.plane.journal().map(|_| batch.ticket(index));
+    let ticket = plane.journal().map(|_| batch.ticket(index));
     let how = with_sender(batch, burst.get(index), Offering { ticket: ticket.as_ref(), ..how });
     Ok(take(batch, index, queue.backend().offer(&message, how)?))
 }
@@ -296,7 +309,8 @@ fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: Offeri
 
 /// Pushes publications into a queue, with a delay of the delivery.
 pub(crate) fn push_delayed(
-    hub: &Hub,
+    plane: &Plane,
+    registry: &Registry,
     batch: &mut Batch<'_>,
     publications: &[Publication<'_>],
     seconds: u32,
@@ -305,6 +319,6 @@ pub(crate) fn push_delayed(
     let Some(burst) = Burst::new(publications) else { return };
     batch.next_burst();
     let delay_ms = Some(u64::from(seconds) * 1000);
-    enqueue(hub, batch, burst, delay_ms, collector);
-    batch.store(hub, burst);
+    enqueue(plane, registry, batch, burst, delay_ms, collector);
+    batch.store(plane, burst);
 }

@@ -121,7 +121,7 @@ pub(crate) fn route_to_bridges(
         matches.retain(|one| is_marked(one) || !marked.contains(&one.0));
     }
     if burst.first().provenance.passage.begins_hold {
-        matches.iter().for_each(|(_, one)| bridged::hold_output(hub, &one.session, batch.now_ms));
+        matches.iter().for_each(|(_, one)| bridged::hold_output(&hub.loops, &one.session, batch.now_ms));
     }
     let is_heavy = batch.is_heavy_with(0);
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
@@ -147,7 +147,7 @@ pub(crate) fn route_to_some(
     fan_out.give_to_sessions(matches, &mut ignore);
     drop(trie);
     fan_out.send_copies(ignore);
-    batch.store(hub, burst);
+    batch.store(&hub.plane, burst);
 }
 
 /// Nodes of the routing table whose filters match a topic. Allocates only if filters overlap.

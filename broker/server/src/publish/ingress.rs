@@ -11,18 +11,18 @@ use primer::{
 };
 use primer_core::{address::Target, commit::Refused};
 
+use super::{
+    ack_collector::AckCollector,
+    batch::{Batch, Provenance, Publication, of_program},
+    delaying::Delay,
+    enqueue, pipeline,
+    targets::target,
+    uncommitted::Moved,
+};
 use crate::{
     heavy,
-    hub::Hub,
+    hub::{Hub, Plane},
     inspect::{incidents::Event, model::Kind},
-    publish::{
-        ack_collector::AckCollector,
-        batch::{Batch, Provenance, Publication, of_program},
-        delaying::Delay,
-        enqueue, pipeline,
-        targets::target,
-        uncommitted::Moved,
-    },
     session::delivery::Delivered,
 };
 
@@ -38,7 +38,7 @@ pub(crate) fn commit(
     // Consecutive unchanged publications continue together.
     let mut passed = 0;
     for (index, one) in publications.iter().enumerate() {
-        let admission = heavy::run(batch.is_overdue(hub), || ingress.admit(&arriving(one)));
+        let admission = heavy::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(one)));
         if matches!(admission, Admission::Pass) {
             continue;
         }
@@ -47,11 +47,11 @@ pub(crate) fn commit(
         collector.base = index;
         match admission {
             Admission::Pass => {}
-            Admission::Refused(why) => refuse(hub, collector, why),
+            Admission::Refused(why) => refuse(&hub.plane, collector, why),
             Admission::Changed { message, products, draft, undo } => {
                 let refused = collector.refused;
-                if let Err(why) = check_room(hub, message.as_ref(), &products) {
-                    refuse(hub, collector, why); // no destination has a message yet
+                if let Err(why) = check_room(&hub.plane, message.as_ref(), &products) {
+                    refuse(&hub.plane, collector, why); // no destination has a message yet
                 } else {
                     if message.is_none() {
                         let reason = Reason::DroppedByRule;
@@ -82,7 +82,7 @@ pub(crate) fn commit(
                 } else {
                     batch.draft.append(draft);
                     if !undo.is_nothing() && hub.plane.journal().is_some() {
-                        batch.moves(hub, Moved::Remembered(undo));
+                        batch.moves(&hub.uncommitted, Moved::Remembered(undo));
                     }
                 }
             }
@@ -93,8 +93,8 @@ pub(crate) fn commit(
 }
 
 /// Checks that the destination queues, selected by name or by topic, have room for the messages.
-fn check_room(hub: &Hub, message: Option<&Message>, products: &[Product]) -> Result<(), Refused> {
-    let node = &hub.plane.node;
+fn check_room(plane: &Plane, message: Option<&Message>, products: &[Product]) -> Result<(), Refused> {
+    let node = &plane.node;
     let goes_on = message.map(|message| (&None, message));
     let all = goes_on.into_iter().chain(products.iter().map(|Product { queue, message }| (queue, message)));
     all.into_iter().try_for_each(|(queue, message)| {
@@ -133,8 +133,8 @@ fn arriving<'a>(publication: &Publication<'a>) -> Arriving<'a> {
     }
 }
 
-fn refuse(hub: &Hub, collector: &mut AckCollector<'_>, why: Refused) {
-    hub.plane.drops.add(primer::drops::reason_of(why), 1);
+fn refuse(plane: &Plane, collector: &mut AckCollector<'_>, why: Refused) {
+    plane.drops.add(primer::drops::reason_of(why), 1);
     collector.count(0, Delivered::Queued(Err(why)));
 }
 
@@ -150,15 +150,17 @@ fn produce(
 ) {
     let Product { queue, message } = product;
     if let Some(queue) = queue {
-        let answers = enqueue::enqueue_product(hub, batch, queue, message, source.qos);
+        let answers = enqueue::enqueue_product(&hub.plane, batch, queue, message, source.qos);
         return answers.into_iter().for_each(|answer| collector.count_queue(0, answer));
     }
-    let Ok(built) = message.stored(batch.now_ms, "") else { return refuse(hub, collector, Refused::InvalidTopic) };
+    let Ok(built) = message.stored(batch.now_ms, "") else {
+        return refuse(&hub.plane, collector, Refused::InvalidTopic);
+    };
     let before = delay.map(|delay| delay.seconds);
     let (topic, seconds) = match target(built.topic()) {
         Ok(Target { topic, delay_s: None, .. }) => (topic, before),
         Ok(Target { topic, delay_s: Some(more), .. }) => (topic, Some(before.unwrap_or(0).saturating_add(more))),
-        Err(why) => return refuse(hub, collector, why),
+        Err(why) => return refuse(&hub.plane, collector, why),
     };
     // The client's rights are checked for the topic to which the client has published. Other topics are the rule's
     // choice.

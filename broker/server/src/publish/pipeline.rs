@@ -40,10 +40,13 @@ use super::{
 };
 use crate::{
     access::{self, Identity},
-    hub::Hub,
+    access_control::AccessControl,
+    cluster::replication::Replication,
+    hub::{Hub, Plane},
     loops::{BrokerName, is_marked},
     schema,
-    session::{SessionState, SharedSession, delivery::Delivered},
+    session::{SessionState, SharedSession, delivery::Delivered, registry::Registry},
+    settings::Settings,
 };
 
 /// A publish of a client, as returned by the session machine.
@@ -77,7 +80,7 @@ pub(crate) fn publish(
 ) {
     if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
         hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
-        bridged::publish(hub, batch, acks, from, bridged::trust(hub, from.identity), arrivals);
+        bridged::publish(hub, batch, acks, from, bridged::trust(&hub.access, from.identity), arrivals);
     } else {
         route(hub, batch, acks, from, &Provenance::DIRECT, arrivals);
     }
@@ -109,15 +112,15 @@ pub(crate) fn route(
     {
         note_received(batch, queue, arrivals, &mut collector);
     }
-    match admit(hub, identity, burst.first(), is_late) {
+    match admit(&hub.settings, &hub.access, identity, burst.first(), is_late) {
         Err(why) => {
             hub.plane.drops.add(reason_of(why), burst.len() as u64);
             if why == Refused::NotAuthorized {
-                tell_denied(hub, batch.now_ms, identity, burst.first(), &"it may not write there");
+                tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), &"it may not write there");
             }
             if why == Refused::NotAuthorized && hub.settings.drops_denied(burst.first().topic) && !is_v5(session) {
-                note_refusal(hub, identity, burst, why, burst.len());
-                collector.close(hub, batch, burst);
+                note_refusal(&hub.diagnostics, identity, burst, why, burst.len());
+                collector.close(&hub.settings, &hub.plane, batch, burst);
                 return false; // the message is dropped
             }
             (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
@@ -133,19 +136,26 @@ pub(crate) fn route(
         Ok(_) if identity.is_provisioning() => served::serve(hub, batch, burst, &mut collector, give_to_topic),
         Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
-            enqueue::push_delayed(hub, batch, &without_delay(&publications), seconds, &mut collector);
+            enqueue::push_delayed(
+                &hub.plane,
+                &hub.registry,
+                batch,
+                &without_delay(&publications),
+                seconds,
+                &mut collector,
+            );
         }
         Ok(Target { delay_s: Some(seconds), .. }) => {
             let delay = Delay { seconds, by: Some(identity) };
             pass_on(hub, batch, &without_delay(&publications), &mut collector, Some(delay));
         }
     }
-    collector.close(hub, batch, burst);
+    collector.close(&hub.settings, &hub.plane, batch, burst);
     if let Some(why) = collector.why {
-        note_refusal(hub, identity, burst, why, collector.refused);
+        note_refusal(&hub.diagnostics, identity, burst, why, collector.refused);
         // Before 5.0, the client gets no reason. A denial is logged already.
         if why != Refused::NotAuthorized && !is_v5(session) {
-            tell_denied(hub, batch.now_ms, identity, burst.first(), &why);
+            tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), &why);
         }
     }
     collector.why.is_some()
@@ -202,13 +212,13 @@ fn push_shown(
     for (index, one) in publications.iter().enumerate() {
         let shown = Publication { topic: enqueue::shown_topic(one).unwrap_or(one.topic), ..*one };
         let answers = if hub.access.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
-            enqueue::enqueue_shown(hub, batch, one.topic, &shown)
+            enqueue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, &shown)
         } else if session.lock().consuming.is_some() {
             // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
-            enqueue::enqueue_shown(hub, batch, one.topic, one)
+            enqueue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, one)
         } else {
-            tell_denied(hub, batch.now_ms, identity, &shown, &"it may not write there");
-            enqueue::refusal(hub, Refused::NotAuthorized)
+            tell_denied(&hub.stats, batch.now_ms, identity, &shown, &"it may not write there");
+            enqueue::refusal(&hub.plane, Refused::NotAuthorized)
         };
         answers.into_iter().for_each(|answer| collector.count_queue(index, answer));
     }
@@ -355,13 +365,13 @@ fn give_to_all(
     let Routed { marking, groups } =
         fanout::route(hub, batch, routed, |index, delivered| collector.count(index, delivered));
     if wanted == Wanted::All {
-        give_to_queues_and_logs(hub, batch, routed, collector);
-        give_to_program(hub, batch, routed, collector);
+        give_to_queues_and_logs(&hub.plane, &hub.registry, batch, routed, collector);
+        give_to_program(&hub.plane, batch, routed, collector);
     }
     if let Some(cluster) = hub.plane.node.cluster() {
-        give_to_other_nodes(hub, cluster, batch, routed, groups, collector);
+        give_to_other_nodes(&hub.plane, &hub.replication, cluster, batch, routed, groups, collector);
     }
-    batch.store(hub, burst);
+    batch.store(&hub.plane, burst);
     if marking.is_some() || hub.outlets.is_any() {
         bridged::give_to_bridges(hub, batch, burst, marking, collector);
     }
@@ -387,19 +397,25 @@ fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collect
 }
 
 /// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
-fn give_to_queues_and_logs(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    enqueue::enqueue(hub, batch, burst, None, collector);
-    if hub.plane.node.backend().has_bound_logs() {
-        append::give_to_logs(hub, batch, burst, collector);
+fn give_to_queues_and_logs(
+    plane: &Plane,
+    registry: &Registry,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
+    enqueue::enqueue(plane, registry, batch, burst, None, collector);
+    if plane.node.backend().has_bound_logs() {
+        append::give_to_logs(plane, batch, burst, collector);
     }
 }
 
 /// Gives a burst to the subscribers of the host program.
-fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    if hub.plane.node.backend().has_subscribers() {
+fn give_to_program(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    if plane.node.backend().has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
-            if hub.plane.node.backend().deliver(&message) {
+            if plane.node.backend().deliver(&message) {
                 collector.count(index, Delivered::Live);
             }
         }
@@ -408,7 +424,8 @@ fn give_to_program(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, colle
 
 /// Gives a burst to the subscribers at other nodes. Most of `$SYS` describes this node alone.
 fn give_to_other_nodes(
-    hub: &Hub,
+    plane: &Plane,
+    replication: &Replication,
     cluster: &Cluster,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -417,7 +434,7 @@ fn give_to_other_nodes(
 ) {
     if let Publication { retain: true, topic, payload, .. } = *burst.first() {
         // The local subscribers have the message by now, perhaps after a later one from another node.
-        hub.replication.after_retained(&hub.plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
+        replication.after_retained(&plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
     }
     let has_receivers = !groups.full.is_empty() || cluster.has_routes();
     if !has_receivers || access::is_of_one_node(burst.first().topic) {
@@ -436,20 +453,20 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
         }
         Address::Topic => give_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {
-            give_to_queues_and_logs(hub, batch, burst, collector);
-            batch.store(hub, burst);
+            give_to_queues_and_logs(&hub.plane, &hub.registry, batch, burst, collector);
+            batch.store(&hub.plane, burst);
         }
-        Address::Log(_) => append::give_to_logs(hub, batch, burst, collector),
-        Address::Reply => answer_calls(hub, batch, burst, collector),
+        Address::Log(_) => append::give_to_logs(&hub.plane, batch, burst, collector),
+        Address::Reply => answer_calls(&hub.plane, batch, burst, collector),
         Address::Control | Address::Lease(_) => {} // these need a connected client, which a will does not have
     }
 }
 
 /// Answers calls of the host program.
-fn answer_calls(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+fn answer_calls(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     for index in 0..burst.len() {
         let message = batch.own_message(burst, index);
-        if hub.plane.node.backend().answer(&message) {
+        if plane.node.backend().answer(&message) {
             collector.count(index, Delivered::Live);
         }
     }
@@ -457,7 +474,8 @@ fn answer_calls(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collecto
 
 /// Checks the right to publish to a topic, and returns the destination.
 fn admit<'a>(
-    hub: &Hub,
+    settings: &Settings,
+    access: &AccessControl,
     identity: &Identity,
     publication: &Publication<'a>,
     is_late: bool,
@@ -471,10 +489,10 @@ fn admit<'a>(
     if is_late {
         return Err(Refused::Stopping);
     }
-    if hub.settings.is_witness && target.address != Address::Control {
+    if settings.is_witness && target.address != Address::Control {
         return Err(Refused::Witness);
     }
-    if target.address.is_for_operators() || !hub.access.decider.may_publish(identity, target.topic, qos, retain) {
+    if target.address.is_for_operators() || !access.decider.may_publish(identity, target.topic, qos, retain) {
         return Err(Refused::NotAuthorized);
     }
     Ok(target)
@@ -501,7 +519,8 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }
-                let refused = active.machine.refuse(token, code_of(hub, why), &why.to_string(), &mut active.outbox);
+                let refused =
+                    active.machine.refuse(token, code_of(&hub.settings, why), &why.to_string(), &mut active.outbox);
                 result = result.and(refused);
             }
         }

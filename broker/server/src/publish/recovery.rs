@@ -7,17 +7,17 @@ use primer::internal::{
     journal::{Change, Journal, Move, Whereabouts},
 };
 
+use super::{
+    batch::Batch,
+    pipeline::{self, Via},
+    uncommitted::{Due, Moved, Replaced, Uncommitted},
+};
 use crate::{
     cluster::{
         refused_wills, retained,
         sessions::{rows::Rows, wills},
     },
-    hub::Hub,
-    publish::{
-        batch::Batch,
-        pipeline::{self, Via},
-        uncommitted::{Due, Moved, Replaced},
-    },
+    hub::{Hub, Plane},
     schema,
     session::{SessionState, share_handover, will::StoredWill},
 };
@@ -26,14 +26,14 @@ use crate::{
 const TURN_MAX: usize = 1024;
 
 /// Returns true if due messages can be published now.
-pub(crate) fn may_publish(hub: &Hub) -> bool {
-    hub.plane.journal().is_none_or(|journal| journal.admits().is_ok())
+pub(crate) fn may_publish(plane: &Plane) -> bool {
+    plane.journal().is_none_or(|journal| journal.admits().is_ok())
 }
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.
 pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     let Some(journal) = hub.plane.journal() else { return };
-    let may_publish = may_publish(hub);
+    let may_publish = may_publish(&hub.plane);
     let mut again = Vec::new();
     let mut restored = Vec::new();
     let mut refused = Vec::new();
@@ -44,7 +44,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
             Moved::Retained(replaced) if is_durable => replaced.let_go(journal, batch),
             Moved::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {
-                    restored.extend(replaced.put_back(hub, journal, batch));
+                    restored.extend(replaced.put_back(&hub.plane, journal, batch));
                 }
             }
             Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),
@@ -59,7 +59,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for due in refused {
         due.postpone(hub, batch);
     }
-    restored.iter().for_each(|topic| retained::store_later(hub, topic));
+    restored.iter().for_each(|topic| retained::store_later(&hub.plane, &hub.replication, topic));
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
@@ -78,7 +78,7 @@ fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
         }
         // A sweep would find the row of a will that neither waits nor is published.
         let _order = Rows::lock(hub);
-        let Some(due) = may_publish(hub).then(|| hub.waiting_wills.take()).flatten() else { return };
+        let Some(due) = may_publish(&hub.plane).then(|| hub.waiting_wills.take()).flatten() else { return };
         due.again(hub, batch);
     }
     hub.timers.wake_housekeeper();
@@ -110,14 +110,14 @@ impl Replaced {
 
     /// Restores the previous message after its replacement was refused. Returns the topic, unless a later message has
     /// replaced both.
-    fn put_back(self, hub: &Hub, journal: &Journal, batch: &mut Batch<'_>) -> Option<Box<str>> {
+    fn put_back(self, plane: &Plane, journal: &Journal, batch: &mut Batch<'_>) -> Option<Box<str>> {
         let Self { topic, position, before, .. } = self;
         let queue = journal.retained.id;
         if let Some(position) = position {
             // The refused message may be in the file nevertheless.
             batch.draft.change(Change::Gone { queue, position, floor: 0, at: Whereabouts::Nowhere });
         }
-        match hub.plane.retained.put_back(&hub.plane.budget, &topic, position, before) {
+        match plane.retained.put_back(&plane.budget, &topic, position, before) {
             Ok(()) => {
                 tracing::warn!(%topic, "what was retained is again: the message after it was refused");
                 Some(topic)
@@ -135,7 +135,7 @@ impl Due {
     /// [stays](crate::cluster::sessions::wills) until it is confirmed.
     pub(crate) fn publish(mut self, hub: &Hub, batch: &mut Batch<'_>) {
         let len = batch.draft.len();
-        let was_admitting = may_publish(hub);
+        let was_admitting = may_publish(&hub.plane);
         let mut is_refused = false;
         let earlier_confirmations = batch.confirmations().len();
         if let Some(will) = &self.will {
@@ -146,25 +146,25 @@ impl Due {
         }
         let needs_confirmation = self.will.as_ref().is_some_and(|will| will.is_at_least_once());
         self.row = needs_confirmation.then(|| wills::row_with_will(hub, &self.client_id)).flatten();
-        if is_refused && !(was_admitting && may_publish(hub)) {
+        if is_refused && !(was_admitting && may_publish(&hub.plane)) {
             self.postpone(hub, batch);
             return hub.timers.wake_housekeeper(); // another node may be able to publish the will
         }
         if batch.draft.len() == len {
             self.will = None; // nothing was stored, so nothing can be refused later
         }
-        let Some(stamp) = self.row else { return self.remove_with(hub, batch) };
+        let Some(stamp) = self.row else { return self.remove_with(&hub.uncommitted, batch) };
         let client_id = Arc::clone(&self.client_id);
         let is_stored = self.will.is_some();
         let confirmations = batch.confirmations()[earlier_confirmations..].to_vec();
         // After a restart, the stored session counts at its leader, and not the row. Its will has to stay as well.
         if confirmations.is_empty() || !matches!(self.store, StoredWill::Will(_)) {
-            self.remove_with(hub, batch);
+            self.remove_with(&hub.uncommitted, batch);
         } else if is_stored {
-            batch.moves(hub, Moved::Will(self));
+            batch.moves(&hub.uncommitted, Moved::Will(self));
         }
         let own_commit = batch.submit(hub).filter(|_| is_stored).map(|(commit, _)| commit);
-        wills::keep(hub, &client_id, stamp, confirmations, own_commit);
+        wills::keep(&hub.plane, &hub.replication, &client_id, stamp, confirmations, own_commit);
     }
 
     /// Lets a refused will wait for a disk that takes it. The store and the row keep the will meanwhile.
@@ -188,14 +188,14 @@ impl Due {
     }
 
     /// Removes the stored will or session in the commit of the batch.
-    fn remove_with(self, hub: &Hub, batch: &mut Batch<'_>) {
+    fn remove_with(self, uncommitted: &Uncommitted, batch: &mut Batch<'_>) {
         match self.store {
             StoredWill::Nothing => {}
             StoredWill::Will(queue) => batch.draft.when_durable(Move::Remove { queue, key: schema::WILL.into() }),
             StoredWill::Session(queue) => batch.draft.when_durable(Move::Drop(queue)),
         }
         if self.will.is_some() || self.store != StoredWill::Nothing {
-            batch.moves(hub, Moved::Will(self));
+            batch.moves(uncommitted, Moved::Will(self));
         }
     }
 

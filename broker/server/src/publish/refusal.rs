@@ -6,18 +6,20 @@ use primer::drops::reason_of;
 use primer_core::commit::Refused;
 use primer_mqtt::ReasonCode;
 
+use super::batch::{Burst, Publication};
 use crate::{
     access::Identity,
-    hub::Hub,
+    diagnostics::Diagnostics,
     inspect::{incidents::Event, model::Kind},
-    publish::batch::{Burst, Publication},
+    settings::Settings,
+    stats::Stats,
 };
 
 /// Returns the reason code for a refusal.
-pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
+pub(crate) fn code_of(settings: &Settings, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
-        Refused::NotAuthorized => hub.settings.denial(),
+        Refused::NotAuthorized => settings.denial(),
         Refused::RecordTooLarge | Refused::InvalidProducer | Refused::InvalidAnswer => {
             ReasonCode::PAYLOAD_FORMAT_INVALID
         }
@@ -30,15 +32,21 @@ pub(crate) fn code_of(hub: &Hub, why: Refused) -> ReasonCode {
 }
 
 #[cold]
-pub(super) fn note_refusal(hub: &Hub, identity: &Identity, burst: Burst<'_, '_>, why: Refused, count: usize) {
+pub(super) fn note_refusal(
+    diagnostics: &Diagnostics,
+    identity: &Identity,
+    burst: Burst<'_, '_>,
+    why: Refused,
+    count: usize,
+) {
     let topic = burst.first().topic;
     let count = count.clamp(1, burst.len()) as u64;
-    hub.diagnostics.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
+    diagnostics.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
 }
 
 /// Logs a refused publish in mosquitto's format, for tools that search for it.
 pub(super) fn tell_denied(
-    hub: &Hub,
+    stats: &Stats,
     now_ms: u64,
     identity: &Identity,
     publication: &Publication<'_>,
@@ -49,5 +57,5 @@ pub(super) fn tell_denied(
     let topic = topic.escape_debug();
     let qos = *qos as u8;
     let retain = u8::from(*retain);
-    hub.stats.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
+    stats.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
 }

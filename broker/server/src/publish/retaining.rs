@@ -16,16 +16,16 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
+use super::{
+    ack_collector::AckCollector,
+    batch::{Batch, Burst, Publication, RetainedChange},
+    uncommitted::{Moved, Replaced},
+};
 use crate::{
     access,
     cluster::retained::{self, Retention},
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::SHOWN_BYTES_MAX,
-    publish::{
-        ack_collector::AckCollector,
-        batch::{Batch, Burst, Publication, RetainedChange},
-        uncommitted::{Moved, Replaced},
-    },
     schema,
     session::{
         delivery::Delivered,
@@ -91,13 +91,13 @@ pub(crate) struct Keeping {
 
 /// Updates the retained message of a topic. The store has the retained messages in an internal queue of the node.
 pub(crate) fn keep(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, keeping: Keeping) -> Delivered {
-    answer(hub, try_to_keep(hub, batch, publication, keeping))
+    answer(&hub.plane, try_to_keep(hub, batch, publication, keeping))
 }
 
 /// Counts a refusal. Returns the answer for the publisher.
-pub(crate) fn answer(hub: &Hub, kept: Result<Delivered, Refused>) -> Delivered {
+pub(crate) fn answer(plane: &Plane, kept: Result<Delivered, Refused>) -> Delivered {
     kept.unwrap_or_else(|why| {
-        hub.plane.drops.add(reason_of(why), 1);
+        plane.drops.add(reason_of(why), 1);
         Delivered::Queued(Err(why))
     })
 }
@@ -116,9 +116,9 @@ pub(crate) fn try_to_keep(
     // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
     let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = journal.is_some() && !publication.payload.is_empty();
-    let keeper = Keeper::of(hub, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
+    let keeper = Keeper::of(&hub.parties, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
     let cost = RetainedMessage::cost_of(&message);
-    let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(hub, cost)) {
+    let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(&hub.plane, &hub.parties, cost)) {
         Some(Ok(pool)) => pool,
         Some(Err(why)) if hub.plane.retained.grows_by(&message) => return Err(why),
         Some(Err(_)) | None => Pool::Share,
@@ -139,7 +139,7 @@ pub(crate) fn try_to_keep(
         (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
-        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(hub, pool, cost))),
+        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(&hub.parties, pool, cost))),
         message,
         qos: qos as u8,
         kept,

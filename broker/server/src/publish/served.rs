@@ -3,14 +3,15 @@
 use primer::{drops::reason_of, internal::cluster::Receivers};
 use primer_core::commit::Refused;
 
+use super::{
+    ack_collector::AckCollector,
+    batch::{Batch, Burst, Publication},
+};
 use crate::{
+    access_control::AccessControl,
     device_port::Handling,
     heavy,
-    hub::Hub,
-    publish::{
-        ack_collector::AckCollector,
-        batch::{Batch, Burst, Publication},
-    },
+    hub::{Hub, Plane},
     session::delivery::Delivered,
 };
 
@@ -23,7 +24,7 @@ pub(super) fn serve(
     collector: &mut AckCollector<'_>,
     pass_on: fn(&Hub, &mut Batch<'_>, Burst<'_, '_>, &mut AckCollector<'_>),
 ) {
-    let handled: Vec<_> = burst.iter().map(|one| handle(hub, batch, one)).collect();
+    let handled: Vec<_> = burst.iter().map(|one| handle(&hub.plane, &hub.access, batch, one)).collect();
     if handled.iter().all(Result::is_ok) {
         let both = burst.iter().zip(handled.iter().flatten());
         let changed: Vec<Publication<'_>> =
@@ -40,15 +41,20 @@ pub(super) fn serve(
 ///
 /// # Errors
 /// The publication ends here. Returns the answer for the publisher.
-fn handle(hub: &Hub, batch: &mut Batch<'_>, one: &Publication<'_>) -> Result<Option<Vec<u8>>, Delivered> {
-    let Some(service) = hub.access.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
+fn handle(
+    plane: &Plane,
+    access: &AccessControl,
+    batch: &mut Batch<'_>,
+    one: &Publication<'_>,
+) -> Result<Option<Vec<u8>>, Delivered> {
+    let Some(service) = access.devices.service() else { return Err(Delivered::Queued(Err(Refused::Stopping))) };
     // A batch of a connection can contain wills of other clients.
     let by = batch.client().filter(|by| one.publisher == Some(&by.client_id));
-    match heavy::run(batch.is_overdue(hub), || service.handle_publish(by, one.topic, one.payload)) {
+    match heavy::run(batch.is_overdue(plane), || service.handle_publish(by, one.topic, one.payload)) {
         Handling::Pass(payload) => Ok(payload),
         Handling::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),
         Handling::Refused(why) => {
-            hub.plane.drops.add(reason_of(why), 1);
+            plane.drops.add(reason_of(why), 1);
             Err(Delivered::Queued(Err(why)))
         }
     }

@@ -128,7 +128,7 @@ pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, sh
     if let (Delivered::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
         batch.send_to_nodes(cluster, burst, &Reach::Groups([share.whole()].into()), |_, answer| delivered = answer);
     }
-    batch.store(hub, burst);
+    batch.store(&hub.plane, burst);
     delivered
 }
 
@@ -150,7 +150,7 @@ fn give(
 ) -> Dispatched {
     let FanOut { hub, burst, .. } = *fan_out;
     let members = group.members();
-    let counts = |member: &Subscription| member.session.lock().takes(hub, burst.first().topic);
+    let counts = |member: &Subscription| member.session.lock().takes(&hub.access, burst.first().topic);
     let has_room = |member: &Subscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
     if let Some(cluster) = hub.plane.node.cluster().filter(|cluster| may_pass_on && cluster.has_routes())
         && !members.values().take(SHARE_LOOKS_MAX).any(has_room)

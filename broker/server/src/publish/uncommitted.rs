@@ -19,9 +19,9 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
+use super::batch::Batch;
 use crate::{
     hub::{Hub, alarm},
-    publish::batch::Batch,
     schema::Share,
     session::will::{StoredWill, Will},
 };
@@ -217,8 +217,8 @@ pub(crate) struct HandedOn {
 
 impl Batch<'_> {
     /// Records a move that depends on the commit of the batch's draft.
-    pub(crate) fn moves(&mut self, hub: &Hub, moved: Moved) {
-        let id = hub.uncommitted.lock().add(moved);
+    pub(crate) fn moves(&mut self, uncommitted: &Uncommitted, moved: Moved) {
+        let id = uncommitted.lock().add(moved);
         self.moved.push(id);
     }
 }

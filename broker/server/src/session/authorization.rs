@@ -52,7 +52,7 @@ pub(crate) fn access_changed(hub: &Hub, state: &mut SessionState) {
 /// Checks the subscriptions again. `has_changed` is true if the rights or the user may have changed.
 pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_changed: bool) {
     let has_queued = !state.active.queue.is_empty();
-    state.rights.check_all(hub, state.subscriptions.filters(), has_queued, has_changed);
+    state.rights.check_all(&hub.settings, &hub.access, state.subscriptions.filters(), has_queued, has_changed);
     if has_changed {
         state.announce_all(hub);
     }
@@ -79,10 +79,10 @@ fn check_login(hub: &Hub, state: &mut SessionState) {
 /// Drops a will that the client may not publish any more.
 fn check_will(hub: &Hub, state: &mut SessionState) {
     if let (Some(will), Some(reader)) = (state.will.get(), state.rights.reader())
-        && !will.is_allowed(hub, reader)
+        && !will.is_allowed(&hub.access, reader)
     {
-        will.give_up(hub, &state.client_id);
-        state.cancel_will(hub);
+        will.give_up(&hub.plane, &hub.stats, &state.client_id);
+        state.cancel_will(&hub.replication);
         if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
             durable.remove(schema::WILL.into());
             durable.note(journal);

@@ -38,8 +38,8 @@ pub(crate) fn begin(hub: &Hub, state: &mut SessionState, prefetch: Option<u32>) 
 /// returns the session's messages of all queues.
 pub(crate) fn join_anew(hub: &Hub, state: &mut SessionState) {
     let Some(consuming) = &state.consuming else { return };
-    if consuming.has_lost_right(hub, state.rights.reader_with_rules(hub)) {
-        state.leave_queues(hub, Leaving::Dismissed);
+    if consuming.has_lost_right(&hub.settings, &hub.access, state.rights.reader_with_rules(&hub.access)) {
+        state.leave_queues(&hub.plane, &hub.timers, Leaving::Dismissed);
     }
     join(hub, state);
 }
@@ -97,7 +97,7 @@ pub(crate) fn advance(hub: &Hub, state: &mut SessionState, cx: &Context<'_>, now
     if let Some(consuming) = &mut state.consuming {
         consuming.set_has_more(idle < count);
     }
-    state.store_positions(hub);
+    state.store_positions(&hub.plane, &hub.timers);
 }
 
 /// Returns true if there may be more messages, and there is room for them now.
@@ -142,7 +142,7 @@ impl<'s> Consumer<'s> {
             dialect: hub.settings.options().dialect,
             is_stopping: hub.shutdown.is_stopping(),
             membership: state.memory.membership(),
-            restricted: state.rights.reader_with_rules(hub),
+            restricted: state.rights.reader_with_rules(&hub.access),
             options: ConsumeOptions { is_adaptive, keeps_leases: true, party, ..ConsumeOptions::prefetch(prefetch) },
             is_v5: state.active.machine.version().is_some_and(Version::is_v5),
         };

@@ -53,7 +53,7 @@ pub(crate) fn let_go(
         due = state.will.take();
     } else if let Some(will) = state.will.get() {
         let due_ms = now_ms + u64::from(will.delay_s.min(expiry_s)) * 1000;
-        state.will.schedule(hub, &session.client_id, due_ms);
+        state.will.schedule(&hub.timers, &session.client_id, due_ms);
     }
     let queue = state.durable.as_ref().map(|durable| durable.queue);
     let is_over = farewell == Farewell::Clean || due.is_some();
@@ -110,7 +110,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         let ended = state.end(hub);
         (queue, ended, state.subscriptions.take(), state.will.take(), state.will.take_queue())
     };
-    let rest = stored.and_then(|stored| share_handover::end(hub, &mut batch.draft, stored));
+    let rest = stored.and_then(|stored| share_handover::end(&hub.plane, &mut batch.draft, stored));
     unregister(hub, session, subscriptions);
     share_handover::hand_on_from_memory(hub, &mut batch, left);
     if will.is_some() {
@@ -164,7 +164,7 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
 fn unregister(hub: &Hub, session: &SharedSession, filters: impl Iterator<Item = Box<str>>) {
     hub.timers.disarm(&Timer::Will(Arc::clone(&session.client_id)));
     hub.timers.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
-    subscribe::unroute(hub, session, &filters.collect::<Vec<_>>());
+    subscribe::unroute(&hub.plane, session, &filters.collect::<Vec<_>>());
     hub.registry.remove(session);
     hub.stats.session_drops.forget(&session.client_id);
     session.changed.notify_waiters();

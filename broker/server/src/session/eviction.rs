@@ -5,15 +5,15 @@ use std::sync::Arc;
 use primer::internal::frontend::{Holder, Room};
 use tokio::time::Instant;
 
+use super::SharedSession;
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART},
-    session::SharedSession,
 };
 
 /// Returns true if [`relieve`] must not wait for the next sweep.
-pub(crate) fn is_urgent(hub: &Hub) -> bool {
-    hub.plane.budget.free() < hub.plane.budget.limit() / URGENT_PART
+pub(crate) fn is_urgent(plane: &Plane) -> bool {
+    plane.budget.free() < plane.budget.limit() / URGENT_PART
 }
 
 /// Frees memory, and returns the earliest time for the next round. A round without an effect is not repeated soon: a

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     cluster::sessions::copies,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{PUMP_BYTES_MAX, READY_KEPT_MAX},
     publish::{
         batch::{Batch, Burst, Publication},
@@ -53,7 +53,7 @@ pub(crate) fn deliver(
     let state = &mut *guard;
     let is_subscriber = match options.source {
         Source::Direct => !state.has_ended(),
-        Source::ThisNode | Source::OtherNode => state.takes(hub, burst.first().topic),
+        Source::ThisNode | Source::OtherNode => state.takes(&hub.access, burst.first().topic),
     };
     if !is_subscriber {
         drop(guard);
@@ -77,7 +77,7 @@ pub(crate) fn deliver(
         }
     }
     session.note_room(state);
-    state.touch(hub, &mut batch.wakers);
+    state.touch(&hub.plane, &mut batch.wakers);
     copies
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn send_now(
     if all && options.shares_frames && options.ids.is_empty() && options.retain == burst.first().shared_retain {
         let frame_bytes_max = batch.frames.frame_bytes_max(burst);
         if let Some(version) = state.active.machine.takes_plain(frame_bytes_max)
-            && has_room_for(hub, batch, state, frame_bytes_max * burst.len())
+            && has_room_for(&hub.plane, batch, state, frame_bytes_max * burst.len())
         {
             state.active.outbox.extend_from_slice(batch.frames.frames(version, burst));
             let payload_bytes = batch.frames.payload_bytes();
@@ -116,10 +116,9 @@ pub(crate) fn send_now(
 }
 
 /// Returns true if the limits allow `bytes` more without a check of each message.
-fn has_room_for(hub: &Hub, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
+fn has_room_for(plane: &Plane, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
     let bytes = state.backlog() + bytes;
-    bytes <= batch.options.outbox_bytes_max
-        && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&hub.plane.budget))
+    bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&plane.budget))
 }
 
 fn send_one_now(
@@ -173,16 +172,16 @@ pub(crate) fn enqueue(
     which: impl ExactSizeIterator<Item = usize> + Clone,
     answer: &mut impl FnMut(usize, Delivered),
 ) {
-    let mut credit = if state.has_next() { 0 } else { state.credit(hub) };
+    let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
     let goes_at_all = credit > 0 && room > 0;
     // Messages that are sent immediately take no memory for long.
     let is_greedy = !goes_at_all && state.memory.membership().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
     let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
-    if state.must_make_way(hub) {
+    if state.must_make_way(&hub.plane) {
         make_way(state, which.clone().map(|index| burst.get(index).len()).sum());
-        state.account(hub);
+        state.account(&hub.plane);
     }
     let is_at_its_end = state.memory.membership().is_at_its_end(&hub.plane.budget, burst.first().len());
     if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
@@ -203,7 +202,7 @@ pub(crate) fn enqueue(
         }
         let cost = delivery::cost(publication.len(), &ids) as usize;
         if keeps_dead && (is_greedy || !state.active.queue.fits(batch.now_ms, cost)) {
-            let dead = dead_letter(hub, batch, burst, index, &state.client_id);
+            let dead = dead_letter(&hub.plane, batch, burst, index, &state.client_id);
             if let Err(why) = &dead {
                 state.count_drops(hub, primer::drops::reason_of(*why), 1);
             }
@@ -243,7 +242,7 @@ pub(crate) fn check_room_for(
     let is_away = state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_connected());
     let Bounds { messages_max, overflow, .. } = **state.active.queue.bounds();
     let decides = overflow == OverflowPolicy::Reject && (is_away || state.is_served_here());
-    if !decides || !state.takes(hub, burst.first().topic) {
+    if !decides || !state.takes(&hub.access, burst.first().topic) {
         return Ok(());
     }
     let cost = burst.iter().map(|one| delivery::cost(one.len(), &Ids::None) as usize).sum();

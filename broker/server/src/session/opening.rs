@@ -24,22 +24,23 @@ use primer_mqtt::{
     session::{Greeting, Opening, ServerOptions, Session, Terms},
 };
 
+use super::{
+    SessionState, SharedSession, authorization, consume,
+    delivery::Queued,
+    end,
+    keep_alive::KeepAliveCheck,
+    registry::Registry,
+    shared::SessionGuard,
+    state::{active::Active, attachment::Attachment, durable::Durable},
+    will::Will,
+};
 use crate::{
     access::Identity,
     cluster::sessions::replicas,
     front::arrival::Arrival,
-    hub::Hub,
+    hub::{Hub, Plane},
     inspect::traffic::Visit,
     schema,
-    session::{
-        SessionState, SharedSession, authorization, consume,
-        delivery::Queued,
-        end,
-        keep_alive::KeepAliveCheck,
-        shared::SessionGuard,
-        state::{active::Active, attachment::Attachment, durable::Durable},
-        will::Will,
-    },
     timers::Timer,
 };
 
@@ -57,11 +58,14 @@ pub(crate) enum NotOpened {
 }
 
 const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "the disk did not take the session");
+
 pub(crate) const ANOTHERS: NotOpened = NotOpened::Refused(
     ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
     "another user has a session with this client identifier",
 );
+
 const STOPPING: NotOpened = NotOpened::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping");
+
 const HELD: NotOpened =
     NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "another connection did not let go of the session in time");
 
@@ -150,7 +154,7 @@ impl Drop for Reserved<'_> {
         let mut state = self.session.lock();
         state.attachment = Attachment::Free;
         let is_nobodys = !state.is_established() && state.connections.waiting_len() <= 1;
-        state.store_terms(self.hub, Some(0)); // in place of those of this connection
+        state.store_terms(&self.hub.plane, Some(0)); // in place of those of this connection
         drop(state);
         if is_nobodys {
             // No acknowledgement depends on the confirmation.
@@ -301,12 +305,12 @@ impl Entering<'_> {
             return Attempt::Held;
         }
         if state.is_established()
-            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_planted(hub, self.identity))
+            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_planted(&hub.access, self.identity))
         {
             drop(guard);
             return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
         }
-        if let Some(commit) = store_opening(hub, session, state, self.identity, terms, will) {
+        if let Some(commit) = store_opening(&hub.plane, &hub.registry, session, state, self.identity, terms, will) {
             state.attachment = Attachment::Reserved;
             return Attempt::Stored(commit);
         }
@@ -332,7 +336,7 @@ impl Entering<'_> {
         if !machine.accept(proof, terms, self.limits, greeting, outbox) {
             state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
-        state.attachment.watch_grant(hub, &session.client_id);
+        state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
         consume::begin(hub, state, self.prefetch);
         state.pump(hub, now_ms);
         session.set_online(true);
@@ -354,15 +358,16 @@ impl Entering<'_> {
 /// Stores the changes that have to be durable before the session may be opened. Returns `None` if there is nothing to
 /// wait for: the store is up to date, or the session does not outlive the process.
 fn store_opening(
-    hub: &Hub,
+    plane: &Plane,
+    registry: &Registry,
     session: &Arc<SharedSession>,
     state: &mut SessionState,
     identity: &Identity,
     terms: &Terms,
     will: Option<&Will>,
 ) -> Option<CommitId> {
-    let journal = hub.plane.journal()?;
-    replicas::ensure_stored(hub, state);
+    let journal = plane.journal()?;
+    replicas::ensure_stored(plane, registry, state);
     if state.durable.is_none() && terms.session_expiry_s == 0 {
         state.will.set_queue(will.map(|will| keep_will(journal, identity, will)));
         return None;

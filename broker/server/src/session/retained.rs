@@ -18,11 +18,11 @@ use primer_mqtt::{
     session::{Delivery, Sent},
 };
 
+use super::{SessionState, SharedSession, delivery::Queued, state::retained_lookups::Replay};
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{PUMP_BYTES_MAX, REPLAY_STEPS_MAX},
     schema::{self, Ids},
-    session::{SessionState, SharedSession, delivery::Queued, state::retained_lookups::Replay},
 };
 
 /// Continues the session's look-ups for one turn.
@@ -65,7 +65,7 @@ fn take_replay(state: &mut SessionState) -> Option<(u64, Replay)> {
 /// Delivers a retained message to the session. Returns false if the connection has ended, and the message has to be
 /// offered again.
 fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, replay: &Replay, now_ms: u64) -> bool {
-    if !state.rights.may_read(hub, kept.message.topic()) {
+    if !state.rights.may_read(&hub.access, kept.message.topic()) {
         return true; // skipped
     }
     hub.replication.note_replay(kept.message.topic());
@@ -77,11 +77,11 @@ fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, re
     let qos = replay.qos.min(published);
     let ids = replay.id.map_or(Ids::None, Ids::One);
     if qos != QoS::AtMostOnce {
-        if !push_retained(hub, state, kept, qos, ids, now_ms) {
+        if !push_retained(&hub.plane, state, kept, qos, ids, now_ms) {
             state.count_dropped(hub);
             return true; // counted; the message exceeds the bounds of the queue, or those in flight fill it
         }
-        state.account(hub); // the pump stops at the share of the user
+        state.account(&hub.plane); // the pump stops at the share of the user
         state.pump(hub, now_ms);
         return true;
     }
@@ -107,13 +107,20 @@ fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, re
 
 /// Adds a retained message to the queue and, for a persistent session, to the store. The store does not write a
 /// message that the client has acknowledged by then. Returns false if the queue has refused the message.
-fn push_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, qos: QoS, ids: Ids, now_ms: u64) -> bool {
+fn push_retained(
+    plane: &Plane,
+    state: &mut SessionState,
+    kept: &RetainedMessage,
+    qos: QoS,
+    ids: Ids,
+    now_ms: u64,
+) -> bool {
     let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
-    let (Some(queue), Some(journal)) = (state.durable.as_ref().map(|one| one.queue), hub.plane.journal()) else {
+    let (Some(queue), Some(journal)) = (state.durable.as_ref().map(|one| one.queue), plane.journal()) else {
         return state.active.queue.push(now_ms, item).map(|_| number_last(state, now_ms)).is_ok();
     };
     if let Err(why) = journal.admits() {
-        hub.plane.drops.add(primer::drops::reason_of(why), 1);
+        plane.drops.add(primer::drops::reason_of(why), 1);
         return true; // counted
     }
     let ticket = Arc::new(Ticket::new());

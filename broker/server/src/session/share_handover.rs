@@ -11,8 +11,12 @@ use primer::{
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;
 
+use super::{
+    StoredRest,
+    delivery::{Delivered, Queued},
+};
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{FETCH_BYTES_MAX, LOAD_MESSAGES_MAX},
     publish::{
         batch::{Batch, Burst, Publication},
@@ -20,17 +24,13 @@ use crate::{
         uncommitted::{HandedOn, Handover, Moved},
     },
     schema,
-    session::{
-        StoredRest,
-        delivery::{Delivered, Queued},
-    },
 };
 
 /// Ends the stored part of a session. Once the draft is durable, the session does not come back. Returns the messages
 /// that have to be handed on then. If there is a will, [`Due`](crate::publish::uncommitted::Due) deletes the queue when
 /// the will is durable.
 pub(crate) fn end(
-    hub: &Hub,
+    plane: &Plane,
     draft: &mut Draft,
     StoredRest { mut durable, stubs, is_shared, has_will }: StoredRest,
 ) -> Option<Handover> {
@@ -40,7 +40,7 @@ pub(crate) fn end(
         mark_ended(draft, queue);
         return Some(Handover { queue, taken: Vec::new(), rest: stubs, undeliverable: 0 });
     }
-    hub.plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
+    plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
     durable.move_changes(draft);
     if !has_will {
         draft.change(Change::Drop(queue));
@@ -120,7 +120,7 @@ impl Handover {
         if self.rest.is_empty() {
             batch.draft.when_durable(Move::Drop(self.queue));
         }
-        batch.moves(hub, Moved::Leftover(self));
+        batch.moves(&hub.uncommitted, Moved::Leftover(self));
         batch.finish(hub); // the new copies and the removals are one commit
     }
 }
@@ -180,6 +180,6 @@ fn hand_on_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<HandedOn>) {
     });
     hub.plane.drops.add(Reason::SessionEnded, undeliverable);
     if !handed_on.is_empty() {
-        batch.moves(hub, Moved::Shared(handed_on));
+        batch.moves(&hub.uncommitted, Moved::Shared(handed_on));
     }
 }

@@ -51,9 +51,18 @@ use self::{
     subscriptions::{Subscriber, Subscriptions},
     will_slot::WillSlot,
 };
+use super::{
+    buffers,
+    consume::lease::{Leaving, OpenLeases},
+    delivery::Queued,
+    keep_alive,
+    will::Will,
+};
 use crate::{
     access::Identity,
-    hub::Hub,
+    access_control::AccessControl,
+    cluster::replication::Replication,
+    hub::{Hub, Plane},
     inspect::{
         incidents::Event,
         model::Kind,
@@ -61,13 +70,9 @@ use crate::{
     },
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     schema,
-    session::{
-        buffers,
-        consume::lease::{Leaving, OpenLeases},
-        delivery::Queued,
-        keep_alive,
-        will::Will,
-    },
+    settings::Settings,
+    shutdown::Shutdown,
+    timers::Timers,
 };
 
 /// State of a session that its lock protects.
@@ -135,11 +140,11 @@ impl SessionState {
     /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
     pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
         self.active.machine.detach();
-        self.active.follow_bounds(hub); // the client may have taken enough by now
+        self.active.follow_bounds(&hub.settings); // the client may have taken enough by now
         self.active.forget_marks();
         self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
-        self.forget_retained_will(hub);
-        self.leave_queues(hub, leaving);
+        self.forget_retained_will(&hub.replication);
+        self.leave_queues(&hub.plane, &hub.timers, leaving);
         self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
         if let Some(replica) = &mut self.replica {
             replica.ownership.handle_disconnect(now_ms, 0);
@@ -164,7 +169,7 @@ impl SessionState {
             durable.note(journal);
             durable.give_back();
         }
-        self.account(hub);
+        self.account(&hub.plane);
     }
 
     /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
@@ -192,9 +197,9 @@ impl SessionState {
     }
 
     /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
-    pub(crate) fn store_terms(&mut self, hub: &Hub, absent_ms: Option<u64>) {
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return };
-        let steady_ms = journal.to_steady_ms(hub.plane.clock.now_ms());
+    pub(crate) fn store_terms(&mut self, plane: &Plane, absent_ms: Option<u64>) {
+        let (Some(durable), Some(journal)) = (&mut self.durable, plane.journal()) else { return };
+        let steady_ms = journal.to_steady_ms(plane.clock.now_ms());
         // A time of 0 would mark a session that has ended.
         match absent_ms.zip(steady_ms).map(|(absent_ms, steady_ms)| steady_ms.saturating_sub(absent_ms).max(1)) {
             Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
@@ -213,29 +218,35 @@ impl SessionState {
     }
 
     /// Drops the will of a connected client.
-    pub(crate) fn cancel_will(&mut self, hub: &Hub) {
-        self.forget_retained_will(hub);
+    pub(crate) fn cancel_will(&mut self, replication: &Replication) {
+        self.forget_retained_will(replication);
         self.will.set(None);
     }
 
-    fn forget_retained_will(&self, hub: &Hub) {
+    fn forget_retained_will(&self, replication: &Replication) {
         if let Some(will) = self.will.get().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
-            hub.replication.forget_will(&self.client_id, will);
+            replication.forget_will(&self.client_id, will);
         }
     }
 
     /// Leaves all queues and logs, and returns their messages for other consumers.
-    pub(crate) fn leave_queues(&mut self, hub: &Hub, leaving: Leaving) {
-        self.store_positions(hub);
+    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &Timers, leaving: Leaving) {
+        self.store_positions(plane, timers);
         if let Some(consuming) = &mut self.consuming {
             consuming.leave(&mut self.active.queue, leaving);
         }
     }
 
     /// Stores the positions in logs that acknowledgements have moved.
-    pub(super) fn store_positions(&mut self, hub: &Hub) {
+    pub(super) fn store_positions(&mut self, plane: &Plane, timers: &Timers) {
         if let Some(consuming) = &mut self.consuming {
-            consuming.store_positions(hub, &self.client_id, self.durable.as_deref_mut(), self.replica.is_some());
+            consuming.store_positions(
+                plane,
+                timers,
+                &self.client_id,
+                self.durable.as_deref_mut(),
+                self.replica.is_some(),
+            );
         }
     }
 
@@ -273,16 +284,16 @@ impl SessionState {
 
     /// Accounts for new output. Moves the waker of a sleeping connection to `wakers`, so that the connection is woken
     /// once, at the end of the batch.
-    pub(crate) fn touch(&mut self, hub: &Hub, wakers: &mut Vec<Waker>) {
+    pub(crate) fn touch(&mut self, plane: &Plane, wakers: &mut Vec<Waker>) {
         // A connection with a full socket is woken by the socket.
         let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
-        let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(hub) };
+        let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(plane) };
         if let Some(waker) = connected.waker.take() {
-            self.account(hub);
+            self.account(plane);
             wakers.push(waker);
         } else if self.active.queue.memory() + self.active.outbox.len() > self.memory.charged() + UNACCOUNTED_BYTES_MAX
         {
-            self.account(hub);
+            self.account(plane);
         }
     }
 
@@ -306,7 +317,7 @@ impl SessionState {
                 machine.give_up(resend);
                 continue;
             };
-            if !self.rights.may_send(hub, item) {
+            if !self.rights.may_send(&hub.access, item) {
                 machine.give_up(resend);
                 self.withhold(hub, resend.position);
                 continue;
@@ -335,7 +346,7 @@ impl SessionState {
         let next = hub.plane.journal().filter(|_| self.durable.is_some()).map(|journal| journal.store().next());
         let mut held = Vec::new();
         let mut holds = self.holds_packets();
-        while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(hub) > 0 {
+        while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(&hub.plane) > 0 {
             let chosen = self.replica.is_some().then(|| self.next_in_memory(hub, now_ms));
             let Active { machine, queue, outbox, .. } = &mut *self.active;
             let leased = match chosen {
@@ -350,10 +361,10 @@ impl SessionState {
             };
             if item.is_withdrawn() {
                 queue.ack(position);
-                self.lose_withdrawn(hub);
+                self.lose_withdrawn(&hub.plane, &hub.replication);
                 continue;
             }
-            if !self.rights.may_send(hub, item) {
+            if !self.rights.may_send(&hub.access, item) {
                 self.withhold(hub, position);
                 continue;
             }
@@ -381,7 +392,7 @@ impl SessionState {
                     machine.send_resumed(&delivery, position, id, is_held, out)
                 }
                 // Without a free identifier, the message waits for the end of an exchange.
-                _ if replica.is_some_and(|one| !one.choose_id(hub, item.qos, machine)) => Sent::Offline,
+                _ if replica.is_some_and(|one| !one.choose_id(&hub.replication, item.qos, machine)) => Sent::Offline,
                 _ if is_held => machine.send_held(&delivery, position, &mut held),
                 _ => machine.send(&delivery, position, outbox),
             };
@@ -390,7 +401,14 @@ impl SessionState {
                     holds |= is_held;
                     tally.add(delivery.qos, delivery.payload);
                     if item.was_retained && replica.is_some() {
-                        note_last_value(hub, now_ms, &self.client_id, delivery.topic, delivery.payload);
+                        note_last_value(
+                            &hub.plane,
+                            &hub.replication,
+                            now_ms,
+                            &self.client_id,
+                            delivery.topic,
+                            delivery.payload,
+                        );
                     }
                     if item.lease.is_some() {
                         self.on_lease_sent(position);
@@ -411,7 +429,7 @@ impl SessionState {
                 durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
             }
         }
-        self.hold_packets(hub, held);
+        self.hold_packets(&hub.plane, held);
     }
 
     /// Returns the next message for the client if that message is in memory. Drops expired messages on the way.
@@ -424,7 +442,7 @@ impl SessionState {
                 Some(Left::Item(item)) if now_ms > item.expires_at_ms => self.active.queue.expire_at(position),
                 Some(Left::Item(_)) => return Some(position),
                 Some(Left::Stub(_)) => return None,
-                None => self.lose(hub, position), // the store has refused the message
+                None => self.lose(&hub.plane, &hub.replication, position), // the store has refused the message
             }
         }
     }
@@ -448,9 +466,9 @@ impl SessionState {
     }
 
     /// Holds packets back until the changes of the session are durable.
-    pub(crate) fn hold_packets(&mut self, hub: &Hub, held: Vec<u8>) {
+    pub(crate) fn hold_packets(&mut self, plane: &Plane, held: Vec<u8>) {
         if !held.is_empty()
-            && let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal())
+            && let (Some(durable), Some(journal)) = (&mut self.durable, plane.journal())
         {
             let commit = durable.submit(journal);
             durable.hold(commit, held);
@@ -597,14 +615,14 @@ impl SessionState {
     }
 
     /// Records that the local node alone has lost a message.
-    pub(crate) fn lose(&mut self, hub: &Hub, position: Position) {
-        self.replica.iter_mut().for_each(|replica| replica.messages.lose(hub.plane.clock.now_ms(), position.0));
-        self.schedule(hub);
+    pub(crate) fn lose(&mut self, plane: &Plane, replication: &Replication, position: Position) {
+        self.replica.iter_mut().for_each(|replica| replica.messages.lose(plane.clock.now_ms(), position.0));
+        self.schedule(replication);
     }
 
     /// Forgets the messages of failed commits, so that other nodes send them again.
     #[cold]
-    pub(crate) fn lose_withdrawn(&mut self, hub: &Hub) {
+    pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &Replication) {
         let Some(replica) = &self.replica else { return };
         let is_lost = |position: &Position| match self.active.queue.peek(*position) {
             Some(Left::Item(item)) => item.is_withdrawn(),
@@ -613,7 +631,7 @@ impl SessionState {
         };
         let lost: Vec<Position> = replica.messages.messages().map(|(at, _)| Position(at)).filter(is_lost).collect();
         for position in lost {
-            self.lose(hub, position);
+            self.lose(plane, replication, position);
             let is_in_flight = self.active.queue.get(position).is_some();
             if !is_in_flight {
                 self.remove_all(&[position.0]);
@@ -661,7 +679,7 @@ impl SessionState {
             };
             let at = durable::whereabouts(left);
             let dropped = match now_ms > expires_at_ms {
-                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(hub, sequence) },
+                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(&hub.plane, sequence) },
                 false if is_evicted => Dropped::Evicted,
                 false => Dropped::ByPolicy,
             };
@@ -670,7 +688,7 @@ impl SessionState {
             hub.count_under_replicated(u64::from(is_under_replicated));
             self.store_gone(position, at);
         }
-        self.schedule(hub);
+        self.schedule(&hub.replication);
     }
 
     /// Records for the store that a message has left the queue.
@@ -710,23 +728,23 @@ impl SessionState {
     }
 
     /// Lists a replicated session for the next turn if the replica has anything to do.
-    pub(crate) fn schedule(&mut self, hub: &Hub) {
+    pub(crate) fn schedule(&mut self, replication: &Replication) {
         if let Some(replica) = &mut self.replica {
-            replica.schedule(hub, &self.client_id);
+            replica.schedule(replication, &self.client_id);
         }
     }
 
     /// Lets the next commit say which messages of a replicated session are spare copies.
-    pub(crate) fn store_spares(&mut self, hub: &Hub) {
+    pub(crate) fn store_spares(&mut self, plane: &Plane) {
         if let Some(replica) = &mut self.replica {
-            replica.store_spares(hub, self.durable.as_deref_mut());
+            replica.store_spares(plane, self.durable.as_deref_mut());
         }
     }
 
     // Memory.
 
     /// Updates the charges on the budgets of the node and of the session's party.
-    pub(crate) fn account(&mut self, hub: &Hub) {
+    pub(crate) fn account(&mut self, plane: &Plane) {
         let names = self.rights.reader().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
             + names
@@ -739,15 +757,15 @@ impl SessionState {
             + self.attachment.unwritten()
             + held
             + self.replica.as_ref().map_or(0, |one| one.memory());
-        self.memory.set(&hub.plane.budget, bytes);
+        self.memory.set(&plane.budget, bytes);
     }
 
     /// Updates the charge if the topic aliases have changed.
-    pub(crate) fn account_aliases(&mut self, hub: &Hub) {
+    pub(crate) fn account_aliases(&mut self, plane: &Plane) {
         let bytes = self.active.machine.alias_bytes();
         if let Some(connected) = self.attachment.connected_mut().filter(|connected| connected.alias_bytes != bytes) {
             connected.alias_bytes = bytes;
-            self.account(hub);
+            self.account(plane);
         }
     }
 
@@ -771,7 +789,7 @@ impl SessionState {
             self.active.queue.thin_out();
         }
         self.count_dropped(hub);
-        self.account(hub);
+        self.account(&hub.plane);
         before.saturating_sub(self.memory.charged())
     }
 
@@ -842,8 +860,8 @@ impl SessionState {
     }
 
     /// Returns true if the session counts as a subscriber for a topic that matches one of its filters.
-    pub(crate) fn takes(&self, hub: &Hub, topic: &str) -> bool {
-        !self.has_ended() && self.rights.may_read(hub, topic)
+    pub(crate) fn takes(&self, access: &AccessControl, topic: &str) -> bool {
+        !self.has_ended() && self.rights.may_read(access, topic)
     }
 
     /// Returns the number of bytes on their way to the client.
@@ -865,13 +883,12 @@ impl SessionState {
     }
 
     /// Returns the number of further messages that may be in flight.
-    pub(crate) fn credit(&self, hub: &Hub) -> usize {
+    pub(crate) fn credit(&self, plane: &Plane) -> usize {
         // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
         // window that acknowledges nothing would take the memory of all others.
         let in_flight = self.active.queue.leased_bytes();
         let lacks_memory = || {
-            self.memory.membership().is_crowded_by(&hub.plane.budget, in_flight)
-                || self.memory.is_exhausted(&hub.plane.budget)
+            self.memory.membership().is_crowded_by(&plane.budget, in_flight) || self.memory.is_exhausted(&plane.budget)
         };
         let must_acknowledge =
             in_flight >= self.active.queue.bounds().bytes_max || in_flight > PUMP_BYTES_MAX && lacks_memory();
@@ -885,15 +902,15 @@ impl SessionState {
     }
 
     /// Returns true if the client keeps causing answers without reading them.
-    pub(crate) fn never_reads(&self, hub: &Hub) -> bool {
-        self.backlog() > hub.settings.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
+    pub(crate) fn never_reads(&self, settings: &Settings) -> bool {
+        self.backlog() > settings.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
     }
 
     /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
     /// open until the client has taken all waiting messages, or until the time for that is up.
-    pub(crate) fn must_close(&self, hub: &Hub) -> Option<ReasonCode> {
+    pub(crate) fn must_close(&self, shutdown: &Shutdown) -> Option<ReasonCode> {
         let reason = self.attachment.close_reason()?;
-        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !hub.shutdown.is_cutting();
+        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !shutdown.is_cutting();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
         let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_at_work();
         let stays = self.attachment.owes_answer() || drains && waits;
@@ -902,8 +919,8 @@ impl SessionState {
 
     /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
     /// connected clients.
-    pub(crate) fn must_make_way(&self, hub: &Hub) -> bool {
-        let budget = &hub.plane.budget;
+    pub(crate) fn must_make_way(&self, plane: &Plane) -> bool {
+        let budget = &plane.budget;
         match self.active.queue.memory() - self.active.queue.leased_bytes() {
             0 => false,
             1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.membership().is_greedy(budget),
@@ -940,8 +957,8 @@ impl SessionState {
     }
 
     /// Returns true if the session outlives the process, in the store or in its rows.
-    pub(crate) fn is_durable(&self, hub: &Hub) -> bool {
-        self.durable.is_some() || self.replica.is_some() && hub.plane.journal().is_some()
+    pub(crate) fn is_durable(&self, plane: &Plane) -> bool {
+        self.durable.is_some() || self.replica.is_some() && plane.journal().is_some()
     }
 }
 
@@ -972,14 +989,21 @@ impl Tally {
 
 /// Records that a replicated session has sent a message that was published with the retain flag.
 #[cold]
-fn note_last_value(hub: &Hub, now_ms: u64, client_id: &str, topic: &str, payload: &[u8]) {
+fn note_last_value(
+    plane: &Plane,
+    replication: &Replication,
+    now_ms: u64,
+    client_id: &str,
+    topic: &str,
+    payload: &[u8],
+) {
     let session = &[Recipient::Session(client_id.into())];
-    hub.replication.before_retained(session, topic);
-    hub.replication.after_retained(&hub.plane.node, now_ms, session, topic, payload);
+    replication.before_retained(session, topic);
+    replication.after_retained(&plane.node, now_ms, session, topic, payload);
 }
 
 /// Returns true if a message was stored before a pause of the node whose length is in doubt.
-fn is_from_before_long_pause(hub: &Hub, sequence: Option<u64>) -> bool {
-    let (Some(sequence), Some(journal)) = (sequence, hub.plane.journal()) else { return false };
-    journal.is_restored(sequence) && hub.plane.clock.doubtful_off_ms() > 0
+fn is_from_before_long_pause(plane: &Plane, sequence: Option<u64>) -> bool {
+    let (Some(sequence), Some(journal)) = (sequence, plane.journal()) else { return false };
+    journal.is_restored(sequence) && plane.clock.doubtful_off_ms() > 0
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use primer_core::address::FilterAddress;
 use primer_mqtt::codec::packet::QoS;
 
+use super::{
+    SharedSession, Subscription,
+    consume::log_feed::{LogFeed, Selection},
+    subscribe,
+    subscription_rights::{self, split},
+};
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     schema::{self, Share, SubscriptionRecord},
-    session::{
-        SharedSession, Subscription,
-        consume::log_feed::{LogFeed, Selection},
-        subscribe,
-        subscription_rights::{self, split},
-    },
 };
 
 /// Returns the stored form of a subscription that the session has.
-pub(crate) fn get(hub: &Hub, session: &SharedSession, whole: &str) -> Option<Box<[u8]>> {
+pub(crate) fn get(plane: &Plane, session: &SharedSession, whole: &str) -> Option<Box<[u8]>> {
     let (filter, group) = split(whole);
-    let routed = hub.plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
+    let routed = plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
     routed
         .map(|(options, id)| SubscriptionRecord::new(options, id, None).to_bytes())
         .or_else(|| session.lock().consuming.as_ref()?.stored(whole))
@@ -54,7 +54,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         _ => {}
     }
     state.subscriptions.insert(whole);
-    state.rights.check_filter(hub, whole);
+    state.rights.check_filter(&hub.settings, &hub.access, whole);
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
@@ -69,8 +69,8 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
     match value {
         Some(value) => restore(hub, session, whole, value),
         None => {
-            subscribe::unroute(hub, session, &[whole]);
-            subscribe::remove(hub, &mut session.lock(), whole);
+            subscribe::unroute(&hub.plane, session, &[whole]);
+            subscribe::remove(&hub.plane, &mut session.lock(), whole);
         }
     }
     let mut state = session.lock();
@@ -82,5 +82,5 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
         durable.sync_soon();
         durable.note(journal);
     }
-    state.account(hub);
+    state.account(&hub.plane);
 }

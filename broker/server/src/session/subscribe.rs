@@ -18,27 +18,27 @@ use primer_mqtt::{
     },
 };
 
-use super::user_budget::BrowseTurn;
+use super::{
+    SessionState, SharedSession, Subscription, authorization,
+    consume::{self, browse, feed::Unserved},
+    held_suback::HeldSuback,
+    state::{
+        active::Active, cluster_routes::route_cost, consuming::NewFeed, retained_lookups::Replay, subscriptions::cost,
+    },
+    subscription_rights::{is_routed, reading, split},
+    user_budget::BrowseTurn,
+};
 use crate::{
     access::{Identity, Reading},
-    cluster::sessions::rows::Rows,
-    hub::Hub,
+    cluster::{replication::Replication, sessions::rows::Rows},
+    hub::{Hub, Plane},
     inspect::{
         incidents::{CANNOT_SUBSCRIBE, Event, MAY_NOT_SUBSCRIBE},
         model::Kind,
     },
     limits::{FILTERS_PER_LOCK_MAX, SHARE_NAME_BYTES_MAX, SUBSCRIPTIONS_MAX},
     schema::{self, Share, SubscriptionRecord},
-    session::{
-        SessionState, SharedSession, Subscription, authorization,
-        consume::{self, browse, feed::Unserved},
-        held_suback::HeldSuback,
-        state::{
-            active::Active, cluster_routes::route_cost, consuming::NewFeed, retained_lookups::Replay,
-            subscriptions::cost,
-        },
-        subscription_rights::{is_routed, reading, split},
-    },
+    stats::Stats,
 };
 
 struct Wanted<'a> {
@@ -65,7 +65,7 @@ struct Wanted<'a> {
 impl Wanted<'_> {
     /// Returns the confirmation that all nodes keep messages for the group of a subscription to a queue, or that a
     /// subscription to a log has its start.
-    fn await_group(&self, hub: &Hub, session: &SharedSession) -> Option<Arc<Confirmation>> {
+    fn await_group(&self, plane: &Plane, session: &SharedSession) -> Option<Arc<Confirmation>> {
         if self.is_log() {
             return session
                 .lock()
@@ -77,7 +77,7 @@ impl Wanted<'_> {
         let Some(FilterAddress::Queue { name, .. }) = self.address.filter(|_| self.refused.is_none()) else {
             return None;
         };
-        hub.plane.node.queue(name).ok()?.backend().known_everywhere()
+        plane.node.queue(name).ok()?.backend().known_everywhere()
     }
 
     /// Applies the user properties of SUBSCRIBE to a subscription to a log. A position cannot promise QoS 2.
@@ -170,7 +170,7 @@ pub(crate) fn subscribe(
         session.lock().rights.restrict(); // before the first message arrives
     }
     wanted.iter_mut().for_each(|one| one.prepare_log(packet));
-    refuse_new(hub, session, &mut wanted);
+    refuse_new(&hub.plane, &hub.replication, session, &mut wanted);
     for some in wanted.chunks_mut(FILTERS_PER_LOCK_MAX) {
         insert(hub, session, packet.subscription_id, some);
     }
@@ -181,8 +181,9 @@ pub(crate) fn subscribe(
         .collect::<Vec<_>>()
         .into_iter();
     let changes = stored.clone().map(|(whole, value)| (whole, Some(value)));
-    let known = tell_cluster(hub, Rows::lock(hub), session, changes);
-    let confirmation = Confirmation::all(wanted.iter().filter_map(|one| one.await_group(hub, session)).chain(known));
+    let known = tell_cluster(&hub.plane, Rows::lock(hub), session, changes);
+    let confirmation =
+        Confirmation::all(wanted.iter().filter_map(|one| one.await_group(&hub.plane, session)).chain(known));
     let codes: Vec<u8> = wanted.iter().map(|one| one.refused.map_or(one.options.qos as u8, |code| code.0)).collect();
     let refused = codes.iter().filter(|code| ReasonCode(**code).is_error()).count();
     hub.stats.counters.totals.subscribes.add(1);
@@ -255,10 +256,10 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]
 
 /// Refuses new filters of a persistent session while the disk is full or has failed, because they could be lost in a
 /// restart. At a node that is cut off with a failed disk, every filter counts as new. Existing subscriptions remain.
-fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
-    let Some(journal) = hub.plane.journal().filter(|journal| journal.takes_writes().is_err()) else { return };
+fn refuse_new(plane: &Plane, replication: &Replication, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
+    let Some(journal) = plane.journal().filter(|journal| journal.takes_writes().is_err()) else { return };
     // The client may have unsubscribed on the far side. That would win after a restart, unless a disk has this request.
-    let is_unrecorded = journal.is_read_only() && is_in_cut(hub) && hub.replication.view().others().next().is_none();
+    let is_unrecorded = journal.is_read_only() && is_in_cut(plane) && replication.view().others().next().is_none();
     let state = session.lock();
     if let Some(durable) = &state.durable {
         let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(journal);
@@ -273,15 +274,15 @@ fn refuse_new(hub: &Hub, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
 pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsubscribe<'_>) {
     hub.stats.counters.totals.unsubscribes.add(1);
     let filters: Vec<&str> = packet.filters.iter().map(|(whole, _)| whole).collect();
-    if refuse_removal(hub, &mut session.lock(), packet) {
+    if refuse_removal(&hub.plane, &hub.stats, &mut session.lock(), packet) {
         return;
     }
-    let code = |(whole, was_routed): (&&str, bool)| match remove(hub, &mut session.lock(), whole) || was_routed {
+    let code = |(whole, was_routed): (&&str, bool)| match remove(&hub.plane, &mut session.lock(), whole) || was_routed {
         true => ReasonCode::SUCCESS.0,
         false => ReasonCode::NO_SUBSCRIPTION_EXISTED.0,
     };
-    let codes: Vec<u8> = filters.iter().zip(unroute(hub, session, &filters)).map(code).collect();
-    let known = tell_cluster(hub, Rows::lock(hub), session, filters.iter().map(|whole| (*whole, None)));
+    let codes: Vec<u8> = filters.iter().zip(unroute(&hub.plane, session, &filters)).map(code).collect();
+    let known = tell_cluster(&hub.plane, Rows::lock(hub), session, filters.iter().map(|whole| (*whole, None)));
     let mut guard = session.lock();
     let state = &mut *guard;
     hub.stats.counters.totals.packets_sent.add(1);
@@ -294,7 +295,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     }
     if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
         packet.filters.iter().for_each(|(whole, _)| durable.remove(schema::filter_key(whole)));
-        let has_removed = codes.contains(&ReasonCode::SUCCESS.0) || is_in_cut(hub);
+        let has_removed = codes.contains(&ReasonCode::SUCCESS.0) || is_in_cut(&hub.plane);
         let group = if has_removed { durable.submit_filters(journal) } else { durable.submit(journal) };
         durable.hold(group, held);
     }
@@ -302,11 +303,11 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 
 /// Refuses an UNSUBSCRIBE of a persistent session while the disk takes no writes, because a restart would bring the
 /// subscriptions back. Before MQTT 5.0, an UNSUBACK cannot say that, and the connection ends. Returns true if refused.
-fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
-    let journal = hub.plane.journal().filter(|journal| journal.is_read_only());
+fn refuse_removal(plane: &Plane, stats: &Stats, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
+    let journal = plane.journal().filter(|journal| journal.is_read_only());
     let Some((journal, durable)) = journal.zip(state.durable.as_ref()) else { return false };
     let removes_any =
-        packet.filters.iter().any(|(whole, _)| state.subscriptions.filters().contains(whole)) || is_in_cut(hub);
+        packet.filters.iter().any(|(whole, _)| state.subscriptions.filters().contains(whole)) || is_in_cut(plane);
     if !removes_any && !durable.has_unsaved_filters(journal) {
         return false;
     }
@@ -314,7 +315,7 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
     let Active { machine, outbox, .. } = &mut *state.active;
     let has_codes = machine.version().is_some_and(Version::is_v5);
     if has_codes && machine.answer_unsubscribe(packet.packet_id, &codes, outbox) {
-        hub.stats.counters.totals.packets_sent.add(1);
+        stats.counters.totals.packets_sent.add(1);
     } else {
         state.attachment.force_close(ReasonCode::UNSPECIFIED_ERROR);
     }
@@ -322,33 +323,33 @@ fn refuse_removal(hub: &Hub, state: &mut SessionState, packet: &Unsubscribe<'_>)
 }
 
 /// Returns true during a cut and its merge. A session may then have subscriptions that this node does not know.
-fn is_in_cut(hub: &Hub) -> bool {
-    hub.plane.node.cluster().is_some_and(|cluster| cluster.membership().may_miss_clients(hub.plane.clock.now_ms()))
+fn is_in_cut(plane: &Plane) -> bool {
+    plane.node.cluster().is_some_and(|cluster| cluster.membership().may_miss_clients(plane.clock.now_ms()))
 }
 
 /// Tells the cluster about changed subscriptions, each with its stored value; `None` after a removal. Returns the
 /// confirmation that all nodes know the changes, and all earlier routes of this node.
 pub(crate) fn tell_cluster<'f>(
-    hub: &Hub,
+    plane: &Plane,
     rows: Option<Rows<'_>>,
     session: &SharedSession,
     changes: impl Iterator<Item = (&'f str, Option<Box<[u8]>>)>,
 ) -> Option<Arc<Confirmation>> {
-    rows.and_then(|rows| rows.subscribe(session, changes)).or_else(|| hub.plane.node.cluster()?.routes_known())
+    rows.and_then(|rows| rows.subscribe(session, changes)).or_else(|| plane.node.cluster()?.routes_known())
 }
 
 /// Removes entries from the routing table. Returns true for each entry that existed.
-pub(crate) fn unroute(hub: &Hub, session: &SharedSession, filters: &[impl AsRef<str>]) -> Vec<bool> {
+pub(crate) fn unroute(plane: &Plane, session: &SharedSession, filters: &[impl AsRef<str>]) -> Vec<bool> {
     let mut existed = Vec::with_capacity(filters.len());
     for some in filters.chunks(FILTERS_PER_LOCK_MAX) {
-        existed.extend(hub.plane.routes.unsubscribe(session.key, some.iter().map(|whole| split(whole.as_ref()))));
+        existed.extend(plane.routes.unsubscribe(session.key, some.iter().map(|whole| split(whole.as_ref()))));
     }
     existed
 }
 
 /// Removes a subscription from its session. Returns true for a subscription to a queue.
-pub(crate) fn remove(hub: &Hub, state: &mut SessionState, whole: &str) -> bool {
-    state.subscriptions.remove(hub, whole);
+pub(crate) fn remove(plane: &Plane, state: &mut SessionState, whole: &str) -> bool {
+    state.subscriptions.remove(plane, whole);
     state.active.replays.cancel(whole); // [MQTT-3.10.4-2]
     state.consuming.as_mut().is_some_and(|consuming| consuming.remove(whole))
 }
@@ -394,7 +395,8 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
             ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
         });
         hub.stats.counters.totals.subscribes_denied.add(1);
-    } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(hub, address)) {
+    } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(&hub.plane, address))
+    {
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     }
     wanted
@@ -402,11 +404,11 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
 
 /// Returns advice for an address such as `$queue/jobs/plant/#`. Its author wants a part of the queue `jobs`, and would
 /// wait for ever at the queue `jobs/plant`.
-fn filtered_queue(hub: &Hub, address: FilterAddress<'_>) -> Option<String> {
+fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<String> {
     let (FilterAddress::Queue { name, form, .. } | FilterAddress::Browse { name, form, .. }) = address else {
         return None;
     };
-    let node = &hub.plane.node;
+    let node = &plane.node;
     let name = name.strip_prefix(DEAD).unwrap_or(name);
     if node.find_queue(name).is_some() {
         return None;
@@ -480,7 +482,7 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
             Err(_) => one.refused = Some(ReasonCode::QUOTA_EXCEEDED),
         }
     }
-    state.account(hub);
+    state.account(&hub.plane);
     drop(state);
-    unroute(hub, session, &refused);
+    unroute(&hub.plane, session, &refused);
 }

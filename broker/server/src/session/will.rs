@@ -23,7 +23,8 @@ use primer_mqtt::codec::packet::{self, QoS};
 
 use crate::{
     access::Identity,
-    hub::Hub,
+    access_control::AccessControl,
+    hub::{Hub, Plane},
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publish::{
         batch::{Provenance, Publication, expires_at_ms},
@@ -31,6 +32,7 @@ use crate::{
         uncommitted::Due,
     },
     schema::{self, WillRecord},
+    stats::Stats,
 };
 
 /// Part of the store that is removed when the will is published.
@@ -157,17 +159,17 @@ impl Will {
     }
 
     /// Returns true if the client may publish the will.
-    pub(crate) fn is_allowed(&self, hub: &Hub, identity: &Identity) -> bool {
+    pub(crate) fn is_allowed(&self, access: &AccessControl, identity: &Identity) -> bool {
         targets::is_plain(self.message.topic())
             && identity.credential.holds()
-            && hub.access.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
+            && access.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
     }
 
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
     /// publishes are dropped, only the will is dropped, and the client is accepted without it.
     pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
         will.iter_mut().for_each(|will| will.set_user(identity));
-        let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(hub, identity)) else { return true };
+        let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
         let topic = denied.message.topic();
         let is_dropped = targets::is_plain(topic) && hub.settings.drops_denied(topic);
         let client = identity.client_id.escape_debug();
@@ -183,12 +185,12 @@ impl Will {
     }
 
     /// Counts the will as dropped. Its client may not publish to the topic any more, and is not there to be notified.
-    pub(crate) fn give_up(&self, hub: &Hub, client_id: &str) {
+    pub(crate) fn give_up(&self, plane: &Plane, stats: &Stats, client_id: &str) {
         let client = client_id.escape_debug();
         let topic = self.message.topic().escape_debug();
         let what = format_args!("the will of {client} ('{topic}'): it may not write there any more");
-        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
-        hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
+        stats.denials.tell(plane.clock.now_ms(), what);
+        plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 
     /// Returns true for QoS 1 and 2.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use primer::drops::Reason;
 use tokio::time::Instant;
 
-use crate::hub::Hub;
+use crate::{hub::Plane, stats::Stats};
 
 /// Minimum time between two lines.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -34,11 +34,11 @@ pub(crate) struct Dropped {
 
 impl Dropped {
     /// Logs new drops, unless the last line is too recent.
-    pub(crate) fn tell(&mut self, hub: &Hub, now: Instant) {
+    pub(crate) fn tell(&mut self, plane: &Plane, stats: &Stats, now: Instant) {
         if self.last.is_some_and(|last| now.duration_since(last) < PAUSE) {
             return;
         }
-        let counts: Vec<u64> = Reason::ALL.iter().map(|reason| hub.plane.drops.get(*reason)).collect();
+        let counts: Vec<u64> = Reason::ALL.iter().map(|reason| plane.drops.get(*reason)).collect();
         let before = |at: usize| self.told.get(at).copied().unwrap_or(0);
         let told = Reason::ALL.iter().enumerate().filter(|(_, reason)| !UNTOLD.contains(reason));
         let news = told.map(|(at, reason)| (counts[at].saturating_sub(before(at)), reason.name()));
@@ -46,7 +46,7 @@ impl Dropped {
             news.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
         if !news.is_empty() {
             let news = news.join(", ");
-            let most = hardest_hit(hub);
+            let most = hardest_hit(stats);
             tracing::warn!("Messages were dropped: {news}{most}. $SYS/broker/drops/# counts them");
             self.last = Some(now);
         }
@@ -55,9 +55,9 @@ impl Dropped {
 }
 
 /// Returns a phrase with the session that has lost the most messages, if any.
-fn hardest_hit(hub: &Hub) -> String {
+fn hardest_hit(stats: &Stats) -> String {
     let mut sums = BTreeMap::new();
-    for (client_id, _, messages) in hub.stats.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
+    for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
         *sums.entry(client_id).or_insert(0) += messages;
     }
     let most = sums.into_iter().max_by_key(|(_, messages)| *messages);

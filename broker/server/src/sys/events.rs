@@ -11,8 +11,10 @@ use serde::Serialize;
 
 use crate::{
     access::{Identity, is_assigned},
+    access_control::AccessControl,
     cluster::sessions::connecting,
     device_port::Departure,
+    diagnostics::Diagnostics,
     hub::Hub,
     inspect::{
         incidents::{Event, TAKEN_OVER},
@@ -24,6 +26,9 @@ use crate::{
         disconnect_reason::{Ending, Farewell},
         state::attachment::Connected,
     },
+    settings::Settings,
+    shutdown::Shutdown,
+    stats::Stats,
 };
 
 /// Reason for a connection that has ended without a DISCONNECT.
@@ -136,7 +141,7 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
         Some((reason, _)) => reason.name(),
     };
     hub.stats.counters.disconnects.add(reason);
-    departed(hub, session, identity, reason);
+    departed(&hub.access, &hub.shutdown, session, identity, reason);
     // Nobody asks for a client without a name that has said goodbye, as each command does.
     if reason != "normal" || !is_assigned(client_id) {
         hub.diagnostics.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
@@ -160,8 +165,14 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
 }
 
 /// Tells the device service about the end of a connection.
-pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, reason: &str) {
-    let Some(service) = hub.access.devices.service() else { return };
+pub(crate) fn departed(
+    access: &AccessControl,
+    shutdown: &Shutdown,
+    session: &SharedSession,
+    identity: &Identity,
+    reason: &str,
+) {
+    let Some(service) = access.devices.service() else { return };
     let (totals, close) = {
         let state = session.lock();
         (state.traffic.totals(), state.attachment.close_reason())
@@ -170,29 +181,29 @@ pub(crate) fn departed(hub: &Hub, session: &SharedSession, identity: &Identity, 
     let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
     let is_sent_away =
         [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|one| one.name() == reason);
-    let is_interruption = is_moving || is_sent_away || hub.shutdown.is_stopping() && reason != "normal";
+    let is_interruption = is_moving || is_sent_away || shutdown.is_stopping() && reason != "normal";
     service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
 }
 
 /// Logs a connection that has ended without a session, in mosquitto's format, for which fail2ban searches. A peer that
 /// has sent nothing, such as the probe of a load balancer, does not count as denied.
-pub(crate) fn turned_away(hub: &Hub, peer: SocketAddr, has_spoken: bool, why: &dyn fmt::Display) {
+pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &dyn fmt::Display) {
     if !has_spoken {
         tracing::debug!("A connection from {peer} ended before it said anything");
-    } else if hub.stats.turned_away.count(&peer.ip()) {
+    } else if stats.turned_away.count(&peer.ip()) {
         tracing::info!("Client connection from {peer} denied: {why}");
     }
 }
 
 /// Logs, for the last minute, how many connections of each client and address have no line in the log.
-pub(crate) fn tell_repeats(hub: &Hub, now_ms: u64) {
-    for (client_id, more) in hub.stats.arrivals.end_minute(now_ms) {
+pub(crate) fn tell_repeats(stats: &Stats, now_ms: u64) {
+    for (client_id, more) in stats.arrivals.end_minute(now_ms) {
         let client_id = client_id.escape_debug();
         tracing::warn!(
             "Client {client_id} connected {more} more times in a minute: do two devices have this identifier?"
         );
     }
-    for (address, more) in hub.stats.turned_away.end_minute(now_ms) {
+    for (address, more) in stats.turned_away.end_minute(now_ms) {
         tracing::warn!("Client connections from {address} denied: {more} more in a minute");
     }
 }
@@ -200,23 +211,23 @@ pub(crate) fn tell_repeats(hub: &Hub, now_ms: u64) {
 /// Returns true if the client can have had a connection at another node, and anybody subscribes to its events.
 pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !is_assigned(client_id)) else { return false };
-    let topic = topic_of(hub, client_id, "connected");
+    let topic = topic_of(&hub.settings, &hub.diagnostics, client_id, "connected");
     topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.has_subscribers(&topic))
 }
 
 /// Returns the topic of an event; `None` if there are no events about this client.
-fn topic_of(hub: &Hub, client_id: &str, what: &str) -> Option<String> {
-    if hub.settings.options().sys_interval.is_zero() {
+fn topic_of(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
+    if settings.options().sys_interval.is_zero() {
         return None;
     }
     // A client identifier may contain characters that a topic may not.
     let client_id = client_id.replace('+', "%2B").replace('#', "%23");
-    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", hub.diagnostics.node_name());
+    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", diagnostics.node_name());
     primer_core::topic::check_topic(&topic).is_ok().then_some(topic)
 }
 
 fn publish(hub: &Hub, client_id: &str, what: &str, event: &impl Serialize) {
-    let Some(topic) = topic_of(hub, client_id, what) else { return };
+    let Some(topic) = topic_of(&hub.settings, &hub.diagnostics, client_id, what) else { return };
     let payload = serde_json::to_vec(event).expect("texts and numbers have a JSON form");
     let mut batch = Batch::begin(hub);
     pipeline::publish_text(hub, &mut batch, &topic, &payload, false);

@@ -7,13 +7,17 @@ use primer::{
 use primer_core::commit::Refused;
 
 use super::snapshot::Snapshot;
-use crate::hub::Hub;
+use crate::{
+    diagnostics::Diagnostics,
+    hub::{Hub, Plane},
+    settings::Settings,
+};
 
 /// Number of queues that an alarm about damage names.
 const LOSSES_NAMED_MAX: usize = 5;
 
 /// Returns the values by topic below `$SYS/`; none for a broker in memory.
-pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
+pub(super) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
     let Some(figures) = snapshot.store else { return Vec::new() };
     let Figures { written_bytes, payload_bytes, commits, messages, .. } = figures;
     let drops = |reason| snapshot.dropped_for(reason).to_string();
@@ -24,8 +28,8 @@ pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
         ("bytes/read", figures.read_bytes.to_string()),
         ("bytes/cleaned", figures.cleaned_bytes.to_string()),
         ("write_ratio", ratio(written_bytes, payload_bytes)),
-        ("write_budget/daily", daily_budget(hub).to_string()),
-        ("write_budget/exceeded", u8::from(is_over_budget(hub, &figures)).to_string()),
+        ("write_budget/daily", daily_budget(settings).to_string()),
+        ("write_budget/exceeded", u8::from(is_over_budget(settings, &figures)).to_string()),
         ("write_budget/gathering", u8::from(figures.wear >= Wear::Gathering).to_string()),
         ("commits", commits.to_string()),
         ("commits/failed", figures.failed_commits.to_string()),
@@ -44,7 +48,7 @@ pub(super) fn values(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
         ("files/count", figures.segments.to_string()),
         ("files/bytes", figures.file_bytes.to_string()),
         ("budget/bytes", figures.budget_bytes.to_string()),
-        ("incarnation", hub.diagnostics.report().map_or(0, |report| report.incarnation).to_string()),
+        ("incarnation", diagnostics.report().map_or(0, |report| report.incarnation).to_string()),
         ("alarm", snapshot.alarm.clone().unwrap_or_else(|| "none".to_owned())),
     ];
     let values = values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value));
@@ -57,7 +61,7 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     let journal = hub.plane.journal()?;
     let mut alarms = Vec::new();
     if let Err(refusal) = journal.admits() {
-        alarms.push(format!("messages are refused: {refusal}{}", figures_of(hub, refusal)));
+        alarms.push(format!("messages are refused: {refusal}{}", figures_of(&hub.settings, refusal)));
     }
     let report = hub.diagnostics.report();
     for file in report.iter().flat_map(|report| &report.set_aside) {
@@ -81,11 +85,11 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
         alarms.push("the disk has damaged files of the store, whose intact records are saved: replace it".to_owned());
     }
     if is_damaged || report.is_some_and(|report| report.files_damaged() > 0) {
-        alarms.extend(losses(hub));
+        alarms.extend(losses(&hub.plane));
     }
     // No growing figure in the further texts: the log gets a line for each alarm that differs from the last alarm.
-    let budget = primer_core::quantity::size_text(daily_budget(hub));
-    if is_over_budget(hub, &figures) {
+    let budget = primer_core::quantity::size_text(daily_budget(&hub.settings));
+    if is_over_budget(&hub.settings, &figures) {
         alarms.push(format!("more was written today than the daily write budget of {budget}"));
     } else if figures.wear == Wear::Excessive {
         alarms.push(format!(
@@ -97,8 +101,8 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
 }
 
 /// Returns the queues that damage has cost messages, those with the most first.
-fn losses(hub: &Hub) -> Option<String> {
-    let mut queues = hub.plane.node.infos();
+fn losses(plane: &Plane) -> Option<String> {
+    let mut queues = plane.node.infos();
     queues.retain(|queue| queue.counts.lost > 0);
     queues.sort_by_key(|queue| std::cmp::Reverse(queue.counts.lost));
     let mut parts: Vec<String> = queues
@@ -107,15 +111,15 @@ fn losses(hub: &Hub) -> Option<String> {
         .map(|queue| format!("{} of the queue {}", queue.counts.lost, queue.name))
         .collect();
     let named: u64 = queues.iter().take(LOSSES_NAMED_MAX).map(|queue| queue.counts.lost).sum();
-    let others = hub.plane.drops.get(Reason::Damaged).saturating_sub(named);
+    let others = plane.drops.get(Reason::Damaged).saturating_sub(named);
     parts.extend((others > 0).then(|| format!("{others} of sessions and others")));
-    let what = if hub.plane.node.cluster().is_some() { "lost at this node, unless others have copies" } else { "lost" };
+    let what = if plane.node.cluster().is_some() { "lost at this node, unless others have copies" } else { "lost" };
     (!parts.is_empty()).then(|| format!("messages {what}: {}", parts.join(", ")))
 }
 
 /// Returns the place of the store, and a remedy.
-fn figures_of(hub: &Hub, refusal: Refused) -> String {
-    let Some(data) = &hub.settings.options().data else { return String::new() };
+fn figures_of(settings: &Settings, refusal: Refused) -> String {
+    let Some(data) = &settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
         Refused::DiskLimit => {
@@ -129,12 +133,12 @@ fn figures_of(hub: &Hub, refusal: Refused) -> String {
     }
 }
 
-pub(crate) fn daily_budget(hub: &Hub) -> u64 {
-    hub.settings.options().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
+pub(crate) fn daily_budget(settings: &Settings) -> u64 {
+    settings.options().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 
-fn is_over_budget(hub: &Hub, figures: &Figures) -> bool {
-    let budget = daily_budget(hub);
+fn is_over_budget(settings: &Settings, figures: &Figures) -> bool {
+    let budget = daily_budget(settings);
     budget > 0 && figures.written_today_bytes > budget
 }
 

@@ -10,8 +10,10 @@ use tokio::time::Instant;
 
 use super::{queues, snapshot::Snapshot, store};
 use crate::{
-    hub::Hub,
+    diagnostics::Diagnostics,
+    hub::{Hub, Plane},
     publish::{batch::Batch, pipeline},
+    settings::Settings,
 };
 
 /// Shortest interval in a WAN of the figures that travel to all nodes, in milliseconds. The uptime changes each time.
@@ -39,8 +41,8 @@ pub(crate) struct Sys {
 }
 
 impl Sys {
-    pub(crate) fn new(hub: &Hub) -> Self {
-        let now_ms = hub.plane.clock.now_ms();
+    pub(crate) fn new(plane: &Plane) -> Self {
+        let now_ms = plane.clock.now_ms();
         Self {
             last: None,
             started: Instant::now(),
@@ -52,9 +54,9 @@ impl Sys {
     }
 
     /// Returns the time of the next turn. A new interval begins with a turn.
-    pub(crate) fn next(&self, hub: &Hub) -> Instant {
+    pub(crate) fn next(&self, settings: &Settings) -> Instant {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-        match self.last.filter(|(_, interval)| *interval == hub.settings.options().sys_interval) {
+        match self.last.filter(|(_, interval)| *interval == settings.options().sys_interval) {
             Some((at, Duration::ZERO)) => at + YEAR,
             Some((at, interval)) => at + interval,
             None => self.started,
@@ -73,11 +75,11 @@ impl Sys {
         }
         let snapshot = Snapshot::of(hub);
         let mut values = totals(&snapshot);
-        values.extend(store::values(hub, &snapshot));
+        values.extend(store::values(&hub.settings, &hub.diagnostics, &snapshot));
         values.extend(queues::values(&snapshot));
-        values.push(("brokers".to_owned(), names_of_nodes(hub)));
+        values.push(("brokers".to_owned(), names_of_nodes(&hub.plane, &hub.diagnostics)));
         if batch.now_ms >= self.share_at_ms {
-            values.extend(emqx(hub, &snapshot));
+            values.extend(emqx(&hub.diagnostics, &snapshot));
             if hub.settings.options().cluster.node.is_wan {
                 self.share_at_ms = batch.now_ms + WAN_INTERVAL_MS;
             }
@@ -180,17 +182,17 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
 }
 
 /// Returns the names of the nodes that answer, separated by commas.
-fn names_of_nodes(hub: &Hub) -> String {
-    let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
+fn names_of_nodes(plane: &Plane, diagnostics: &Diagnostics) -> String {
+    let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
-    let mut names: Vec<String> = others.chain([hub.diagnostics.node_name()]).collect();
+    let mut names: Vec<String> = others.chain([diagnostics.node_name()]).collect();
     names.sort_unstable();
     names.join(",")
 }
 
 /// Returns the figures that subscribers at all nodes of a cluster see.
-fn emqx(hub: &Hub, snapshot: &Snapshot) -> Vec<(String, String)> {
-    let node = hub.diagnostics.node_name();
+fn emqx(diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
+    let node = diagnostics.node_name();
     vec![
         (format!("brokers/{node}/version"), env!("CARGO_PKG_VERSION").to_owned()),
         (format!("brokers/{node}/uptime"), (snapshot.uptime.as_secs() * 1000).to_string()),

@@ -269,7 +269,8 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let queue = durable.queue;
     let mut draft = Draft::default();
     let rest =
-        share_handover::end(hub, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false }).unwrap();
+        share_handover::end(&hub.plane, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false })
+            .unwrap();
     assert!(store.ended(store.submit(draft)).await);
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(vec![Want { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {

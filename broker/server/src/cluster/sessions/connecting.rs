@@ -24,30 +24,35 @@ use tokio::{
 use super::{exchanges, reconcile, replicas, reports, rows::Rows};
 use crate::{
     access::Identity,
-    cluster::client_ids,
-    hub::Hub,
+    cluster::{client_ids, replication::Replication},
+    hub::{Hub, Plane},
     limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_PATIENCE, REPLICA_TICK},
-    session::{SessionState, SharedSession, will::Will},
+    session::{SessionState, SharedSession, user_budget::Parties, will::Will},
 };
 
 /// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
 ///
 /// Returns false if the client has closed its connection meanwhile. Such a client is probably at another node, and its
 /// old CONNECT would take the session away from there. `rest` has the bytes behind the CONNECT.
-pub(crate) async fn await_nodes(hub: &Hub, stream: &mut (impl AsyncRead + Unpin + ?Sized), rest: &mut Vec<u8>) -> bool {
+pub(crate) async fn await_nodes(
+    plane: &Plane,
+    replication: &Replication,
+    stream: &mut (impl AsyncRead + Unpin + ?Sized),
+    rest: &mut Vec<u8>,
+) -> bool {
     let begun = Instant::now();
-    if let Some(cluster) = hub.plane.node.cluster() {
+    if let Some(cluster) = plane.node.cluster() {
         cluster.ready().await;
     }
-    hub.replication.awake(&hub.plane.clock).await;
+    replication.awake(&plane.clock).await;
     let may_be_gone = rest.is_empty() && begun.elapsed() >= REPLICA_TICK;
     !(may_be_gone && matches!(timeout(REPLICA_TICK, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
 }
 
 /// Charges the user of a client with the rows about the connection. Large rows wait for the user's share of the links.
-pub(crate) async fn use_links(hub: &Hub, identity: &Identity, will: Option<&Will>) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
-    let share = hub.parties.link_share(identity);
+pub(crate) async fn use_links(plane: &Plane, parties: &Parties, identity: &Identity, will: Option<&Will>) {
+    let Some(cluster) = plane.node.cluster() else { return };
+    let share = parties.link_share(identity);
     // The will crosses twice: in its row, and when it is published.
     let will_bytes = will.map_or(0, |will| 2 * will.bytes());
     let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
@@ -132,7 +137,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
         replica.ownership.end_move();
         if replica.ownership.is_leader() && is_free {
             replica.note.served_ms = claim_ms;
-            exchanges::adopt(&hub, &mut state);
+            exchanges::adopt(&hub.plane, &hub.replication, &mut state);
             replicas::store_note(&mut state);
             hub.stats.counters.sessions_moved.add(1);
         }
@@ -165,7 +170,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     state.claim = Some(Box::new(claim));
     let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
     if is_new {
-        replicas::replicate(hub, &mut state, None, MessageIdSet::default(), |_| None);
+        replicas::replicate(&hub.plane, &mut state, None, MessageIdSet::default(), |_| None);
     }
     if let Some(replica) = &mut state.replica {
         if is_new {
@@ -190,7 +195,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     }
     if new.is_some() || before.is_some() {
         // After a crash, the stored end of an earlier session would end this one.
-        let stored = (is_new && before.is_some()).then(|| when_stored(hub));
+        let stored = (is_new && before.is_some()).then(|| when_stored(&hub.plane));
         state.attachment.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
     }
     drop(state);
@@ -200,10 +205,10 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
 }
 
 /// Waits until all nodes have heard of the end of a client's earlier connection at another node, if there was one.
-pub(crate) async fn await_predecessor(hub: &Hub, client_id: &str) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
+pub(crate) async fn await_predecessor(plane: &Plane, replication: &Replication, client_id: &str) {
+    let Some(cluster) = plane.node.cluster() else { return };
     let notice = Notice { taken_over: Some(client_id.to_owned()), ..Notice::default() };
-    let view = hub.replication.view();
+    let view = replication.view();
     if let Some(answers) = Confirmation::all(view.others().map(|node| cluster.send_notice(node, notice.clone()))) {
         // After a late answer, `tell_successor` puts the events right.
         let _ = timeout(MOVE_PATIENCE, answers.wait()).await;
@@ -227,8 +232,8 @@ pub(crate) fn tell_successor(hub: &Hub, client_id: &str) {
 }
 
 /// Returns a confirmation that is complete once all earlier changes are stored.
-fn when_stored(hub: &Hub) -> Arc<Confirmation> {
-    let node = hub.plane.node.clone();
+fn when_stored(plane: &Plane) -> Arc<Confirmation> {
+    let node = plane.node.clone();
     let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
     primer::internal::system::spawn(async move {

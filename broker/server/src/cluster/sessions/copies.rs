@@ -43,7 +43,7 @@ use super::{
 };
 use crate::{
     access,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::BUNDLE_BYTES_MAX,
     publish::batch::{Batch, Burst},
     schema,
@@ -290,7 +290,7 @@ fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<C
     match reaction {
         Reaction::Confirm => settled.confirm(Ok(())),
         Reaction::Withdraw(why) => {
-            withdraw(hub, node, &addressees);
+            withdraw(&hub.plane, node, &addressees);
             settled.confirm(Err(why));
         }
         Reaction::Reject => {
@@ -302,14 +302,14 @@ fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<C
 }
 
 /// Lets the first holder end a refused message at the followers, which have accepted it.
-fn withdraw(hub: &Hub, node: NodeId, addressees: &Addressees) {
+fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
     let report = |one: &Addressee| {
         let held = MessageId { writer: one.writer, number: one.number }.into();
         let report = Report { held, ..Report::empty(Purpose::Withdraw) };
         SessionReport::new(&one.client_id, one.epoch, &report, None)
     };
     let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
-    if let Some(cluster) = hub.plane.node.cluster() {
+    if let Some(cluster) = plane.node.cluster() {
         // No acknowledgement depends on the confirmation.
         let _ = cluster.send_notice(node, Notice { reports, ..Notice::default() });
     }

@@ -19,7 +19,8 @@ use primer_core::backlog::Position;
 use primer_mqtt::codec::packet::{PacketId, QoS};
 
 use crate::{
-    hub::Hub,
+    cluster::replication::Replication,
+    hub::Plane,
     limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},
     schema::{self, INBOUND, OUTBOUND, by_packet_id},
     session::{
@@ -29,11 +30,11 @@ use crate::{
 };
 
 /// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
-pub(super) fn report(hub: &Hub, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
+pub(super) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
     let orphans = orphans(state);
     let last_packet_id = state.active.machine.last_packet_id().into();
     let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
-    let clock = &hub.plane.clock;
+    let clock = &plane.clock;
     let replica = state.replica.as_mut()?;
     replica.exchanges.report(replica.note.served_ms, clock.to_steady_ms(clock.now_ms()).unwrap_or(0), open)
 }
@@ -66,15 +67,15 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
 
 /// Keeps the exchanges of another node if they are the latest. Returns true if those that they replace have left
 /// orphans.
-pub(super) fn learn(hub: &Hub, state: &mut SessionState, new: Exchanges) -> bool {
+pub(super) fn learn(plane: &Plane, replication: &Replication, state: &mut SessionState, new: Exchanges) -> bool {
     let Some(replica) = &mut state.replica else { return false };
     let before = replica.exchanges.left_behind();
-    let membership = hub.replication.membership();
-    if membership.lacks_brokers() && membership.is_healing(hub.plane.clock.now_ms()) {
+    let membership = replication.membership();
+    if membership.lacks_brokers() && membership.is_healing(plane.clock.now_ms()) {
         replica.exchanges.doubt_former_leader();
     }
     match (replica.exchanges.learn(replica.note.served_ms, new), &mut state.durable) {
-        (Learned::Own(told), _) => recover_exchanges(hub, state, &told),
+        (Learned::Own(told), _) => recover_exchanges(plane, state, &told),
         (Learned::Store(later), Some(durable)) => {
             durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());
             durable.sync_soon();
@@ -86,19 +87,19 @@ pub(super) fn learn(hub: &Hub, state: &mut SessionState, new: Exchanges) -> bool
 
 /// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
 /// because the client may hold some from a node that has lost its disk.
-pub(super) fn adopt(hub: &Hub, state: &mut SessionState) {
+pub(super) fn adopt(plane: &Plane, replication: &Replication, state: &mut SessionState) {
     let own_orphans = orphans(state);
     if let Some(later) = state.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
         replace(state, &later);
     }
     // The term counts, because a node on an old image has the same knowledge as in its last process.
-    let view = hub.replication.view();
+    let view = replication.view();
     let term = view.get(view.own).map_or(0, |own| own.term);
     let stride = PACKET_ID_STRIDE + ((view.own.0 ^ term) % PACKET_ID_SPREAD) as u16;
     let machine = &mut state.active.machine;
     machine.set_last_packet_id(machine.last_packet_id().wrapping_add(stride));
-    release_done(hub, state, &[]);
-    take_orphans(hub, state, own_orphans);
+    release_done(plane, state, &[]);
+    take_orphans(plane, state, own_orphans);
 }
 
 fn replace(state: &mut SessionState, later: &Exchanges) {
@@ -149,26 +150,26 @@ pub(super) fn orphans(state: &mut SessionState) -> Vec<u32> {
 }
 
 /// Schedules a report to the leader if the local node has orphans.
-pub(super) fn offer_orphans(hub: &Hub, state: &mut SessionState) {
+pub(super) fn offer_orphans(replication: &Replication, state: &mut SessionState) {
     if !orphans(state).is_empty() {
         state.replica.iter_mut().for_each(|replica| replica.messages.offer(0));
-        state.schedule(hub);
+        state.schedule(replication);
     }
 }
 
 /// Settles the orphans of a former leader, after the end of a move. Does nothing unless the client was here last.
-pub(super) fn take_orphans(hub: &Hub, state: &mut SessionState, orphans: Vec<u32>) {
+pub(super) fn take_orphans(plane: &Plane, state: &mut SessionState, orphans: Vec<u32>) {
     let Some(replica) = &mut state.replica else { return };
     replica.exchanges.add_orphans(orphans);
     if replica.ownership.moving().is_none() {
         let owed = replica.exchanges.settle_orphans(replica.ownership.is_leader());
         let ids = free_among(state, owed);
-        release(hub, state, &ids);
+        release(plane, state, &ids);
     }
 }
 
 /// Continues the exchanges whose messages are done at another node. `removed` has their positions, ascending.
-pub(super) fn release_done(hub: &Hub, state: &mut SessionState, removed: &[u64]) {
+pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u64]) {
     let Some(replica) = &mut state.replica else { return };
     let owed = replica.exchanges.take_done(&replica.messages);
     let mut ids = free_among(state, owed);
@@ -176,18 +177,18 @@ pub(super) fn release_done(hub: &Hub, state: &mut SessionState, removed: &[u64])
         let sent = state.active.machine.unacknowledged().filter(|(_, qos, _)| *qos == QoS::ExactlyOnce);
         ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
     }
-    release(hub, state, &ids);
+    release(plane, state, &ids);
 }
 
 /// Takes up the exchanges that an earlier process of this node has told a follower, and that its disk lacks. The
 /// disk may be an older image. After a crash, this repeats at most some PUBREL packets.
-fn recover_exchanges(hub: &Hub, state: &mut SessionState, told: &Exchanges) {
+fn recover_exchanges(plane: &Plane, state: &mut SessionState, told: &Exchanges) {
     let open = list_open(state, false);
     let Some(replica) = &mut state.replica else { return };
     replica.exchanges.recover(&open, told);
     let ids = free_among(state, told.released.iter().copied());
-    release(hub, state, &ids);
-    release_done(hub, state, &[]);
+    release(plane, state, &ids);
+    release_done(plane, state, &[]);
 }
 
 /// Returns the packet identifiers that no local exchange uses.
@@ -196,7 +197,7 @@ fn free_among(state: &SessionState, numbers: impl IntoIterator<Item = u32>) -> V
 }
 
 /// Sends PUBRELs once the store and the followers know of them.
-fn release(hub: &Hub, state: &mut SessionState, ids: &[PacketId]) {
+fn release(plane: &Plane, state: &mut SessionState, ids: &[PacketId]) {
     let Some(replica) = state.replica.as_mut().filter(|_| !ids.is_empty()) else { return };
     replica.exchanges.handle_exactly_once();
     let mut packets = Vec::new();
@@ -207,7 +208,7 @@ fn release(hub: &Hub, state: &mut SessionState, ids: &[PacketId]) {
         }
     }
     match state.durable {
-        Some(_) => state.hold_packets(hub, packets),
+        Some(_) => state.hold_packets(plane, packets),
         None => state.active.outbox.extend(packets),
     }
     state.attachment.wake();

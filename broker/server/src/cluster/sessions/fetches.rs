@@ -60,7 +60,7 @@ pub(super) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     let report = {
         let mut state = session.lock();
         let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
-        replicas::encode(&hub, &mut state, &report)
+        replicas::encode(&hub.plane, &mut state, &report)
     };
     let mut wakers = Vec::new();
     let mut last = None;
@@ -151,7 +151,7 @@ async fn read(
                             Reason::Damaged,
                             u64::from(state.active.queue.peek(Position(position)).is_some()),
                         );
-                        state.lose(hub, Position(position));
+                        state.lose(&hub.plane, &hub.replication, Position(position));
                         state.remove_all(&[position]);
                     }
                 }

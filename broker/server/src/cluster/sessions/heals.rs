@@ -10,12 +10,13 @@ use serde_json::json;
 
 use crate::{
     cluster::{commands, retained},
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::HEALS_KEPT_MAX,
     publish::{
         batch::{Batch, Publication, qos_of},
         pipeline::{self, Via},
     },
+    stats::Stats,
 };
 
 /// Counters of the node at one moment.
@@ -26,14 +27,14 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    fn now(hub: &Hub) -> Self {
-        let queues = hub.plane.node.backend().queue_copies();
-        Self { all: hub.stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
+    fn now(plane: &Plane, stats: &Stats) -> Self {
+        let queues = plane.node.backend().queue_copies();
+        Self { all: stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
     }
 }
 
 pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Cluster, now_ms: u64) {
-    if absences.handle_tick(now_ms, &hub.replication.view(), Counters::now(hub)) {
+    if absences.handle_tick(now_ms, &hub.replication.view(), Counters::now(&hub.plane, &hub.stats)) {
         hub.replication.conflicts.lock().clear();
     }
     if hub.replication.membership().is_healing(now_ms) {
@@ -62,7 +63,7 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
         if is_refused {
             // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
             let _ = cluster.retain(&before, stamp);
-            retained::store_later(hub, &topic);
+            retained::store_later(&hub.plane, &hub.replication, &topic);
         }
         hub.stats.counters.wills_withdrawn.add(1);
     }
@@ -76,7 +77,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
         its.map(|peer| peer.member.name.clone()).collect()
     };
     let clock = &hub.plane.clock;
-    let after = Counters::now(hub);
+    let after = Counters::now(&hub.plane, &hub.stats);
     let merged = after.merged_by_queue.iter();
     let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
     // In the order of `of_cluster`.

@@ -33,7 +33,7 @@ use primer_mqtt::codec::packet::QoS;
 use super::replicas;
 use crate::{
     cluster::retained,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{BUNDLE_BYTES_MAX, READY_KEPT_MAX},
     publish::batch::{Batch, Burst, Publication},
     schema::{self, Ids},
@@ -43,6 +43,7 @@ use crate::{
         intake,
         state::{durable::disk_health, loading::ids_of},
     },
+    stats::Stats,
 };
 
 /// Holds a message of another node for the sessions that the node has named.
@@ -84,9 +85,16 @@ pub(super) fn hold_all(
     let mut intake = BundleIntake { hub, burst, supply, holding: Holding::default() };
     addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
     if is_unqueued_value {
-        retained::after_arrival(hub, batch.now_ms, &[Recipient::Unqueued], first.topic, first.payload);
+        retained::after_arrival(
+            &hub.plane,
+            &hub.replication,
+            batch.now_ms,
+            &[Recipient::Unqueued],
+            first.topic,
+            first.payload,
+        );
     }
-    batch.store(hub, burst);
+    batch.store(&hub.plane, burst);
     intake.holding
 }
 
@@ -112,7 +120,7 @@ impl BundleIntake<'_> {
             return;
         };
         if schema::has_many_ids(&one.note) {
-            note.ids = Ids::from_slice(&ids_of(hub, &session, topic));
+            note.ids = Ids::from_slice(&ids_of(&hub.plane, &session, topic));
         }
         let ids = note.ids.as_slice();
         let share = note.share.as_ref();
@@ -160,12 +168,12 @@ impl BundleIntake<'_> {
                     _ => {}
                 }
             }
-        } else if state.rights.may_read(hub, topic) {
+        } else if state.rights.may_read(&hub.access, topic) {
             intake::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
         }
-        state.schedule(hub);
+        state.schedule(&hub.replication);
         session.note_room(&state);
-        state.touch(hub, &mut batch.wakers);
+        state.touch(&hub.plane, &mut batch.wakers);
     }
 }
 
@@ -184,12 +192,12 @@ pub(super) struct Held<'h> {
 
 /// Adds a message to the queue, unless the message is held or done.
 pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
-    replicas::ensure_stored(hub, state);
+    replicas::ensure_stored(&hub.plane, &hub.registry, state);
     let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
     let short = || hub.settings.options().cluster.short(held.burst.first().topic);
-    let storage = arrival.storage(disk_health(hub, state.durable.as_deref()), state.is_connected(), short);
-    let room = check_room(hub, state, held).and_then(|()| match storage {
-        Storage::Disk => check_disk(hub, state, held),
+    let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
+    let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
+        Storage::Disk => check_disk(&hub.plane, state, held),
         Storage::Memory(_) => Ok(()),
         Storage::Nowhere(why) => Err(why),
     });
@@ -199,7 +207,7 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
         state.remove_all(&[replaced]);
     }
     let Some(replica) = &mut state.replica else { return Delivered::Gone };
-    replica.expect_copy(hub, batch.now_ms, held.supply == Supply::Spare);
+    replica.expect_copy(&hub.replication, batch.now_ms, held.supply == Supply::Spare);
     let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
     let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
     let delivered = match decision {
@@ -211,22 +219,22 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
         Intake::Miss(why) => Delivered::Queued(Err(why)),
         Intake::Keep(position) => {
             let is_stored = state.durable.is_some() && storage == Storage::Disk;
-            let delivered = hold_copy(hub, batch, state, held, Position(position), is_stored);
+            let delivered = hold_copy(&hub.plane, &hub.stats, batch, state, held, Position(position), is_stored);
             refusal.unwrap_or(delivered)
         }
         Intake::ByPolicy(position) => hold_by_policy(hub, batch, state, held, Position(position)),
     };
-    state.store_spares(hub);
+    state.store_spares(&hub.plane);
     if !arrival.decides() && state.is_connected() {
         state.pump(hub, batch.now_ms);
     }
-    state.schedule(hub);
+    state.schedule(&hub.replication);
     delivered
 }
 
 /// Checks that a message fits without dropping another message. A follower has twice the room of the leader,
 /// because a follower hears late of acknowledgements.
-fn check_room(hub: &Hub, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
     let Some(replica) = &state.replica else { return Ok(()) };
     let is_follower = !replica.ownership.is_leader() && !held.is_first;
     let bounds = state.active.queue.bounds();
@@ -235,14 +243,14 @@ fn check_room(hub: &Hub, state: &SessionState, held: &Held<'_>) -> Result<(), Re
     if state.active.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
         return Err(Refused::QueueFull);
     }
-    let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_make_way(hub);
-    if must_trim || state.memory.is_exhausted(&hub.plane.budget) { Err(Refused::MemoryFull) } else { Ok(()) }
+    let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_make_way(plane);
+    if must_trim || state.memory.is_exhausted(&plane.budget) { Err(Refused::MemoryFull) } else { Ok(()) }
 }
 
 /// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
 /// known to be missing.
-fn check_disk(hub: &Hub, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
-    let Some(journal) = hub.plane.journal() else { return Ok(()) };
+fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+    let Some(journal) = plane.journal() else { return Ok(()) };
     let is_awaited = held.is_first || state.is_connected() && !state.has_next();
     if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
         return Err(Refused::DiskLimit);
@@ -278,7 +286,8 @@ fn hold_by_policy(
 
 /// Queues a message for which there is room.
 fn hold_copy(
-    hub: &Hub,
+    plane: &Plane,
+    stats: &Stats,
     batch: &mut Batch<'_>,
     state: &mut SessionState,
     held: &Held<'_>,
@@ -305,7 +314,7 @@ fn hold_copy(
     }
     state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
-    hub.stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
+    stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
         state.active.queue.chill();
     }
@@ -316,7 +325,7 @@ fn hold_copy(
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
     if qos == QoS::AtLeastOnce
         && is_connected_elsewhere
-        && let Some(journal) = hub.plane.journal()
+        && let Some(journal) = plane.journal()
     {
         let wait = journal.store().delivery_wait();
         durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));

@@ -13,27 +13,28 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::rows::Rows;
 use crate::{
+    cluster::replication::Replication,
     front::readiness,
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{DRAIN_PATIENCE, MOVE_PATIENCE, REPLICA_TICK},
 };
 
 /// Returns true if another node answers and is not draining.
-pub(crate) fn has_successor(hub: &Hub) -> bool {
-    hub.replication.view().staying().next().is_some()
+pub(crate) fn has_successor(replication: &Replication) -> bool {
+    replication.view().staying().next().is_some()
 }
 
 /// Begins or ends the draining of the local node.
-pub(crate) fn set_draining(hub: &Hub, is_draining: bool) {
-    if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
+pub(crate) fn set_draining(plane: &Plane, replication: &Replication, is_draining: bool) {
+    if let Some(cluster) = plane.node.cluster().filter(|_| replication.is_on()) {
         cluster.set_draining(is_draining);
     }
 }
 
 /// Drains for an operator.
 pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
-    if !has_successor(hub) {
-        return Err(explain(hub, Objection::NoSuccessor).into());
+    if !has_successor(&hub.replication) {
+        return Err(explain(&hub.plane, Objection::NoSuccessor).into());
     }
     if drain(hub, DRAIN_PATIENCE).await {
         return Ok(());
@@ -41,14 +42,14 @@ pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
     if !hub.replication.is_draining() {
         return Err("`primer cluster resume` has ended the drain".into());
     }
-    let why = explain(hub, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
+    let why = explain(&hub.plane, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
     Err(CommandError::unavailable(format!(
         "{why}. This node goes on draining: run the command again, or `primer cluster resume`"
     )))
 }
 
 /// Returns an objection in words, with the other nodes that may be its cause.
-pub(crate) fn explain(hub: &Hub, objection: Objection) -> String {
+pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
     let trouble = |peer: &Peer| {
         let state = match &peer.member {
             _ if !peer.is_steady() => "does not answer",
@@ -58,7 +59,7 @@ pub(crate) fn explain(hub: &Hub, objection: Objection) -> String {
         };
         Some(format!("{} {state}", peer.member.name))
     };
-    let peers = hub.plane.node.cluster().map(Cluster::peers).unwrap_or_default();
+    let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let troubles: Vec<String> = peers.iter().skip(1).filter_map(trouble).collect();
     if troubles.is_empty() {
         return objection.text().to_owned();
@@ -81,13 +82,13 @@ pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration
 /// Returns false if that takes longer than `patience`, if there is no other node, or after a `resume`.
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
-    set_draining(hub, true);
+    set_draining(&hub.plane, &hub.replication, true);
     // A stop goes on without the answer.
     let _ = timeout(patience, check_view(hub)).await;
     let view = hub.replication.view();
     let is_restarting = view.get(view.own).is_some_and(|own| own.is_restarting);
-    while has_successor(hub) && hub.replication.is_draining() {
-        let mut is_drained = readiness::send_clients_away(hub) == 0;
+    while has_successor(&hub.replication) && hub.replication.is_draining() {
+        let mut is_drained = readiness::send_clients_away(&hub.registry) == 0;
         is_drained &=
             timeout_at(end, hub.plane.node.backend().queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
         is_drained &= timeout_at(end, hub.plane.node.backend().are_logs_safe()).await == Ok(true);

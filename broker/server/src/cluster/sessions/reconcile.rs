@@ -44,7 +44,7 @@ pub(super) fn begin(rows: &Rows<'_>) {
     for one in hub.registry.all() {
         let mut state = one.lock();
         if state.replica.is_none() && state.lifetime.expiry_s() > 0 {
-            replicas::replicate(hub, &mut state, None, MessageIdSet::default(), |_| None);
+            replicas::replicate(&hub.plane, &mut state, None, MessageIdSet::default(), |_| None);
         }
         state.claim = Some(Box::new(rows.session(&one.client_id).map_or(first, |(_, stamp)| claim::of(stamp))));
         if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
@@ -53,7 +53,7 @@ pub(super) fn begin(rows: &Rows<'_>) {
         if state.will.is_some() && !state.is_connected() {
             // After a quick restart, the client has as much time to return as after the loss of the node.
             let due_ms = state.will.due_ms().max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
-            state.will.schedule(hub, &one.client_id, due_ms);
+            state.will.schedule(&hub.timers, &one.client_id, due_ms);
         }
         state.announce_all(hub);
         drop(state);
@@ -125,7 +125,7 @@ fn while_connected(
         LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
     match connection.judge(row, stamp) {
         Verdict::Keep => {}
-        Verdict::Yield if client_ids::defend(hub, state, stamp) => {}
+        Verdict::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
         Verdict::Yield => {
             replicas::yield_to_later(hub, state);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {
@@ -136,7 +136,7 @@ fn while_connected(
         }
         Verdict::Replace => rows.write(client_id, rows.row_of(state).as_deref(), claim),
         Verdict::CancelWill => {
-            state.cancel_will(hub);
+            state.cancel_will(&hub.replication);
             hub.replication.defer(client_id);
         }
         Verdict::Wait => hub.replication.defer(client_id),
@@ -164,10 +164,10 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     if !state.is_free() || state.has_ended() {
         return hub.replication.defer(&session.client_id);
     }
-    exchanges::offer_orphans(hub, state); // the connection may have ended after the last report
+    exchanges::offer_orphans(&hub.replication, state); // the connection may have ended after the last report
     let is_new = state.replica.is_none();
     if is_new {
-        replicas::replicate(hub, state, None, MessageIdSet::default(), |_| None);
+        replicas::replicate(&hub.plane, state, None, MessageIdSet::default(), |_| None);
         state.lifetime.establish();
     }
     let Some(replica) = &mut state.replica else { return };
@@ -186,7 +186,7 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     replicas::store_note(state);
     replicas::place(hub, state);
     state.count_dropped(hub); // also notifies the store
-    state.account(hub);
+    state.account(&hub.plane);
     drop(guard);
     if is_new || has_new_epoch {
         subscriptions(rows, session);
@@ -212,9 +212,9 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
     }
     if let Some(will) = state.will.get() {
         let due_ms = after(will.delay_s.min(row.expiry_s));
-        state.will.schedule(hub, &session.client_id, due_ms);
+        state.will.schedule(&hub.timers, &session.client_id, due_ms);
     }
-    state.store_terms(hub, absent_ms);
+    state.store_terms(&hub.plane, absent_ms);
 }
 
 /// Carries out the rows of all subscriptions of a session.
@@ -238,7 +238,7 @@ fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
     let key = subscription_key(&session.client_id, whole);
     let row = rows.cluster.session_row(&key);
     let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
-    let own = stored_subscription::get(hub, session, whole);
+    let own = stored_subscription::get(&hub.plane, session, whole);
     match ownership::merge_subscription(epoch, own.as_deref(), row) {
         SubscriptionStep::Keep => {}
         SubscriptionStep::Set(wanted) => stored_subscription::set(hub, session, whole, Some(wanted)),

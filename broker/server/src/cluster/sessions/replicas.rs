@@ -30,12 +30,14 @@ use primer_mqtt::{ReasonCode, session::Session};
 
 use super::exchanges;
 use crate::{
-    hub::Hub,
+    cluster::replication::Replication,
+    hub::{Hub, Plane},
     limits::{EXPIRY_GRACE_MS, SCATTERED_RUNS_MIN},
     schema::{self, ReplicaNote},
     session::{
         SessionState,
         delivery::Queued,
+        registry::Registry,
         state::{
             durable::{Durable, disk_health},
             replica::{SessionReplica, store_done},
@@ -46,13 +48,13 @@ use crate::{
 /// Makes the session a replica whose leader is the local node. `message_id_of` returns the stored message ID of a
 /// position.
 pub(crate) fn replicate(
-    hub: &Hub,
+    plane: &Plane,
     state: &mut SessionState,
     note: Option<ReplicaNote>,
     mut done: MessageIdSet,
     message_id_of: impl Fn(u64) -> Option<MessageId>,
 ) {
-    let Some(cluster) = hub.plane.node.cluster() else { return };
+    let Some(cluster) = plane.node.cluster() else { return };
     let writer = || new_writer(cluster.stamp().unix_ms, cluster.node(), primer::internal::system::random());
     let is_new = note.is_none();
     let note = note.unwrap_or_else(|| ReplicaNote {
@@ -84,11 +86,11 @@ pub(crate) fn replicate(
 }
 
 /// Gives a replica its place in the store, unless it has one. Until then, a start finds the session in its rows.
-pub(crate) fn ensure_stored(hub: &Hub, state: &mut SessionState) {
+pub(crate) fn ensure_stored(plane: &Plane, registry: &Registry, state: &mut SessionState) {
     let Some(replica) = state.replica.as_ref().filter(|_| state.durable.is_none()) else { return };
-    let (Some(journal), Some(cluster)) = (hub.plane.journal(), hub.plane.node.cluster()) else { return };
-    let Some(session) = hub.registry.get(&state.client_id) else { return };
-    let absent_ms = replica.ownership.absent_ms(hub.plane.clock.now_ms());
+    let (Some(journal), Some(cluster)) = (plane.journal(), plane.node.cluster()) else { return };
+    let Some(session) = registry.get(&state.client_id) else { return };
+    let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
     let mut durable = Durable::define(journal, &session);
     for whole in state.subscriptions.filters().all() {
         let row = cluster.session_row(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
@@ -98,23 +100,23 @@ pub(crate) fn ensure_stored(hub: &Hub, state: &mut SessionState) {
     }
     state.durable = Some(Box::new(durable));
     store_note(state);
-    state.store_terms(hub, absent_ms);
+    state.store_terms(plane, absent_ms);
 }
 
 /// Chooses the holders anew if the view or the leader has changed.
 pub(crate) fn place(hub: &Hub, state: &mut SessionState) {
     let Some(replica) = &mut state.replica else { return };
-    if !replica.place(hub, &state.client_id) {
+    if !replica.place(&hub.settings, &hub.replication, &state.client_id) {
         return;
     }
     // A node that starts, or is cut off, is the holder of all sessions for a moment. That is not worth a write.
     let membership = hub.replication.membership();
     let is_for_a_moment = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
     if replica.ownership.is_leader() || replica.is_holder() && !is_for_a_moment {
-        ensure_stored(hub, state);
+        ensure_stored(&hub.plane, &hub.registry, state);
     }
-    exchanges::offer_orphans(hub, state);
-    state.schedule(hub);
+    exchanges::offer_orphans(&hub.replication, state);
+    state.schedule(&hub.replication);
 }
 
 /// Adds the epoch and the claim of the last connection to the changes for the store.
@@ -141,13 +143,13 @@ pub(super) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &
     }
     state.remove_all(&removed);
     removed.sort_unstable();
-    exchanges::release_done(hub, state, &removed);
+    exchanges::release_done(&hub.plane, state, &removed);
 }
 
 /// Lets the replica act. Returns the reports for other nodes.
 pub(super) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionReport)> {
     place(hub, state);
-    let can_hold_nothing = state.is_free() && disk_health(hub, state.durable.as_deref()) != DiskHealth::Sound;
+    let can_hold_nothing = state.is_free() && disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
     let Some(replica) = state.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
         return Vec::new();
     };
@@ -171,15 +173,15 @@ pub(super) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
         state.pump(hub, hub.plane.clock.now_ms());
         state.attachment.wake();
     }
-    state.store_spares(hub);
+    state.store_spares(&hub.plane);
     state.count_dropped(hub); // also notifies the store
-    state.account(hub);
-    reports.into_iter().map(|(node, report)| (node, encode(hub, state, &report))).collect()
+    state.account(&hub.plane);
+    reports.into_iter().map(|(node, report)| (node, encode(&hub.plane, state, &report))).collect()
 }
 
 /// Returns a report with the name and the exchanges of the session.
-pub(super) fn encode(hub: &Hub, state: &mut SessionState, report: &Report) -> SessionReport {
-    let open = exchanges::report(hub, state, matches!(report.purpose, Purpose::Answer(_) | Purpose::Offer));
+pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &Report) -> SessionReport {
+    let open = exchanges::report(plane, state, matches!(report.purpose, Purpose::Answer(_) | Purpose::Offer));
     SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |one| one.note.epoch), report, open)
 }
 
@@ -207,7 +209,7 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
         return;
     }
     for (node, report) in replica.messages.progress(&hub.replication.view()) {
-        let reports = vec![encode(hub, state, &report)];
+        let reports = vec![encode(&hub.plane, state, &report)];
         state.attachment.add_gate([cluster.send_notice(node, Notice { reports, ..Notice::default() })]);
     }
 }
@@ -216,21 +218,21 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
 ///
 /// While a member is away, the node keeps everything: that member may hold messages that only this node knows to be
 /// done, and the node may have to stand in again.
-pub(crate) fn retire(hub: &Hub, state: &mut SessionState) {
-    let is_whole = || hub.plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
+pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut SessionState) {
+    let is_whole = || plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
     if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
         return;
     }
     let Some(replica) = &mut state.replica else { return };
     if !replica.retire() {
-        return state.schedule(hub);
+        return state.schedule(replication);
     }
     state.active.machine = Session::default();
-    if let Some((mut durable, journal)) = state.durable.take().zip(hub.plane.journal()) {
+    if let Some((mut durable, journal)) = state.durable.take().zip(plane.journal()) {
         durable.change(Change::Drop(durable.queue));
         durable.note(journal);
     }
-    state.account(hub);
+    state.account(plane);
 }
 
 /// Ends the connection, because the client has connected to another node. After a partition that may be long ago,
@@ -241,7 +243,7 @@ pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
     let now_ms = hub.plane.clock.now_ms();
     hub.replication.note_yield(now_ms);
     if hub.replication.membership().is_healing(now_ms) {
-        state.cancel_will(hub);
+        state.cancel_will(&hub.replication);
         if is_new {
             hub.stats.counters.conflicts.add(1);
             hub.replication.note_conflict(serde_json::json!({"client": &*state.client_id, "kept": "other side"}));
@@ -252,9 +254,9 @@ pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
 
 /// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
 /// That client would miss the messages that this side has acknowledged.
-pub(crate) fn outlives_expiry(hub: &Hub, state: &SessionState, now_ms: u64) -> bool {
+pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &SessionState, now_ms: u64) -> bool {
     let Some(replica) = &state.replica else { return false };
-    let membership = hub.replication.membership();
+    let membership = replication.membership();
     let is_adopted = state.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
     let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
     // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
@@ -263,8 +265,8 @@ pub(crate) fn outlives_expiry(hub: &Hub, state: &SessionState, now_ms: u64) -> b
         let is_half_full =
             state.active.queue.len() > bounds.messages_max / 2 || state.active.queue.bytes() > bounds.bytes_max / 2;
         is_half_full && bounds.overflow == OverflowPolicy::Reject
-            || state.memory.is_exhausted(&hub.plane.budget)
-            || hub.plane.journal().is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT))
+            || state.memory.is_exhausted(&plane.budget)
+            || plane.journal().is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT))
             || state.subscriptions.filters().any(|filter| filter.starts_with(SHARE))
     };
     is_in_doubt && now_ms < state.lifetime.ends_at_ms().saturating_add(EXPIRY_GRACE_MS) && !is_in_the_way()

@@ -39,7 +39,7 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
             let mut state = session.lock();
             let at_ms = hub.plane.clock.now_ms() + SWEEP_PAUSE_MS;
             state.replica.iter_mut().for_each(|replica| replica.messages.offer(at_ms));
-            state.schedule(&hub);
+            state.schedule(&hub.replication);
         }
     });
 }
@@ -80,14 +80,14 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     if matches!(report.purpose, Purpose::Ask(_)) && state.is_stub() {
         return None;
     }
-    replicas::ensure_stored(hub, &mut state);
+    replicas::ensure_stored(&hub.plane, &hub.registry, &mut state);
     let mut told = whole.exchanges.clone().unwrap_or_default();
     let orphans = std::mem::take(&mut told.orphans);
-    let has_new_orphans = exchanges::learn(hub, &mut state, told);
+    let has_new_orphans = exchanges::learn(&hub.plane, &hub.replication, &mut state, told);
     replicas::merge(hub, &mut state, from, report);
-    exchanges::take_orphans(hub, &mut state, orphans);
+    exchanges::take_orphans(&hub.plane, &mut state, orphans);
     if has_new_orphans {
-        exchanges::offer_orphans(hub, &mut state);
+        exchanges::offer_orphans(&hub.replication, &mut state);
     }
     drop(state);
     Some(session)

@@ -57,12 +57,12 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
 fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     if let Some(will) = Will::from_row(row) {
-        if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(hub, &identity)) {
+        if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(&hub.access, &identity)) {
             let mut batch = Batch::of_task(hub);
             Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing).publish(hub, &mut batch);
             batch.finish(hub);
         } else {
-            will.give_up(hub, client_id);
+            will.give_up(&hub.plane, &hub.stats, client_id);
         }
     }
     if !rows.keeps_will(client_id, stamp) {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{heals, reconcile, reports, rows::Rows, take_over, wills};
 use crate::{
-    cluster::corrections,
+    cluster::{corrections, replication::Replication},
     hub::Hub,
     limits::{IDLE_TICK, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
 };
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
     reconcile::begin(&rows);
-    update_packet_ids(hub, rows.cluster); // before the first client
+    update_packet_ids(&hub.replication, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
     primer::internal::system::spawn(async move {
@@ -32,7 +32,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
             hub.replication.sweep_at(0); // the panic may have ended a sweep
             sleep(IDLE_TICK).await;
         }
-        answer_awaiting(&hub, usize::MAX, Err(Refused::TooFewCopies));
+        answer_awaiting(&hub.replication, usize::MAX, Err(Refused::TooFewCopies));
     });
 }
 
@@ -43,10 +43,10 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let mut alarm = UnderReplicationAlarm::default();
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
-        update_packet_ids(&hub, &cluster);
+        update_packet_ids(&hub.replication, &cluster);
         let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
-            hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub));
+            hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub.plane, &hub.replication));
         }
         wills::release_confirmed(&hub);
         let deferred = replication.agenda.lock().take_deferred();
@@ -62,8 +62,8 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         if !replication.expects_copies() {
             hub.plane.node.backend().set_frontend_under_replicated(false);
         }
-        if awaiting > 0 && has_all_copies(&hub) {
-            answer_awaiting(&hub, awaiting, Ok(()));
+        if awaiting > 0 && has_all_copies(&hub.replication) {
+            answer_awaiting(&hub.replication, awaiting, Ok(()));
         }
         check_copies(&hub, &mut alarm, now_ms);
         heals::tick(&hub, &mut absences, &cluster, now_ms);
@@ -77,18 +77,18 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     }
 }
 
-fn update_packet_ids(hub: &Hub, cluster: &Cluster) {
+fn update_packet_ids(replication: &Replication, cluster: &Cluster) {
     let brokers = cluster.brokers();
-    *hub.replication.packet_ids.write() = packet_ids::own_range(cluster.node(), &brokers);
+    *replication.packet_ids.write() = packet_ids::own_range(cluster.node(), &brokers);
 }
 
-fn has_all_copies(hub: &Hub) -> bool {
-    hub.replication.view().has_enough_nodes() && hub.replication.is_in_step()
+fn has_all_copies(replication: &Replication) -> bool {
+    replication.view().has_enough_nodes() && replication.is_in_step()
 }
 
 /// Answers the first publishers that wait for copies.
-fn answer_awaiting(hub: &Hub, count: usize, answer: Result<(), Refused>) {
-    let first = hub.replication.agenda.lock().take_awaiting(count);
+fn answer_awaiting(replication: &Replication, count: usize, answer: Result<(), Refused>) {
+    let first = replication.agenda.lock().take_awaiting(count);
     first.iter().for_each(|copied| copied.confirm(answer));
 }
 
@@ -122,7 +122,7 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
 fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
     let backend = hub.plane.node.backend();
     let short = hub.stats.counters.short.get() + backend.queue_copies().short;
-    match alarm.update(now_ms, short, has_all_copies(hub) && backend.are_queues_in_step()) {
+    match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_step()) {
         Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
         Some(false) => tracing::info!("All messages have their copies again"),
         None => {}

@@ -17,8 +17,8 @@ use primer_core::commit::Durable as _;
 
 use super::rows::Rows;
 use crate::{
-    cluster::replication::Awaited,
-    hub::Hub,
+    cluster::replication::{Awaited, Replication},
+    hub::{Hub, Plane},
     limits::REPLICA_TICK,
     publish::{batch::Batch, recovery, uncommitted::Due},
     schema,
@@ -38,22 +38,23 @@ pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {
 
 /// Keeps a will in its [row](row_with_will) until the other nodes have answered, and all submitted drafts are durable.
 pub(crate) fn keep(
-    hub: &Hub,
+    plane: &Plane,
+    replication: &Replication,
     client_id: &Arc<str>,
     stamp: Stamp,
     confirmations: Vec<Arc<Confirmation>>,
     own_commit: Option<CommitId>,
 ) {
-    let commit = hub.plane.journal().and_then(Journal::sync_unless_never);
+    let commit = plane.journal().and_then(Journal::sync_unless_never);
     let will =
         KeptWill { client_id: Arc::clone(client_id), stamp, awaited: Awaited { confirmations, own_commit, commit } };
-    hub.replication.kept_wills.lock().insert(will);
-    hub.replication.has_work.notify_one();
+    replication.kept_wills.lock().insert(will);
+    replication.has_work.notify_one();
 }
 
 /// Waits until no row keeps a will that is published.
-pub(crate) async fn all_released(hub: &Hub) {
-    while !hub.replication.kept_wills.lock().is_empty() {
+pub(crate) async fn all_released(replication: &Replication) {
+    while !replication.kept_wills.lock().is_empty() {
         tokio::time::sleep(REPLICA_TICK).await;
     }
 }
@@ -68,11 +69,11 @@ pub(super) fn release_confirmed(hub: &Hub) {
     let skips_disk = hub.replication.is_draining() && hub.plane.journal().is_some_and(Journal::is_hung);
     let confirmed = hub.replication.kept_wills.lock().take_if(|awaited| {
         let has_answers = awaited.confirmations.iter().all(|confirmation| confirmation.is_complete());
-        has_answers && (skips_disk || outcome(hub, awaited.commit).is_some())
+        has_answers && (skips_disk || outcome(&hub.plane, awaited.commit).is_some())
     });
     for will in confirmed {
         settle(&rows, &will);
-        if outcome(hub, will.awaited.commit) == Some(false) {
+        if outcome(&hub.plane, will.awaited.commit) == Some(false) {
             hub.timers.wake_housekeeper(); // the will can now be handed to another node
         }
     }
@@ -81,16 +82,16 @@ pub(super) fn release_confirmed(hub: &Hub) {
 /// Takes a will that has all its answers out of the store and its row, unless it has to be published again.
 fn settle(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
     let hub = rows.hub;
-    if outcome(hub, will.awaited.own_commit) == Some(false) || rows.keeps_will(&will.client_id, will.stamp) {
+    if outcome(&hub.plane, will.awaited.own_commit) == Some(false) || rows.keeps_will(&will.client_id, will.stamp) {
         return;
     }
     // If another node does not take a will for its sessions or share groups, the local disk has to.
     let has_refusal = will.awaited.confirmations.iter().any(|one| matches!(one.outcome(()), Some(Err(_))));
-    if has_refusal && !recovery::may_publish(hub) {
+    if has_refusal && !recovery::may_publish(&hub.plane) {
         return postpone(rows, will);
     }
-    let session = hub.registry.get(&will.client_id).filter(|_| outcome(hub, will.awaited.commit) == Some(true));
-    session.iter().for_each(|session| remove_stored(hub, session));
+    let session = hub.registry.get(&will.client_id).filter(|_| outcome(&hub.plane, will.awaited.commit) == Some(true));
+    session.iter().for_each(|session| remove_stored(&hub.plane, session));
     release(rows, &will.client_id, will.stamp);
 }
 
@@ -106,8 +107,8 @@ fn postpone(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
 }
 
 /// Returns true if a commit is durable or not needed, and false if it has failed; `None` until the disk has answered.
-fn outcome(hub: &Hub, commit: Option<CommitId>) -> Option<bool> {
-    let Some((journal, commit)) = hub.plane.journal().zip(commit) else { return Some(true) };
+fn outcome(plane: &Plane, commit: Option<CommitId>) -> Option<bool> {
+    let Some((journal, commit)) = plane.journal().zip(commit) else { return Some(true) };
     journal.outcome(commit).map(|result| result.is_ok())
 }
 
@@ -122,10 +123,10 @@ pub(crate) fn release(rows: &Rows<'_>, client_id: &str, kept: Stamp) {
 }
 
 /// Removes the will of a persistent session from the store, unless a new connection has replaced it there.
-fn remove_stored(hub: &Hub, session: &SharedSession) {
+fn remove_stored(plane: &Plane, session: &SharedSession) {
     let mut state = session.lock();
     let is_replaced = state.will.is_some() || matches!(state.attachment, Attachment::Reserved);
-    if let Some((durable, journal)) = state.durable.as_mut().zip(hub.plane.journal()).filter(|_| !is_replaced) {
+    if let Some((durable, journal)) = state.durable.as_mut().zip(plane.journal()).filter(|_| !is_replaced) {
         durable.remove(schema::WILL.into());
         durable.note(journal);
     }

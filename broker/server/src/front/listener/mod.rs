@@ -102,8 +102,8 @@ where
         });
         match entering.await {
             Ok(Ok((stream, origin))) => serve(front, stream, origin, counted, deadline),
-            Ok(Err(why)) => events::turned_away(&front.hub, peer, heard.has(), &why),
-            Err(_) => events::turned_away(&front.hub, peer, heard.has(), &"no CONNECT in time"),
+            Ok(Err(why)) => events::turned_away(&front.hub.stats, peer, heard.has(), &why),
+            Err(_) => events::turned_away(&front.hub.stats, peer, heard.has(), &"no CONNECT in time"),
         }
     });
 }
@@ -152,7 +152,7 @@ async fn open<S: Stream + 'static>(
         () = hub.shutdown.begun() => return None,
     };
     if !has_spoken {
-        events::turned_away(hub, peer, false, &"");
+        events::turned_away(&hub.stats, peer, false, &"");
         return None;
     }
     let shaken = tokio::select! {
@@ -167,11 +167,11 @@ async fn open<S: Stream + 'static>(
             return None;
         }
         Ok(Err(refusal)) => {
-            events::turned_away(hub, peer, true, &refusal);
+            events::turned_away(&hub.stats, peer, true, &refusal);
             return None;
         }
         Err(_) => {
-            events::turned_away(hub, peer, true, &"CONNECT was not complete in time");
+            events::turned_away(&hub.stats, peer, true, &"CONNECT was not complete in time");
             return None;
         }
     };
@@ -192,7 +192,7 @@ async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted
     let session = Arc::clone(&admitted.session);
     // `connected` must not overtake the `disconnected` of a takeover. Without subscribers, no CONNACK waits for that.
     if events::is_watched_in_cluster(hub, &identity.client_id) {
-        Box::pin(connecting::await_predecessor(hub, &identity.client_id)).await;
+        Box::pin(connecting::await_predecessor(&hub.plane, &hub.replication, &identity.client_id)).await;
     }
     let connection = Connection::new(Arc::clone(hub), stream, admitted, counted);
     hub.stats.counters.totals.logins.add(1);

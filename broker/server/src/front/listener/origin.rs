@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::{heard::Heard, proxy};
 use crate::{
     access::{Credential, Identity, is_loopback},
+    access_control::AccessControl,
     front::{
         arrival::{Arrival, Order},
         transport::{
@@ -101,9 +102,9 @@ impl Listener {
     }
 
     /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
-    pub(crate) fn has_other_rules(&self, hub: &Hub, client: &Identity) -> bool {
+    pub(crate) fn has_other_rules(&self, access: &AccessControl, client: &Identity) -> bool {
         let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
-        had_own != hub.access.authenticator.is_realm(self.name())
+        had_own != access.authenticator.is_realm(self.name())
     }
 
     /// Returns the row of a listener at a bound address or path; `place` is `None` while the machine lacks the address.

@@ -17,15 +17,12 @@ use primer_core::{
 };
 use primer_mqtt::session::{Delivery, HibernatedSession, PublishToken, Sent, Session};
 
+use super::{replica::SmallReplica, retained_lookups::Replays};
 use crate::{
-    hub::Hub,
     inspect::traffic::Ages,
     loops::Claim,
-    session::{
-        buffers::KEPT_BYTES_MAX,
-        delivery::Queued,
-        state::{replica::SmallReplica, retained_lookups::Replays},
-    },
+    session::{buffers::KEPT_BYTES_MAX, delivery::Queued},
+    settings::Settings,
 };
 
 /// Messages of a session, from the queue through the protocol machine to the output.
@@ -58,8 +55,8 @@ impl Active {
 
     /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
     /// ones would drop messages.
-    pub(crate) fn follow_bounds(&mut self, hub: &Hub) -> bool {
-        let bounds = &hub.settings.queue_bounds();
+    pub(crate) fn follow_bounds(&mut self, settings: &Settings) -> bool {
+        let bounds = &settings.queue_bounds();
         Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
 

@@ -7,10 +7,10 @@ use primer_mqtt::ReasonCode;
 
 use crate::{
     access::Identity,
-    hub::Hub,
+    hub::Plane,
     inspect::traffic::AckTimer,
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
-    timers::Timer,
+    timers::{Timer, Timers},
 };
 
 /// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
@@ -98,15 +98,15 @@ impl Attachment {
 
     /// Disconnects a client with an expired grant, or sets the timer for the expiry. The expiry is a time of the wall
     /// clock, so the housekeeper calls this again at each sweep.
-    pub(crate) fn watch_grant(&mut self, hub: &Hub, client_id: &Arc<str>) {
+    pub(crate) fn watch_grant(&mut self, plane: &Plane, timers: &Timers, client_id: &Arc<str>) {
         let Some(end_s) = self.grant_end_s().filter(|_| self.close_reason().is_none()) else { return };
-        let clock = &hub.plane.clock;
+        let clock = &plane.clock;
         let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
         if left_ms == 0 {
             self.force_close(ReasonCode::NOT_AUTHORIZED);
             self.wake();
         } else if u128::from(left_ms) <= 2 * SWEEP_INTERVAL.as_millis() {
-            hub.timers.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(client_id)));
+            timers.arm(clock.now_ms() + left_ms, Timer::GrantEnd(Arc::clone(client_id)));
         }
     }
 

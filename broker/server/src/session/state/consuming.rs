@@ -8,10 +8,11 @@ use primer::{Start, internal::cluster::Confirmation};
 use primer_core::{address::DeliveryForm, backlog::Backlog, queue::Verdict};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::durable::Durable;
+use super::{durable::Durable, filters};
 use crate::{
     access::Identity,
-    hub::Hub,
+    access_control::AccessControl,
+    hub::{Hub, Plane},
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
@@ -20,10 +21,11 @@ use crate::{
             lease::{Leaving, OpenLeases},
         },
         delivery::Queued,
-        state::filters,
         subscription_rights,
     },
-    timers::Timer,
+    settings::Settings,
+    stats::Stats,
+    timers::{Timer, Timers},
 };
 
 /// Subscriptions of a session to queues and logs.
@@ -125,10 +127,10 @@ impl Consuming {
     pub(crate) fn join(&mut self, hub: &Hub, client_id: &str, worker: Worker<'_>) {
         for feed in &mut self.subscriptions {
             if !feed.is_open()
-                && may_consume(hub, worker.restricted, &feed.whole)
+                && may_consume(&hub.settings, &hub.access, worker.restricted, &feed.whole)
                 && let Err(unserved) = feed.open(worker, None)
             {
-                tell_unserved(hub, client_id, &feed.whole, &unserved);
+                tell_unserved(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
             }
         }
     }
@@ -165,7 +167,7 @@ impl Consuming {
             Ok(Next::Withheld) => return Turn::Withheld,
             Ok(Next::Nothing) => return Turn::Idle,
             Err(unserved) => {
-                tell_unserved(hub, client_id, &feed.whole, &unserved);
+                tell_unserved(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
                 return Turn::Idle;
             }
         };
@@ -181,7 +183,8 @@ impl Consuming {
     /// Stores the positions in logs that acknowledgements have moved. Other nodes hear of them a second later.
     pub(super) fn store_positions(
         &mut self,
-        hub: &Hub,
+        plane: &Plane,
+        timers: &Timers,
         client_id: &Arc<str>,
         mut durable: Option<&mut Durable>,
         is_replicated: bool,
@@ -190,12 +193,12 @@ impl Consuming {
             if !one.log.as_mut().is_some_and(|log| log.advance()) {
                 continue;
             }
-            if let (Some(durable), Some(journal)) = (&mut durable, hub.plane.journal()) {
+            if let (Some(durable), Some(journal)) = (&mut durable, plane.journal()) {
                 durable.put(schema::filter_key(&one.whole), one.to_stored());
                 durable.note(journal);
             }
             if is_replicated && !std::mem::replace(&mut self.has_moved, true) {
-                hub.timers.arm(hub.plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
+                timers.arm(plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
             }
         }
     }
@@ -219,8 +222,13 @@ impl Consuming {
     }
 
     /// Returns true if the client consumes from a queue that it may not consume from any more.
-    pub(crate) fn has_lost_right(&self, hub: &Hub, restricted: Option<&Identity>) -> bool {
-        self.subscriptions.iter().any(|feed| feed.is_open() && !may_consume(hub, restricted, &feed.whole))
+    pub(crate) fn has_lost_right(
+        &self,
+        settings: &Settings,
+        access: &AccessControl,
+        restricted: Option<&Identity>,
+    ) -> bool {
+        self.subscriptions.iter().any(|feed| feed.is_open() && !may_consume(settings, access, restricted, &feed.whole))
     }
 }
 
@@ -237,17 +245,17 @@ pub(crate) struct NewFeed<'a> {
 }
 
 /// Returns true if `reader` may consume from the queue of a subscription.
-fn may_consume(hub: &Hub, reader: Option<&Identity>, whole: &str) -> bool {
+fn may_consume(settings: &Settings, access: &AccessControl, reader: Option<&Identity>, whole: &str) -> bool {
     reader.is_none_or(|reader| {
-        subscription_rights::may_consume(&*hub.access.decider, hub.settings.options().dialect, reader, whole)
+        subscription_rights::may_consume(&*access.decider, settings.options().dialect, reader, whole)
     })
 }
 
 /// Logs why a subscription gets no messages.
-fn tell_unserved(hub: &Hub, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
+fn tell_unserved(plane: &Plane, stats: &Stats, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
     let client = client_id.escape_debug();
     let filter = whole.escape_debug();
-    hub.stats.denials.tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
+    stats.denials.tell(plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
 }
 
 /// Result of one turn of a subscription.

@@ -15,7 +15,7 @@ use primer_core::{
 };
 
 use crate::{
-    hub::Hub,
+    hub::Plane,
     schema,
     session::{SharedSession, delivery::Queued},
 };
@@ -282,8 +282,8 @@ pub(crate) fn whereabouts(left: Left<Queued>) -> Whereabouts {
 }
 
 /// Returns the health of the disk, as far as it matters to a session with this stored part.
-pub(crate) fn disk_health(hub: &Hub, durable: Option<&Durable>) -> DiskHealth {
-    let Some(journal) = hub.plane.journal().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
+pub(crate) fn disk_health(plane: &Plane, durable: Option<&Durable>) -> DiskHealth {
+    let Some(journal) = plane.journal().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
     match journal.takes_writes() {
         Err(why) => DiskHealth::Refusing(why),
         Ok(()) if journal.is_hung() => DiskHealth::Hung,

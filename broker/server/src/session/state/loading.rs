@@ -10,7 +10,7 @@ use primer_core::{
 };
 
 use crate::{
-    hub::Hub,
+    hub::{Hub, Plane},
     limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
     schema::{self, Ids},
     session::{SessionState, SharedSession, delivery::Queued},
@@ -54,7 +54,7 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     }
     if wanted.is_empty() {
         let mut bytes = 0;
-        let fitting = next_stubs(hub, state, messages_max).into_iter().take_while(|stub| {
+        let fitting = next_stubs(&hub.plane, state, messages_max).into_iter().take_while(|stub| {
             let fits = bytes < LOAD_BYTES_MAX;
             bytes += stub.len as usize;
             fits
@@ -77,11 +77,11 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
 }
 
 /// Returns the messages to load, if the next one for the client has no content in memory.
-fn next_stubs(hub: &Hub, state: &mut SessionState, messages_max: usize) -> Vec<Stub> {
+fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> Vec<Stub> {
     let Some(replica) = &mut state.replica else {
         return state.active.queue.to_load().take(messages_max).collect();
     };
-    let Some(next) = replica.next_to_send(&state.active.queue, hub.plane.clock.now_ms()) else { return Vec::new() };
+    let Some(next) = replica.next_to_send(&state.active.queue, plane.clock.now_ms()) else { return Vec::new() };
     // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
     if state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
         state.active.queue.chill();
@@ -95,7 +95,7 @@ pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
     for position in lost.iter().flat_map(|(first, last)| first..=last).map(Position) {
         if let Some(Left::Stub(_)) = state.active.queue.peek(position) {
-            state.lose(hub, position);
+            state.lose(&hub.plane, &hub.replication, position);
             let was_there = state.active.queue.lose(position);
             count_damaged(state, was_there);
         }
@@ -114,7 +114,7 @@ fn take_loaded(hub: Option<&Hub>, clock: &Clock, session: &SharedSession, wanted
     let state = &mut *guard;
     for (wanted, item) in read {
         if let Some(hub) = hub.filter(|_| item.is_none()) {
-            state.lose(hub, wanted.stub().position); // another node may have a sound copy
+            state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have a sound copy
         }
         match (wanted, item) {
             (Wanted::Ready(stub), Some(item)) => state.active.queue.fill(stub.position, item),
@@ -156,7 +156,7 @@ fn read(
     let mut item = Queued::of_note(schema::read_note(note)?);
     let message = schema::loaded_message(clock, stub, loaded)?;
     if let Some(hub) = hub.filter(|_| schema::has_many_ids(note)) {
-        item.ids = Ids::from_slice(&ids_of(hub, session, message.topic()));
+        item.ids = Ids::from_slice(&ids_of(&hub.plane, session, message.topic()));
     }
     item.cost = crate::session::delivery::cost(message.len(), &item.ids);
     item.was_retained = schema::was_retained(note);
@@ -167,8 +167,8 @@ fn read(
 }
 
 /// Returns the identifiers of the session's subscriptions that match a topic.
-pub(crate) fn ids_of(hub: &Hub, session: &SharedSession, topic: &str) -> Vec<u32> {
-    let trie = hub.plane.routes.read();
+pub(crate) fn ids_of(plane: &Plane, session: &SharedSession, topic: &str) -> Vec<u32> {
+    let trie = plane.routes.read();
     let mut ids = Vec::new();
     trie.matching(topic, |node| {
         let its = node.direct().filter(|(key, _)| *key == session.key);

@@ -20,11 +20,14 @@ use primer_mqtt::{
     session::Session,
 };
 
+use super::durable::Durable;
 use crate::{
-    hub::Hub,
+    cluster::replication::Replication,
+    hub::Plane,
     limits::{MESSAGE_ID_BYTES, REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
-    session::{delivery::Queued, state::durable::Durable},
+    session::delivery::Queued,
+    settings::Settings,
 };
 
 /// Part of a session that exists only in a cluster.
@@ -81,8 +84,8 @@ impl SessionReplica {
     }
 
     /// Chooses the holders anew if the view or the leader has changed. Returns false if nothing has changed.
-    pub(crate) fn place(&mut self, hub: &Hub, client_id: &str) -> bool {
-        let number = hub.replication.view_number();
+    pub(crate) fn place(&mut self, settings: &Settings, replication: &Replication, client_id: &str) -> bool {
+        let number = replication.view_number();
         if self.is_placed(number) {
             return false;
         }
@@ -91,8 +94,8 @@ impl SessionReplica {
         // A session that begins here, or moves here, gets its older messages by the move.
         let has_just_come = self.ownership.is_leader() && before.is_none_or(|(_, former)| former != leader);
         self.may_lack |= !has_just_come;
-        self.messages.place(&hub.replication.view(), client_id, leader);
-        if hub.settings.options().cluster.may_wait_for_copies() {
+        self.messages.place(&replication.view(), client_id, leader);
+        if settings.options().cluster.may_wait_for_copies() {
             self.messages.waive_grace_period();
         }
         self.is_retiring = false;
@@ -108,10 +111,10 @@ impl SessionReplica {
     }
 
     /// Lists the session for the next turn if the replica has anything to do.
-    pub(crate) fn schedule(&mut self, hub: &Hub, client_id: &Arc<str>) {
+    pub(crate) fn schedule(&mut self, replication: &Replication, client_id: &Arc<str>) {
         if !self.is_scheduled && (!self.messages.is_idle() || self.messages.may_unblock()) {
             self.is_scheduled = true;
-            hub.replication.schedule(client_id);
+            replication.schedule(client_id);
         }
     }
 
@@ -121,12 +124,12 @@ impl SessionReplica {
     }
 
     /// Prepares the replica for a new copy of a message.
-    pub(crate) fn expect_copy(&mut self, hub: &Hub, now_ms: u64, is_spare: bool) {
+    pub(crate) fn expect_copy(&mut self, replication: &Replication, now_ms: u64, is_spare: bool) {
         self.is_retiring = false;
         // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
         // catch-up parks new messages, which would otherwise overtake those.
         let may_lack = !is_spare && take(&mut self.may_lack);
-        if may_lack && hub.replication.membership().is_merging(now_ms) {
+        if may_lack && replication.membership().is_merging(now_ms) {
             self.messages.catch_up();
         }
     }
@@ -174,10 +177,10 @@ impl SessionReplica {
 
     /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
     /// (docs/design/replication.md#packet-identifiers). Returns false if all identifiers of the local node are in use.
-    pub(crate) fn choose_id(&self, hub: &Hub, qos: QoS, machine: &mut Session) -> bool {
+    pub(crate) fn choose_id(&self, replication: &Replication, qos: QoS, machine: &mut Session) -> bool {
         let is_resumed = |id: PacketId| self.exchanges.resumed().any(|one| one.packet_id == u32::from(id.get()));
         qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
-            || machine.choose_packet_id(hub.replication.packet_ids(), is_resumed)
+            || machine.choose_packet_id(replication.packet_ids(), is_resumed)
     }
 
     /// Adds the changed sets of done messages to the changes for the store. Without `must_write`, they wait for a write
@@ -200,8 +203,8 @@ impl SessionReplica {
     }
 
     /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
-    pub(crate) fn store_spares(&mut self, hub: &Hub, durable: Option<&mut Durable>) {
-        let (Some(durable), Some(journal)) = (durable, hub.plane.journal()) else { return };
+    pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut Durable>) {
+        let (Some(durable), Some(journal)) = (durable, plane.journal()) else { return };
         let Some(spares) = self.messages.take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
         durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });

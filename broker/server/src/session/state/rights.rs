@@ -7,10 +7,12 @@
 
 use std::sync::Arc;
 
+use super::filters::Filters;
 use crate::{
     access::Identity,
-    hub::Hub,
-    session::{delivery::Queued, state::filters::Filters, subscription_rights::is_readable},
+    access_control::AccessControl,
+    session::{delivery::Queued, subscription_rights::is_readable},
+    settings::Settings,
 };
 
 /// Client whose rights apply to the messages of a session.
@@ -38,17 +40,25 @@ impl ReadRights {
     }
 
     /// Has each message checked from now on, unless the client may read all messages of a new filter.
-    pub(crate) fn check_filter(&mut self, hub: &Hub, whole: &str) {
-        self.is_restricted |= self.reader_with_rules(hub).is_some_and(|reader| !may_read_all(hub, reader, whole));
+    pub(crate) fn check_filter(&mut self, settings: &Settings, access: &AccessControl, whole: &str) {
+        self.is_restricted |=
+            self.reader_with_rules(access).is_some_and(|reader| !may_read_all(settings, access, reader, whole));
     }
 
     /// Checks all filters again. `has_changed` is true if the rights or the user may have changed: queued messages may
     /// then be unreadable, even if all filters are readable. The session stays restricted until they are gone.
-    pub(crate) fn check_all(&mut self, hub: &Hub, filters: &Filters, has_queued: bool, has_changed: bool) {
+    pub(crate) fn check_all(
+        &mut self,
+        settings: &Settings,
+        access: &AccessControl,
+        filters: &Filters,
+        has_queued: bool,
+        has_changed: bool,
+    ) {
         let may_have_unreadable = (has_changed || self.is_restricted) && has_queued;
-        self.is_restricted = self
-            .reader_with_rules(hub)
-            .is_some_and(|reader| may_have_unreadable || filters.any(|whole| !may_read_all(hub, reader, whole)));
+        self.is_restricted = self.reader_with_rules(access).is_some_and(|reader| {
+            may_have_unreadable || filters.any(|whole| !may_read_all(settings, access, reader, whole))
+        });
     }
 
     /// Returns the identity of the client that is connected or was connected last.
@@ -57,8 +67,8 @@ impl ReadRights {
     }
 
     /// Returns the client if any rule of the ACL limits it, whatever its subscriptions are.
-    pub(crate) fn reader_with_rules(&self, hub: &Hub) -> Option<&Identity> {
-        self.reader.as_deref().filter(|reader| hub.access.decider.restricts(reader))
+    pub(crate) fn reader_with_rules(&self, access: &AccessControl) -> Option<&Identity> {
+        self.reader.as_deref().filter(|reader| access.decider.restricts(reader))
     }
 
     /// Returns the identity whose rights have to be checked for each message, if any.
@@ -68,25 +78,23 @@ impl ReadRights {
 
     /// Returns true if the client may read a message of this topic, which matches one of its filters.
     #[inline]
-    pub(crate) fn may_read(&self, hub: &Hub, topic: &str) -> bool {
-        self.restricted_reader().is_none_or(|reader| hub.access.decider.may_read(reader, topic))
+    pub(crate) fn may_read(&self, access: &AccessControl, topic: &str) -> bool {
+        self.restricted_reader().is_none_or(|reader| access.decider.may_read(reader, topic))
     }
 
     /// Returns true if a queued message may be sent. Messages that are only in the store are checked after loading.
     #[inline]
-    pub(super) fn may_send(&self, hub: &Hub, item: &Queued) -> bool {
+    pub(super) fn may_send(&self, access: &AccessControl, item: &Queued) -> bool {
         match (self.restricted_reader(), &item.message) {
-            (Some(reader), Some(message)) if item.lease.is_none() => {
-                hub.access.decider.may_read(reader, message.topic())
-            }
+            (Some(reader), Some(message)) if item.lease.is_none() => access.decider.may_read(reader, message.topic()),
             _ => true,
         }
     }
 
     /// Returns true if another user has opened the session under the newcomer's own name. The newcomer then gets
     /// a new session.
-    pub(crate) fn is_planted(&self, hub: &Hub, newcomer: &Identity) -> bool {
-        let owner = self.reader.as_ref().filter(|owner| hub.access.authenticator.may_stay(owner));
+    pub(crate) fn is_planted(&self, access: &AccessControl, newcomer: &Identity) -> bool {
+        let owner = self.reader.as_ref().filter(|owner| access.authenticator.may_stay(owner));
         let (Some(owner), Some(user)) = (owner.and_then(|owner| owner.proven()), newcomer.proven()) else {
             return false;
         };
@@ -95,6 +103,6 @@ impl ReadRights {
     }
 }
 
-fn may_read_all(hub: &Hub, reader: &Identity, whole: &str) -> bool {
-    is_readable(&*hub.access.decider, hub.settings.options().dialect, reader, whole)
+fn may_read_all(settings: &Settings, access: &AccessControl, reader: &Identity, whole: &str) -> bool {
+    is_readable(&*access.decider, settings.options().dialect, reader, whole)
 }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use primer_core::address::{Dialect, FilterAddress, SHARE};
 
+use super::{
+    cluster_routes::{Announcement, Need},
+    filters::Filters,
+};
 use crate::{
     access::{Identity, Reading, Scope},
-    hub::Hub,
+    access_control::AccessControl,
+    hub::{Hub, Plane},
     limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
-    session::{
-        state::{
-            cluster_routes::{Announcement, Need},
-            filters::Filters,
-        },
-        subscription_rights::{is_routed, split},
-    },
+    session::subscription_rights::{is_routed, split},
+    settings::Settings,
 };
 
 /// Subscriptions of a session, by their filters as the client wrote them, including share prefixes.
@@ -45,8 +45,8 @@ impl Subscriptions {
     }
 
     /// Removes a filter and its routes.
-    pub(crate) fn remove(&mut self, hub: &Hub, whole: &str) {
-        self.replace_announcement(hub, whole, &Announcement::default());
+    pub(crate) fn remove(&mut self, plane: &Plane, whole: &str) {
+        self.replace_announcement(plane, whole, &Announcement::default());
         if self.filters.remove(whole) {
             self.bytes -= cost(whole);
         }
@@ -59,10 +59,10 @@ impl Subscriptions {
 
     /// Updates the routes for one filter.
     pub(super) fn announce(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) {
-        let need = self.need(hub, whole, subscriber);
+        let need = self.need(&hub.settings, &hub.plane, whole, subscriber);
         let restricted = subscriber.restricted.filter(|_| need != Need::Nothing);
-        let scope = restricted.and_then(|reader| scope(hub, reader, split(whole).0));
-        self.replace_announcement(hub, whole, &Announcement { need, scope });
+        let scope = restricted.and_then(|reader| scope(&hub.access, reader, split(whole).0));
+        self.replace_announcement(&hub.plane, whole, &Announcement { need, scope });
     }
 
     pub(crate) const fn filters(&self) -> &Filters {
@@ -73,10 +73,10 @@ impl Subscriptions {
         self.bytes
     }
 
-    fn need(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) -> Need {
+    fn need(&mut self, settings: &Settings, plane: &Plane, whole: &str, subscriber: Subscriber<'_>) -> Need {
         // A filter stays in the routing table if a queue of its name comes into being.
         let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != Need::Nothing);
-        if subscriber.has_ended || !(was_routed || is_routed(&hub.plane.node, hub.settings.address_of(whole))) {
+        if subscriber.has_ended || !(was_routed || is_routed(&plane.node, settings.address_of(whole))) {
             return Need::Nothing;
         }
         let is_member = split(whole).1.is_some();
@@ -89,9 +89,9 @@ impl Subscriptions {
         }
     }
 
-    fn replace_announcement(&mut self, hub: &Hub, whole: &str, new: &Announcement) {
+    fn replace_announcement(&mut self, plane: &Plane, whole: &str, new: &Announcement) {
         let known = self.filters.announcement_mut(whole).filter(|known| *known != new);
-        let Some((cluster, known)) = hub.plane.node.cluster().zip(known) else { return };
+        let Some((cluster, known)) = plane.node.cluster().zip(known) else { return };
         let old = std::mem::replace(known, new.clone());
         self.bytes = self.bytes + new.bytes(whole) - old.bytes(whole);
         let route = match split(whole) {
@@ -118,7 +118,7 @@ pub(crate) fn cost(whole: &str) -> usize {
 }
 
 /// Returns the topics of a filter that a client may read; `None` if it may read all.
-fn scope(hub: &Hub, reader: &Identity, filter: &str) -> Option<Arc<Scope>> {
-    let may_read_all = hub.access.decider.may_subscribe(reader, filter) == Reading::All;
-    if may_read_all { None } else { hub.access.decider.scope(reader, filter).map(Arc::new) }
+fn scope(access: &AccessControl, reader: &Identity, filter: &str) -> Option<Arc<Scope>> {
+    let may_read_all = access.decider.may_subscribe(reader, filter) == Reading::All;
+    if may_read_all { None } else { access.decider.scope(reader, filter).map(Arc::new) }
 }

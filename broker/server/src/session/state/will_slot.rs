@@ -6,9 +6,8 @@ use primer::internal::journal::QueueId;
 
 use crate::{
     access::Identity,
-    hub::Hub,
     session::will::{StoredWill, Will},
-    timers::Timer,
+    timers::{Timer, Timers},
 };
 
 /// Will of the last connection, until it is published or dropped.
@@ -52,9 +51,9 @@ impl WillSlot {
     }
 
     /// Sets the timer that publishes the will of a disconnected session.
-    pub(crate) fn schedule(&mut self, hub: &Hub, client_id: &Arc<str>, due_ms: u64) {
+    pub(crate) fn schedule(&mut self, timers: &Timers, client_id: &Arc<str>, due_ms: u64) {
         self.due_ms = due_ms;
-        hub.timers.arm(due_ms, Timer::Will(Arc::clone(client_id)));
+        timers.arm(due_ms, Timer::Will(Arc::clone(client_id)));
     }
 
     /// Makes the will count in the shares of its client's user.
