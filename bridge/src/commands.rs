@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_broker::inspect::model::Finding;
+use primer_broker::diagnostics::model::Finding;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

@@ -84,7 +84,7 @@ async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Ve
     let own = bridge.client_id(plan, 0);
     // The original of a restored broker may have the session.
     let is_in_use = bridge.outlet.is_connected.load(Ordering::Relaxed)
-        || primer_broker::restored::holds_bridge(bridge.broker.node(), &bridge.name);
+        || primer_broker::restore_hold::holds_bridge(bridge.broker.node(), &bridge.name);
     let (client_id, keeps_session) =
         if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
     let problems: Vec<String> = live.iter().flat_map(|link| link.problems.values().cloned()).collect();

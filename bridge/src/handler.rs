@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak, atomic::Ordering};
 
 use primer::internal::frontend::{CommandError, Router, stored};
-use primer_broker::inspect::model::Finding;
+use primer_broker::diagnostics::model::Finding;
 use serde_json::{Map, Value};
 
 use crate::{
@@ -131,7 +131,7 @@ fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, CommandError> {
 
 /// Lets a bridge connect that comes from a dump.
 fn release(registry: &Registry, name: &str) -> Result<(), String> {
-    primer_broker::restored::release_bridge(registry.node(), name).map_err(|error| error.to_string())?;
+    primer_broker::restore_hold::release_bridge(registry.node(), name).map_err(|error| error.to_string())?;
     registry.tick(&mut registry.state.lock());
     Ok(())
 }

@@ -10,7 +10,7 @@ use primer::{
 use primer_broker::{
     access::Action,
     bridging::Bridging,
-    inspect::model::{Finding, Severity},
+    diagnostics::model::{Finding, Severity},
 };
 use primer_core::readable::span;
 use tokio::time::Instant;

@@ -214,7 +214,7 @@ impl Supervisor {
                 "it is paused, because a dump has left out its secrets: `primer bridge update {name}`"
             ));
         }
-        let is_held = primer_broker::restored::holds_bridge(self.bridge.broker.node(), name);
+        let is_held = primer_broker::restore_hold::holds_bridge(self.bridge.broker.node(), name);
         is_held.then(|| format!("it is paused after a restore from a dump: `primer bridge resume {name}` connects it"))
     }
 

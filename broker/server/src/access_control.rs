@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use crate::{
     access::{Authenticator, Decider, Identity},
     bans,
-    device_port::DevicePort,
+    device_service::DevicePort,
     limits::CONTROL_TASKS_MAX,
     quotas::Quotas,
 };

@@ -28,35 +28,36 @@ use tokio::{
 use crate::{
     access::{Authenticator, Decider},
     accounts,
-    bridging::Bridging,
-    cluster::{
+    admin::{
         self,
-        sessions::{leaving, reconcile, rows::Rows, wills},
+        console::Console,
+        inspect::{commands, inspector::Inspector},
     },
-    console::Console,
-    front::{
-        Front,
-        listener::{
-            self, Listener, Origin,
-            set::{self, Entrance, ListenerChange, ListenerError, hint},
-        },
-        readiness,
-        transport::TlsError,
-    },
+    bridging::Bridging,
+    cluster::{self, leaving, reconcile},
     housekeeper,
-    hub::{Hub, alarm},
-    inspect::{commands, inspector::Inspector},
+    listener::{
+        Acceptor, accept, readiness,
+        set::{self, Entrance, ListenerChange, ListenerError, hint},
+    },
     loops::Passage,
     options::{DataOptions, ListenerOptions, Options},
-    publish::{
-        batch::{Batch, Provenance, Publication, qos_of},
-        pipeline,
-        uncommitted::Due,
-    },
+    publication::{Provenance, Publication, qos_of},
+    publish::{batch::Batch, pipeline, retained_in_cluster},
     reload::{self, LimitsError},
+    replication::rows::Rows,
     restore::Found,
-    session::{SessionState, authorization, end},
+    session::{
+        SessionState, authorization,
+        hub::{Hub, alarm},
+        will::Due,
+    },
     sys::snapshot::Snapshot,
+    transport::{
+        TlsError,
+        origin::{Listener, Origin},
+    },
+    will::{delay, due, in_cluster},
 };
 
 /// Error of a broker that did not start. Nothing keeps running.
@@ -100,7 +101,7 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Broker {
     hub: Arc<Hub>,
-    front: Arc<Front>,
+    acceptor: Arc<Acceptor>,
     /// Listener of the streams that the host program brings.
     program_listener: Arc<Listener>,
     tasks: Vec<JoinHandle<()>>,
@@ -161,10 +162,10 @@ impl Broker {
         }
         hub.plane.node.backend().set_frontend(Arc::new(Programs(Arc::downgrade(&hub))));
         cluster::serve(&hub);
-        hub.plane.node.backend().set_commands("cluster", Arc::new(cluster::handler::router(Arc::downgrade(&hub))));
+        hub.plane.node.backend().set_commands("cluster", Arc::new(admin::cluster::router(Arc::downgrade(&hub))));
         let inspector = Inspector::start(&hub);
         hub.plane.node.backend().set_commands("broker", Arc::new(commands::router(inspector.clone())));
-        accounts::serve(&hub);
+        admin::accounts::serve(&hub);
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
         prepare(&Bridging(Arc::clone(&hub)));
@@ -178,22 +179,22 @@ impl Broker {
             }
             None => publish_last_wills(&hub, wills),
         }
-        let front = Arc::new(Front::new(Arc::clone(&hub)));
-        hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&front))));
-        set::open_first(&front, &hub.settings.options().listeners)?;
+        let acceptor = Arc::new(Acceptor::new(Arc::clone(&hub)));
+        hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&acceptor))));
+        set::open_first(&acceptor, &hub.settings.options().listeners)?;
         hub.timers.note_turn(hub.plane.clock.now_ms()); // a recovery can take long
-        let watched = Arc::clone(&front);
+        let watched = Arc::clone(&acceptor);
         let tasks = vec![
-            primer::internal::system::spawn(readiness::watch(Arc::clone(&front))),
+            primer::internal::system::spawn(readiness::watch(Arc::clone(&acceptor))),
             primer::internal::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
             primer::internal::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
-            primer::internal::system::spawn(crate::inspect::alarm_topics::run(Arc::clone(&hub))),
-            primer::internal::system::spawn(listener::watch_certificates(Arc::clone(&hub), move || {
+            primer::internal::system::spawn(admin::inspect::alarm_topics::run(Arc::clone(&hub))),
+            primer::internal::system::spawn(accept::watch_certificates(Arc::clone(&hub), move || {
                 watched.listeners.all()
             })),
         ];
         let program_listener = Arc::new(Listener::of_the_program());
-        Ok(Self { hub, front, program_listener, tasks, inspector })
+        Ok(Self { hub, acceptor, program_listener, tasks, inspector })
     }
 
     /// Returns the result of opening the store; `None` for a broker in memory.
@@ -263,13 +264,13 @@ impl Broker {
     /// Returns a handle for another frontend of the broker, such as HTTP.
     #[must_use]
     pub fn console(&self) -> Console {
-        Console::new(&self.front, self.inspector.clone())
+        Console::new(&self.acceptor, self.inspector.clone())
     }
 
     /// Returns the endpoints to which clients connect.
     #[must_use]
     pub fn entrances(&self) -> Vec<Entrance> {
-        self.front.listeners.entrances()
+        self.acceptor.listeners.entrances()
     }
 
     /// Prepares the change to these listeners; [`ListenerChange::commit`] completes the change. A listener with the
@@ -281,7 +282,7 @@ impl Broker {
     /// # Panics
     /// Panics outside of a tokio runtime.
     pub fn change_listeners(&self, listeners: &[ListenerOptions]) -> Result<ListenerChange<'_>, ListenerError> {
-        ListenerChange::prepare(&self.front, listeners)
+        ListenerChange::prepare(&self.acceptor, listeners)
     }
 
     /// Applies the limits and policies of `options`. Ignores the listeners, the definitions of queues and logs, and all
@@ -295,7 +296,7 @@ impl Broker {
     /// # Errors
     /// The broker uses too much memory for a lower limit; see [`LimitsError`].
     pub fn set_limits(&self, options: Options) -> Result<usize, LimitsError> {
-        reload::set_limits(&self.front, options)
+        reload::set_limits(&self.acceptor, options)
     }
 
     /// Reloads the certificates, keys and revocation lists of all listeners, and disconnects the clients whose
@@ -304,7 +305,7 @@ impl Broker {
     /// Blocks while the files are read.
     #[must_use]
     pub fn reload_certificates(&self) -> Vec<(String, Result<bool, TlsError>)> {
-        let listeners = self.front.listeners.all();
+        let listeners = self.acceptor.listeners.all();
         let with_tls = listeners.iter().filter_map(|listener| Some((listener, listener.tls()?)));
         let outcomes: Vec<_> = with_tls.map(|(listener, tls)| (listener.name().to_owned(), tls.reload())).collect();
         if outcomes.iter().any(|(_, outcome)| matches!(outcome, Ok(true))) {
@@ -316,7 +317,7 @@ impl Broker {
     /// Returns the addresses on which the broker listens, with the ports that the system has chosen for port 0.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.front.listeners.addresses()
+        self.acceptor.listeners.addresses()
     }
 
     /// Serves a byte stream of the host program: a client in the same process (`tokio::io::duplex`), or a transport for
@@ -337,7 +338,7 @@ impl Broker {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listener = Arc::clone(&self.program_listener);
-        listener::admit(&self.front, stream, Origin::new(&self.front.order, peer, listener));
+        accept::admit(&self.acceptor, stream, Origin::new(&self.acceptor.order, peer, listener));
     }
 
     /// Applies a change of the users or of their rights. Clients that the authenticator does not accept any more are
@@ -367,7 +368,7 @@ impl Broker {
         const LAST_WORD: Duration = Duration::from_millis(300);
         const HAND_OVER: Duration = Duration::from_secs(2);
         const HEAR_OUT: Duration = Duration::from_secs(1);
-        self.front.listeners.close();
+        self.acceptor.listeners.close();
         self.hub.shutdown.begin_stop();
         self.hub.timers.wake_housekeeper();
         self.hear_all(Instant::now() + deadline.min(HEAR_OUT)).await;
@@ -386,7 +387,7 @@ impl Broker {
         if let Some(cluster) = self.hub.plane.node.cluster() {
             leaving::before_stop(&self.hub, cluster, HAND_OVER).await;
             // A will that stays in its row is published once more.
-            let _ = tokio::time::timeout(HAND_OVER, wills::all_released(&self.hub.replication)).await;
+            let _ = tokio::time::timeout(HAND_OVER, in_cluster::all_released(&self.hub.replication)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
         self.hub.plane.node.backend().begin_stop();
@@ -453,7 +454,7 @@ impl Broker {
             if is_lasting(&session.lock()) {
                 continue;
             }
-            end::publish_will_if_due(&self.hub, &mut batch, &session, |_| true);
+            delay::publish_will_if_due(&self.hub, &mut batch, &session, |_| true);
         }
         batch.finish(&self.hub);
     }
@@ -498,7 +499,7 @@ fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
         if Rows::lock(hub).is_some_and(|rows| rows.session(&due.client_id).is_some()) {
             due.will = None; // the row decides which node publishes the will
         }
-        due.publish(hub, &mut batch);
+        due::publish(due, hub, &mut batch);
     }
     batch.finish(hub);
 }
@@ -557,7 +558,7 @@ impl Frontend for Programs {
 
     fn retain(&self, topics: &[Box<str>]) {
         if let Some(hub) = self.0.upgrade() {
-            cluster::retained::take_over(&hub, topics);
+            retained_in_cluster::take_over(&hub, topics);
         }
     }
 }

@@ -9,18 +9,23 @@ use std::{
 use primer::{Node, error::TableError, internal::frontend::RetainedMessage};
 use primer_mqtt::ReasonCode;
 
-pub use crate::device_port::{Departure, DeviceLogin, DeviceService, Handling, Take, Totals};
 use crate::{
-    Options,
     access::Identity,
-    bans::{self, Ban, BanKind},
+    accounts::ban_enforcement,
+    bans::{Ban, BanKind},
     bridging::Bridging,
-    hub::Hub,
-    inspect::{
+    diagnostics::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    session::{authorization, direct_messages::Direct, end},
+    lifecycle::end,
+    options::Options,
+    publish::direct_messages::Direct,
+    session::{authorization, hub::Hub},
+};
+pub use crate::{
+    device_service::{Departure, DeviceLogin, DeviceService, Handling, Take},
+    stats::traffic::Totals,
 };
 
 /// Handle of a broker for its [`DeviceService`]. Cheap to clone.
@@ -133,11 +138,11 @@ impl DeviceHost {
         self.0.diagnostics.note_change(by, "device", what);
     }
 
-    /// Sets or lifts a ban, like [`Console::set_ban`](crate::console::Console::set_ban).
+    /// Sets or lifts a ban, like [`Console::set_ban`](crate::admin::console::Console::set_ban).
     ///
     /// # Errors
     /// The ban is too long, or there are too many bans. Nothing has changed.
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-        crate::heavy::run(true, || bans::enforcing::set(&self.0, kind, who, ban))
+        crate::blocking::run(true, || ban_enforcement::set(&self.0, kind, who, ban))
     }
 }

@@ -7,22 +7,22 @@ use primer_core::message::Message;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    accounts, bans,
-    cluster::{
-        replication::Replication,
-        retained,
-        sessions::{replicas, rows::Rows},
-    },
-    hub::{Hub, Plane},
+    accounts::{self, ban_enforcement},
+    failed_commits,
+    lifecycle::{end, events},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
-    publish::{batch::Batch, recovery},
+    publish::{batch::Batch, retained_in_cluster},
+    replication::{replicas, rows::Rows},
     restore,
     session::{
-        end, eviction, keep_alive,
+        eviction,
+        hub::{Hub, Plane},
+        replication_state::Replication,
         state::{attachment::Connected, loading},
     },
-    sys::{self, dropped::Dropped, events, tree::Sys},
-    timers::{Timer, Timers},
+    sys::{self, dropped::Dropped, tree::Sys},
+    timers::{Timer, Timers, keep_alive},
+    will::delay,
 };
 
 /// Milliseconds until the next check of a connection that was woken, or of a session that outlives its expiry.
@@ -70,10 +70,10 @@ async fn run(hub: Arc<Hub>) {
             restore::hasten_expiry(&hub, missed_ms);
         }
         accounts::follow_cluster(&hub);
-        bans::enforcing::follow_cluster(&hub, &mut ban_changes);
+        ban_enforcement::follow_cluster(&hub, &mut ban_changes);
         let mut batch = Batch::of_task(&hub);
         hub.timers.note_turn(batch.now_ms);
-        recovery::look(&hub, &mut batch);
+        failed_commits::look(&hub, &mut batch);
         run_timers(&hub, &mut batch);
         wake_silent(&hub, batch.now_ms);
         expire_retained(&hub.plane, &hub.replication, &mut batch);
@@ -89,7 +89,7 @@ async fn run(hub: Arc<Hub>) {
             next_sweep = now + SWEEP_INTERVAL;
             batch.finish(&hub);
             sweep(&hub, batch.now_ms).await;
-            retained::tidy(&hub);
+            retained_in_cluster::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
             accounts::files::announce(&hub.plane, &hub.access);
             if hub.diagnostics.audit.tidy(&hub.plane.node) {
@@ -169,7 +169,7 @@ fn expire_retained(plane: &Plane, replication: &Replication, batch: &mut Batch) 
             expired.push(message);
         }
     });
-    expired.iter().for_each(|message| retained::expire(plane, replication, batch.now_ms, message.topic()));
+    expired.iter().for_each(|message| retained_in_cluster::expire(plane, replication, batch.now_ms, message.topic()));
 }
 
 fn run_timers(hub: &Hub, batch: &mut Batch) {
@@ -180,12 +180,12 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             Some(Timer::Will(client_id)) => {
                 let now_ms = batch.now_ms;
                 if let Some(session) = hub.registry.get(&client_id) {
-                    end::publish_will_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
+                    delay::publish_will_if_due(hub, batch, &session, |due_ms| due_ms <= now_ms);
                 }
             }
             Some(Timer::GrantEnd(client_id)) => {
                 hub.registry.get(&client_id).inspect(|session| {
-                    session.lock().attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id)
+                    session.lock().attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
                 });
             }
             Some(Timer::PauseEnd(client_id)) => {

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use crate::{
     access::Identity,
-    front::rate::Bucket,
     options::{Options, Quota, QuotaScope},
+    token_bucket::Bucket,
 };
 
 /// Connections that share one quota.

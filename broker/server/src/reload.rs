@@ -1,10 +1,10 @@
-//! New limits for a running broker (docs/design/operation.md#reload). `front::listener` changes the listeners.
+//! New limits for a running broker (docs/design/operation.md#reload). `listener::set` changes the listeners.
 
 use std::sync::Arc;
 
 use crate::{
     cluster::ClusterOptions,
-    front::Front,
+    listener::Acceptor,
     options::{NodeOptions, Options},
 };
 
@@ -34,8 +34,8 @@ const fn least_limit(used_bytes: usize) -> usize {
 }
 
 /// Applies new limits. Returns the number of sessions that keep the former bounds of their queues for now.
-pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, LimitsError> {
-    let hub = &front.hub;
+pub(crate) fn set_limits(acceptor: &Acceptor, wanted: Options) -> Result<usize, LimitsError> {
+    let hub = &acceptor.hub;
     let limit_bytes = wanted.node.memory_bytes_max;
     let used_bytes = hub.plane.budget.used();
     if limit_bytes < hub.plane.budget.limit() && limit_bytes < least_limit(used_bytes) {
@@ -47,7 +47,7 @@ pub(crate) fn set_limits(front: &Front, wanted: Options) -> Result<usize, Limits
         journal.store().set_options(&data.store);
     }
     hub.plane.budget.set_limit(limit_bytes);
-    front.follow_options();
+    acceptor.follow_options();
     hub.note_reload();
     hub.timers.wake_housekeeper(); // for the interval of `$SYS`
     Ok(hub.registry.all().iter().filter(|session| !session.lock().active.follow_bounds(&hub.settings)).count())

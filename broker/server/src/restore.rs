@@ -31,18 +31,18 @@ use primer_core::{
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
 use crate::{
-    cluster::{retained, sessions::replicas},
-    hub::{Hub, Plane},
-    publish::uncommitted::Due,
+    lifecycle::end,
+    publish::{retained_in_cluster, share_handover},
+    replication::replicas,
     schema::{self, Ids, ReplicaNote},
     session::{
         SharedSession, StoredRest, authorization,
         delivery::{self, Queued},
-        end, share_handover,
+        hub::{Hub, Plane},
         state::durable::Durable,
-        stored_subscription,
-        will::{StoredWill, Will},
+        will::{Due, StoredWill, Will},
     },
+    subscription::stored,
     timers::Timer,
 };
 
@@ -193,7 +193,7 @@ impl Found {
             // No acknowledgement depends on the commit.
             let _ = journal.store().submit(draft);
             if let Some(rest) = rest {
-                rest.go_on(hub, false);
+                share_handover::go_on(rest, hub, false);
             }
         }
         wills
@@ -205,7 +205,7 @@ impl Found {
         for own in self.retained.drain(..) {
             journal.retained.take(own.position);
             let kept = journal::StoredMessage { position: own.position, at: own.at };
-            if retained::is_deleted(plane, own.message.topic(), &own.note) {
+            if retained_in_cluster::is_deleted(plane, own.message.topic(), &own.note) {
                 draft.change(kept.gone(journal.retained.id));
                 continue;
             }
@@ -222,7 +222,7 @@ impl Found {
             };
             match plane.retained.publish(&plane.budget, new, true) {
                 Ok(published) => {
-                    retained::restore(plane, &own.message, qos, &own.note);
+                    retained_in_cluster::restore(plane, &own.message, qos, &own.note);
                     if let Some(replaced) = published.replaced.and_then(|replaced| replaced.kept) {
                         draft.change(replaced.gone(journal.retained.id));
                     }
@@ -428,7 +428,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
 fn restore_subscriptions(hub: &Hub, session: &Arc<SharedSession>, known: &QueueState) {
     for (key, value) in known.entries.iter() {
         if let Some(whole) = key.strip_prefix(&[schema::FILTER]).and_then(|whole| std::str::from_utf8(whole).ok()) {
-            stored_subscription::restore(hub, session, whole, value);
+            stored::restore(hub, session, whole, value);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use primer_broker::{
     bans::{Ban, BanKind},
-    inspect::model::Finding,
+    diagnostics::model::Finding,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

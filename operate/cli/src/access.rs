@@ -8,7 +8,7 @@ use clap::{
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 use primer::internal::frontend::Command;
-use primer_broker::accounts::commands::{
+use primer_broker::commands::access::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
     GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
 };

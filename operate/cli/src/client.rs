@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use primer_broker::{
     access::COMMAND_LINE_PREFIX,
-    inspect::commands::{AskWhy, Disconnect, GetOverview},
+    admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
 };
 use serde_json::json;
 

@@ -5,10 +5,8 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Args, Subcommand};
 use primer_broker::{
-    cluster::{
-        Secret,
-        commands::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
-    },
+    cluster::Secret,
+    commands::cluster::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
     readiness::CheckHealth,
 };
 use serde_json::json;
@@ -130,7 +128,7 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
                 format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
             })
         }
-        Cluster::Create(Create { target, .. }) => show(&target, &commands::Create {}, created),
+        Cluster::Create(Create { target, .. }) => show(&target, &cluster::Create {}, created),
         Cluster::Status(Only { target }) => {
             let members = control::call(&target, &GetStatus {})?;
             is_in_trouble =
@@ -138,41 +136,41 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
             control::print(&target, &members, status)
         }
         Cluster::Ready(Ready { node, target }) => ready(&target, node),
-        Cluster::Drain(Only { target }) => show(&target, &commands::Drain {}, |left| {
+        Cluster::Drain(Only { target }) => show(&target, &cluster::Drain {}, |left| {
             format!(
                 "the other nodes have all sessions and queues: stop the broker, or run `primer cluster resume`\n{}",
                 only_here(left.only_here)
             )
         }),
         Cluster::Resume(Only { target }) => {
-            show(&target, &commands::Resume {}, |_| "the broker takes clients\n".to_owned())
+            show(&target, &cluster::Resume {}, |_| "the broker takes clients\n".to_owned())
         }
-        Cluster::Heals(NodeScope { node, target }) => show(&target, &commands::ListHeals { node }, heals),
+        Cluster::Heals(NodeScope { node, target }) => show(&target, &cluster::ListHeals { node }, heals),
         Cluster::Promote(Promote { accept_loss, target }) => {
-            show(&target, &commands::Promote { accept_loss: Some(accept_loss) }, |_| {
+            show(&target, &cluster::Promote { accept_loss: Some(accept_loss) }, |_| {
                 "the broker is the only voter, and the logs continue\n".to_owned()
             })
         }
         Cluster::Zones(Only { target }) => show(&target, &GetStatus {}, zones),
         Cluster::Join(Join { invitation, with_messages, with_accounts, target }) => {
-            show(&target, &commands::Join { join: invitation, with_messages, with_accounts }, |_| {
+            show(&target, &cluster::Join { join: invitation, with_messages, with_accounts }, |_| {
                 "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
             })
         }
-        Cluster::Rotate(Only { target }) => show(&target, &commands::Rotate {}, rotated),
+        Cluster::Rotate(Only { target }) => show(&target, &cluster::Rotate {}, rotated),
         Cluster::Leave(Only { target }) => {
             if !target.json {
                 eprintln!("Draining for up to a minute. Ctrl-C does not stop that, but `primer cluster resume` does");
             }
-            show(&target, &commands::Leave {}, left)
+            show(&target, &cluster::Leave {}, left)
         }
         Cluster::Forget(Destructive { options: Forget { node, undo: true, target, .. }, .. }) => {
-            show(&target, &commands::Readmit { node }, |_| "the node may be started again\n".to_owned())
+            show(&target, &cluster::Readmit { node }, |_| "the node may be started again\n".to_owned())
         }
         Cluster::Forget(asking) => {
             let Forget { node, force, target, .. } =
                 asking.confirm(|one| format!("Forget the node {:?}, and the messages that only it has?", one.node))?;
-            show(&target, &commands::Forget { node, force }, |forgotten| {
+            show(&target, &cluster::Forget { node, force }, |forgotten| {
                 format!("the cluster has forgotten the node {}\n", plain(&forgotten.name))
             })
         }
@@ -187,7 +185,7 @@ fn created(Invited { join, is_kept }: &Invited) -> String {
     format!("Set up each other box with this line. Whoever has it can join:\n\n  primer init --join {join}\n{kept}")
 }
 
-fn left(commands::Left { id, was_alone }: &commands::Left) -> String {
+fn left(cluster::Left { id, was_alone }: &cluster::Left) -> String {
     if *was_alone {
         return "the cluster has ended, and the broker stops: it starts again alone, with all its data\n".to_owned();
     }
@@ -296,7 +294,7 @@ fn zones(members: &Members) -> String {
 }
 
 fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
-    let readiness = control::call(target, &commands::Ready { node })?;
+    let readiness = control::call(target, &cluster::Ready { node })?;
     control::print(target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
         true => format!("it is safe to stop the broker\n{}", only_here(count.unwrap_or(0))),
         false => String::new(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use primer_broker::console::logging::{GetLevel, LogLevels, SetLevel};
+use primer_broker::commands::logging::{GetLevel, LogLevels, SetLevel};
 
 use crate::{
     control::{self, Target, missing_nodes},

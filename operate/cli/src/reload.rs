@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use primer_broker::console::reload::{KeyChange, Reload, Reloaded};
+use primer_broker::commands::config::{KeyChange, Reload, Reloaded};
 
 use crate::control::{self, Target};
 

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use anyhow::{Context, bail};
 use listenfd::ListenFd;
 use primer_broker::{
-    console::Console,
+    admin::console::Console,
     options::{Bind, ListenerOptions},
 };
 use sd_notify::NotifyState;

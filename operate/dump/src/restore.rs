@@ -178,7 +178,7 @@ fn build(
         inward.write()
     })?;
     logs::write(&mut import, true)?;
-    if holds && !inward.has_table(primer_broker::restored::TABLE) {
+    if holds && !inward.has_table(primer_broker::restore_hold::TABLE) {
         inward.table(&tables::Table::hold())?;
     }
     let found =

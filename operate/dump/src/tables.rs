@@ -9,7 +9,7 @@ use primer::{
     },
     limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
-use primer_broker::{accounts, restored};
+use primer_broker::{accounts, restore_hold};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -41,12 +41,12 @@ pub(super) struct Entry<'a> {
 impl Table<'_> {
     /// Returns the table that keeps a restored broker from connecting.
     pub(super) fn hold() -> Self {
-        let held = Entry { key: restored::HELD.into(), value: Base64(b"1".into()) };
-        Self { name: restored::TABLE.into(), entries: vec![held] }
+        let held = Entry { key: restore_hold::HELD.into(), value: Base64(b"1".into()) };
+        Self { name: restore_hold::TABLE.into(), entries: vec![held] }
     }
 
     pub(super) fn is_hold(&self) -> bool {
-        self.name == restored::TABLE
+        self.name == restore_hold::TABLE
     }
 
     pub(super) fn redact(&mut self, redact: Redact) {

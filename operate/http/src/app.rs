@@ -17,7 +17,7 @@ use primer::{
 };
 use primer_broker::{
     access::Credential,
-    console::{Console, WebEntrance},
+    admin::console::{Console, WebEntrance},
 };
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;

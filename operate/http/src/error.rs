@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use primer::internal::frontend::{CommandError, ErrorCode};
-use primer_broker::console::{PullError, SessionError};
+use primer_broker::admin::console::{PullError, SessionError};
 use serde::Serialize;
 use tokio::task::JoinError;
 

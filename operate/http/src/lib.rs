@@ -21,7 +21,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use primer_broker::{
-    console::{Console, WebEntrance},
+    admin::console::{Console, WebEntrance},
     transport::TlsError,
 };
 use tokio::{

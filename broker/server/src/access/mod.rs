@@ -6,14 +6,15 @@ mod authority;
 mod credential;
 mod guard;
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
 
 use primer::Node;
 use primer_access::device_secret::looks_like_secret;
-pub use primer_access::{Grant, Issuer, Reading};
-pub use primer_core::scope::Scope;
 use primer_core::{address::Address, shares::PartyId};
-pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
@@ -21,6 +22,9 @@ pub use self::{
     credential::Credential,
     guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
 };
+pub use primer_access::{Grant, Issuer, Reading};
+pub use primer_core::scope::Scope;
+pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 /// Beginning of the client identifier under which a bridge publishes.
 pub(crate) const BRIDGE_PREFIX: &str = "$bridge/";
@@ -408,6 +412,14 @@ pub(crate) fn is_of_bridges(topic: &str) -> bool {
 pub(crate) fn without_secret(name: &str) -> &str {
     let is_jwt = name.starts_with("eyJ") && name.split('.').count() == 3;
     if looks_like_secret(name) || is_jwt { "(secret)" } else { name }
+}
+
+/// Returns the address that stands for one customer: an IPv4 address, or the /64 prefix of an IPv6 address.
+pub(crate) fn network_of(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip => ip,
+    }
 }
 
 #[cfg(test)]

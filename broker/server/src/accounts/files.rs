@@ -8,8 +8,8 @@ use primer::internal::cluster::Peer;
 use crate::{
     access::Fingerprints,
     access_control::AccessControl,
-    hub::Plane,
-    inspect::model::{Finding, Severity},
+    diagnostics::model::{Finding, Severity},
+    session::hub::Plane,
 };
 
 const TABLE: &str = "access_files";

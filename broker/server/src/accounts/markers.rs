@@ -14,7 +14,7 @@ use primer::{Table, internal::system};
 use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
 
 use crate::{
-    hub::{Hub, Plane},
+    session::hub::{Hub, Plane},
     settings::Settings,
 };
 
@@ -22,7 +22,7 @@ use crate::{
 const MARKERS: [(&str, &str); 2] = [(REQUIRE_LOGIN, "REQUIRE_LOGIN"), (REQUIRE_RULE, "REQUIRE_RULE")];
 
 /// Waits until the files agree with the table. One thread at a time writes them, so a hung disk holds up no client.
-pub(super) async fn saved(hub: &Arc<Hub>) {
+pub(crate) async fn saved(hub: &Arc<Hub>) {
     let turn = Arc::clone(&hub.access.marker_writer).lock_owned().await;
     let hub = Arc::clone(hub);
     let saving = system::spawn_blocking(move || {

@@ -2,25 +2,21 @@
 //! (docs/design/access.md#users-and-rules). They are the entries of a shared table, which this module passes to the
 //! broker's [`Guard`].
 
-pub mod commands;
+pub(crate) mod ban_enforcement;
 pub(crate) mod files;
-mod handler;
-mod markers;
+pub(crate) mod markers;
 pub(crate) mod new_node;
-mod rights;
 
 use std::sync::Arc;
 
-pub(crate) use self::handler::serve;
 use crate::{
     access::Guard,
-    heavy,
-    hub::{Hub, Plane},
-    session::authorization,
+    blocking,
+    session::{
+        authorization,
+        hub::{Hub, Plane},
+    },
 };
-
-/// Topic of the commands.
-pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
 
 /// Name of the table with the accounts.
 pub const TABLE: &str = "access";
@@ -58,8 +54,8 @@ pub(crate) fn follow_cluster(hub: &Arc<Hub>) {
 }
 
 /// Applies the present table to new clients, and to all sessions.
-fn apply(hub: &Hub, guard: &Guard) {
-    heavy::run(true, || {
+pub(crate) fn apply(hub: &Hub, guard: &Guard) {
+    blocking::run(true, || {
         let table = hub.plane.node.shared_table(TABLE);
         guard.set_accounts(&table);
         check_sessions(hub);

@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     access_control::AccessControl,
-    hub::{Hub, Plane},
     limits::{ACCOUNTS_PATIENCE, REPLICA_TICK},
+    session::hub::{Hub, Plane},
 };
 
 /// Key in the node's own table that is present once the wait is over.
@@ -50,7 +50,7 @@ enum Knowledge {
 }
 
 /// Answers the questions of other new nodes.
-pub(super) fn serve(hub: &Arc<Hub>) {
+pub(crate) fn serve(hub: &Arc<Hub>) {
     hub.plane.node.backend().channels().serve_call::<GetKnowledge>(hub);
 }
 

@@ -26,8 +26,7 @@ use primer_mqtt::{
 use super::{Bridging, BrokerName};
 use crate::{
     access::Identity,
-    front::readiness,
-    hub::Hub,
+    listener::readiness,
     loops::Trust,
     publish::{
         ack_collector::Acks,
@@ -36,7 +35,7 @@ use crate::{
         pipeline::{Arrival, Publisher},
         refusal,
     },
-    session::SharedSession,
+    session::{SharedSession, hub::Hub},
 };
 
 /// Publish of a remote.

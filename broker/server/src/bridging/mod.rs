@@ -19,20 +19,17 @@ use primer_mqtt::codec::packet::QoS;
 
 pub use self::inlet::{Entering, Inlet};
 use crate::{
-    Options,
     access::{Action, BRIDGE_PREFIX, Identity, Reading, Standing},
-    hub::Hub,
     limits::SWEEP_SLICE,
     loops::{Exit, Passage},
-    publish::{
-        batch::{Batch, Publication, qos_of},
-        bridged, pipeline,
-        targets::undelayed,
-    },
+    options::Options,
+    publication::{Publication, qos_of, targets::undelayed},
+    publish::{batch::Batch, bridged, pipeline},
+    session::hub::Hub,
 };
 pub use crate::{
+    bridge_routes::{Outlet, OutletRoute, OutletState},
     loops::{BrokerName, Mark, Repeat, VIA, WANTS_MARKS},
-    outlet::{Outlet, OutletRoute, OutletState},
 };
 
 /// Handle of a broker for bridges. Cheap to clone.

@@ -13,14 +13,10 @@ use primer::internal::{
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::{retained, sessions::holder};
 use crate::{
-    hub::Hub,
-    publish::{
-        batch::{Batch, Burst, Publication, qos_of},
-        fanout, refusal,
-    },
-    session::delivery::Delivered,
+    publication::{Burst, Publication, qos_of},
+    publish::{batch::Batch, fanout, holder, refusal, retained_in_cluster},
+    session::{delivery::Delivered, hub::Hub},
 };
 
 /// Delivers messages, and answers those that need an answer: at once, or when they are durable.
@@ -125,7 +121,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
         taken.handle_outcome(places, result);
     });
     if is_retained {
-        retained::after_arrival(&hub.plane, &hub.replication, now_ms, recipients, topic, payload);
+        retained_in_cluster::after_arrival(&hub.plane, &hub.replication, now_ms, recipients, topic, payload);
     }
     for (index, number) in elsewhere {
         taken[index].elsewhere.extend(batch.confirmation(number));

@@ -17,13 +17,17 @@ use primer::internal::cluster::{
 use primer_mqtt::session::Terms;
 use tokio::{task::JoinSet, time::timeout};
 
-use super::{replication::Replication, sessions::replicas};
 use crate::{
     access::{Identity, is_assigned},
-    hub::{Hub, Plane},
     limits::MOVE_PATIENCE,
+    replication::replicas,
     schema,
-    session::{SessionState, authorization, registry::Registry},
+    session::{
+        SessionState, authorization,
+        hub::{Hub, Plane},
+        registry::Registry,
+        replication_state::Replication,
+    },
 };
 
 /// Call that asks whether the receiver has a session that a client must not take over. Its body is the identity.
@@ -56,7 +60,7 @@ pub(crate) async fn is_anothers_elsewhere(plane: &Plane, registry: &Registry, id
     answers.join_all().await.into_iter().flatten().flatten().any(|reply| reply == ANOTHERS)
 }
 
-pub(super) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
     let newcomer = &schema::read_identity(question)?;
     let Some(session) = hub.registry.get(&newcomer.client_id) else { return Some(Vec::new()) };
     let mut state = session.lock();
@@ -96,7 +100,7 @@ pub(super) fn tell(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
 /// Both nodes compare the same two stamps, so only the earlier connection ends. Observing the stamp makes the next
 /// CONNECT at this node a later one, even within one millisecond. The cluster time orders connections whose nodes
 /// had not heard of each other's claim.
-pub(super) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connected) {
+pub(crate) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connected) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     cluster.observe(stamp);
     let Some(session) = hub.registry.get(&client_id) else { return };

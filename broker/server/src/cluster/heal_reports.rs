@@ -8,8 +8,10 @@ use primer::internal::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::commands::{Heal, Heals};
-use crate::hub::Hub;
+use crate::{
+    commands::cluster::{Heal, Heals},
+    session::hub::Hub,
+};
 
 /// Asks a node for its reports.
 #[derive(Clone, Serialize, Deserialize)]
@@ -26,12 +28,12 @@ impl Call for AskHeals {
 }
 
 /// Lets this node answer the other nodes.
-pub(super) fn serve(hub: &Arc<Hub>) {
+pub(crate) fn serve(hub: &Arc<Hub>) {
     hub.plane.node.backend().channels().serve_call::<AskHeals>(hub);
 }
 
 /// Returns the reports of all nodes, or of the node `only`.
-pub(super) async fn of_cluster(hub: &Arc<Hub>, only: Option<&str>) -> Result<Heals, CommandError> {
+pub(crate) async fn of_cluster(hub: &Arc<Hub>, only: Option<&str>) -> Result<Heals, CommandError> {
     let Replies { by_node, missing } = hub.plane.node.backend().gather(AskHeals {}, hub, only).await?;
     let mut heals = Vec::new();
     for (node, reports) in by_node {

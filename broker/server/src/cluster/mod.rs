@@ -1,21 +1,24 @@
 //! The broker as a node of a cluster: joining, leaving, and delivery of the messages of other nodes.
 //!
-//! `publish/pipeline.rs` sends messages to the other nodes, as one destination of a publish. `session/subscribe.rs`
+//! `publish/pipeline.rs` sends messages to the other nodes, as one destination of a publish. `subscription`
 //! tells them about subscriptions.
+//!
+//! `reconcile` keeps the node's sessions equal to the rows of `replication`, and `reports` carries the reports of
+//! replicas between nodes. `connecting` moves a session to the node of its client, `take_over` away from a lost node,
+//! and `leaving` away from this one. `ticks` is the task that keeps the time.
 
 mod arrivals;
+pub(crate) mod calls;
 pub(crate) mod client_ids;
-pub mod commands;
-mod corrections;
-pub(crate) mod handler;
-mod heal_reports;
-pub(crate) mod options;
-pub(crate) mod questions;
-pub(crate) mod refused_wills;
-pub(crate) mod replication;
-pub(crate) mod retained;
-pub(crate) mod retained_notes;
-pub(crate) mod sessions;
+pub(crate) mod connecting;
+pub(crate) mod heal_reports;
+pub(crate) mod leaving;
+pub(crate) mod partition_heal;
+pub(crate) mod reconcile;
+pub(crate) mod reports;
+mod retained_corrections;
+pub(crate) mod take_over;
+pub(crate) mod ticks;
 
 use std::{future::ready, io, sync::Arc};
 
@@ -26,15 +29,17 @@ use primer::internal::{
 };
 
 pub(crate) use self::arrivals::deliver;
-pub use self::options::ClusterOptions;
+pub use crate::options::ClusterOptions;
 use crate::{
     accounts::new_node,
-    hub::{Hub, Plane},
-    inspect::model::AuditKind,
+    diagnostics::model::AuditKind,
+    lifecycle::events,
     limits::{DRAIN_PATIENCE, STORE_PATIENCE},
-    restored,
+    publish::retained_in_cluster,
+    restore_hold,
+    session::hub::{Hub, Plane},
     settings::Settings,
-    sys::events,
+    will::handover,
 };
 pub use primer::internal::{
     system::host_name,
@@ -71,13 +76,13 @@ pub(crate) fn invitation(settings: &Settings, plane: &Plane) -> Option<Invitatio
     std::str::from_utf8(&saved).ok()?.parse().ok()
 }
 
-fn own_address(settings: &Settings) -> String {
+pub(crate) fn own_address(settings: &Settings) -> String {
     let advertised = settings.options().cluster.node.addresses.first().cloned();
     advertised.unwrap_or_else(|| tls::own_address(settings.options().cluster.bind))
 }
 
 /// Returns true if the broker is in the cluster after its next start as well.
-fn is_kept(settings: &Settings, plane: &Plane) -> bool {
+pub(crate) fn is_kept(settings: &Settings, plane: &Plane) -> bool {
     settings.options().cluster.secret.is_some() || plane.journal().is_some()
 }
 
@@ -92,14 +97,14 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         if let Some(client_id) = &notice.disconnected {
             events::repeat_connected(&hub, client_id);
         }
-        match sessions::reports::handle(&hub, notice) {
+        match reports::handle(&hub, notice) {
             Some(carried_out) => carried_out.then(|_| responder.confirm()),
             None => responder.confirm(),
         }
     });
-    questions::serve(hub);
+    calls::serve(hub);
     on_call(hub, client_ids::MAY_CONNECT, client_ids::answer);
-    on_call(hub, refused_wills::TAKE_WILL, refused_wills::handle);
+    on_call(hub, handover::TAKE_WILL, handover::handle);
 }
 
 /// Sets the handler of a call that replies at once.
@@ -109,7 +114,7 @@ fn on_call(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<
 }
 
 /// Sets a handler that does not keep the broker in memory.
-fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
+pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve(move |request, responder| {
         if let Some(hub) = weak.upgrade() {
@@ -122,7 +127,7 @@ fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
 /// [`Backend::run_cluster`](primer::internal::frontend::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
-    if restored::holds_cluster(&hub.plane.node) {
+    if restore_hold::holds_cluster(&hub.plane.node) {
         tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
         return Ok(());
     }
@@ -145,7 +150,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
 /// Starts the tasks of a broker in a cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     new_node::start(hub);
-    sessions::ticks::start(hub);
+    ticks::start(hub);
 }
 
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
@@ -190,7 +195,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
 /// with this node. If no seed answers, nothing has changed.
-async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
+pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
     let transport = listen_now(hub, invitation)?;
     let table = hub.plane.node.table(OWN_TABLE);
     let mut known = invitation.clone();
@@ -205,7 +210,7 @@ async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String>
 }
 
 /// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
-async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
+pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
     let transport = listen_now(hub, invitation)?;
     if let Some(why) = transport.find_refusal(&invitation.seeds).await {
         return Err(format!("{why}. If the configuration has the old one, change it there, and restart the broker"));
@@ -228,8 +233,8 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     for session in hub.registry.all() {
         session.lock().announce_all(hub);
     }
-    retained::announce(&hub.plane);
-    restored::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
+    retained_in_cluster::announce(&hub.plane);
+    restore_hold::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
     let saved = Some(invitation.to_string()).filter(|_| hub.settings.options().cluster.secret.is_none());
@@ -240,10 +245,10 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
 }
 
 /// Stops a drained node, and lets the cluster forget it.
-async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
+pub(crate) async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
     // Commands, HTTP and bridges could publish until now. Their last messages need their copies too.
     hub.shutdown.begin_stop();
-    let is_drained = sessions::leaving::drain(hub, DRAIN_PATIENCE).await;
+    let is_drained = leaving::drain(hub, DRAIN_PATIENCE).await;
     if is_drained {
         cluster.leave().await;
         tracing::info!("This node has left its cluster");
@@ -255,7 +260,7 @@ async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
 }
 
 /// Ends a cluster whose only member is this node, and stops. The next start is that of a lone broker with its data.
-async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
+pub(crate) async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
     if hub.settings.options().cluster.secret.is_some() {
         return Err("this is the only node: start it without a secret or a join line, and then try again".into());
     }

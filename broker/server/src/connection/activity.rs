@@ -2,17 +2,27 @@
 //! (docs/design/broker.md#idle-connections).
 
 use std::{
+    collections::VecDeque,
     ops::{Deref, DerefMut},
     pin::Pin,
     sync::Arc,
+    task::Waker,
 };
 
 use primer::internal::{cluster::Confirmation, journal::CommitId};
-use primer_core::{commit::PendingAck, pending::Pending};
+use primer_core::{
+    commit::{Accepted, PendingAck},
+    pending::Pending,
+};
 use tokio::time::Sleep;
 
-use super::{input::InputCharges, unconfirmed::Unconfirmed};
-use crate::{front::authentication::Exchange, limits::LAST_BYTES_MAX, publish::ack_collector::Acks};
+use super::input::InputCharges;
+use crate::{
+    auth::scram::Exchange,
+    limits::LAST_BYTES_MAX,
+    publish::{ack_collector::Acks, batch::Batch},
+    subscription::held_suback::HeldSuback,
+};
 
 /// Work in progress of a connection.
 #[derive(Debug, Default)]
@@ -47,6 +57,62 @@ pub(super) struct Activity {
 }
 
 impl Activity {
+    /// Takes over the publishes of a batch that wait for other nodes.
+    #[inline]
+    pub(super) fn await_nodes(&mut self, batch: &mut Batch<'_>) {
+        if let Some((publishes, pause)) = batch.take_unconfirmed() {
+            let unconfirmed = self.unconfirmed.get_or_insert_default();
+            unconfirmed.publishes.extend(publishes);
+            unconfirmed.pause = pause.or(unconfirmed.pause.take());
+        }
+    }
+
+    /// Stops reading the client until a confirmation is complete.
+    pub(super) fn pause_until(&mut self, confirmation: Arc<Confirmation>) {
+        self.unconfirmed.get_or_insert_default().pause.get_or_insert(confirmation);
+    }
+
+    /// Holds a SUBACK until all nodes know the subscriptions.
+    pub(super) fn hold_suback(&mut self, held: HeldSuback) {
+        self.unconfirmed.get_or_insert_default().subacks.push_back(held);
+    }
+
+    /// Returns true while the client is not read, because a SUBACK waits, or a log or a link is congested.
+    #[inline]
+    pub(super) fn is_held_up(&self) -> bool {
+        self.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())
+    }
+
+    /// Returns true while a SUBACK waits. The client is not read meanwhile, so that its packets are answered in order.
+    #[inline]
+    pub(super) fn awaits_suback(&self) -> bool {
+        self.unconfirmed.as_ref().is_some_and(|unconfirmed| !unconfirmed.subacks.is_empty())
+    }
+
+    /// Applies complete confirmations to the waiting acknowledgements. Returns true if there were any.
+    pub(super) fn count_confirmed(&mut self) -> bool {
+        let Some(unconfirmed) = &mut self.unconfirmed else { return false };
+        let mut has_some = false;
+        while let Some((confirmation, ack)) =
+            unconfirmed.publishes.pop_front_if(|(confirmation, _)| confirmation.is_complete())
+        {
+            if let Some(answer) = Accepted::by(&*confirmation, ()) {
+                if confirmation.is_duplicate() {
+                    self.acks.mark_duplicate(ack);
+                }
+                self.acks.answer(ack, answer);
+                has_some = true;
+            }
+        }
+        has_some
+    }
+
+    /// Wakes the connection at its next confirmation. Returns false if a confirmation has arrived already, so that the
+    /// connection must not sleep.
+    pub(super) fn may_sleep_until_confirmed(&self, waker: &Waker) -> bool {
+        self.unconfirmed.as_ref().is_none_or(|unconfirmed| unconfirmed.wake_when_confirmed(waker))
+    }
+
     /// Returns true if a new activity could take the place of this one.
     pub(super) fn is_finished(&self) -> bool {
         // All fields are named, so that a new one cannot be forgotten.
@@ -119,5 +185,23 @@ impl DerefMut for ActivitySlot {
     #[inline]
     fn deref_mut(&mut self) -> &mut Activity {
         self.0.as_mut().expect("the slot is filled during a turn")
+    }
+}
+
+/// Everything of a connection that waits for other nodes, in order.
+#[derive(Debug, Default)]
+pub(super) struct Unconfirmed {
+    pub(super) publishes: VecDeque<(Arc<Confirmation>, PendingAck)>,
+    pub(super) subacks: VecDeque<HeldSuback>,
+    /// Confirmation until which the client is not read: of a record for a congested log, or of room on the links.
+    pub(super) pause: Option<Arc<Confirmation>>,
+}
+
+impl Unconfirmed {
+    /// Wakes the connection when the first of its confirmations is complete. Returns false if one is complete already.
+    fn wake_when_confirmed(&self, waker: &Waker) -> bool {
+        let publish = self.publishes.front().map(|(confirmation, _)| confirmation);
+        let suback = self.subacks.front().map(|held| &held.confirmation);
+        publish.into_iter().chain(suback).chain(&self.pause).all(|confirmation| confirmation.wake_when_complete(waker))
     }
 }

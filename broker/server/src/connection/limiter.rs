@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use tokio::time::{Sleep, sleep_until};
 
-use crate::{front::rate::Bucket, hub::Plane, quotas::Permit, settings::Settings};
+use crate::{quotas::Permit, session::hub::Plane, settings::Settings, token_bucket::Bucket};
 
 #[derive(Debug)]
 pub(super) struct Limiter {

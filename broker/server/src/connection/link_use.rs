@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::LinkShare;
+use primer::internal::cluster::{Cluster, Confirmation, LinkShare};
 use primer_mqtt::codec::packet::Packet;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Connection;
 use crate::{
     limits::{LINK_BYTES_PER_BYTE_MAX, MODEST_BYTES_MAX},
     publish::batch::Batch,
@@ -25,6 +23,44 @@ pub(super) struct LinkUse {
 }
 
 impl LinkUse {
+    pub(super) const fn new(share: Arc<LinkShare>) -> Self {
+        Self { share, period: 0, bytes: 0, is_waiting: false, is_cut_short: false }
+    }
+
+    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
+    pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut Batch<'_>, len: usize) -> Admission {
+        self.is_waiting = false;
+        batch.link_share = Some(Arc::clone(&self.share));
+        let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;
+        let is_share_spent = cluster.spent_period(&self.share).is_some_and(|period| !is_modest(period));
+        let is_cut_short = self.is_cut_short;
+        Admission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
+    }
+
+    /// Notes that a packet waits. Returns the confirmation that the user has a share again.
+    pub(super) fn wait(&mut self, cluster: &Cluster) -> Option<Arc<Confirmation>> {
+        self.is_waiting = true;
+        cluster.await_share(&self.share)
+    }
+
+    /// Gives up the publishes of an ending connection if they wait for the share. None of them has an acknowledgement.
+    /// The other packets are still handled, because a DISCONNECT cancels the will. Returns true if packets wait.
+    pub(super) const fn stop_waiting(&mut self) -> bool {
+        self.is_cut_short |= self.is_waiting;
+        self.is_waiting
+    }
+
+    /// Charges the user with what `len` bytes of input have added to busy links.
+    pub(super) fn charge(&mut self, cluster: &Cluster, admission: Admission, len: usize) {
+        // Other threads add bytes too.
+        let added = (cluster.busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
+        if added > 0 {
+            let period = cluster.charge(&self.share, added as usize);
+            self.bytes = self.bytes_in(period) + len;
+            self.period = period;
+        }
+    }
+
     const fn bytes_in(&self, period: u64) -> usize {
         if period == self.period { self.bytes } else { 0 }
     }
@@ -44,50 +80,5 @@ impl Admission {
     /// Returns true if a packet has to wait, with all behind it. Acknowledgements and pings before it pass.
     pub(super) const fn holds_back(self, packet: &Packet<'_>) -> bool {
         self.is_share_spent && matches!(packet, Packet::Publish(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_))
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
-    pub(super) fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> Admission {
-        let Some(cluster) = self.hub.plane.node.cluster() else { return Admission::default() };
-        let first_use = || {
-            let share = self.hub.parties.link_share(&self.identity);
-            Box::new(LinkUse { share, period: 0, bytes: 0, is_waiting: false, is_cut_short: false })
-        };
-        let own = self.link_use.get_or_insert_with(first_use);
-        own.is_waiting = false;
-        batch.link_share = Some(Arc::clone(&own.share));
-        let is_modest = |period| own.bytes_in(period) + len <= MODEST_BYTES_MAX;
-        let is_share_spent = cluster.spent_period(&own.share).is_some_and(|period| !is_modest(period));
-        let is_cut_short = own.is_cut_short;
-        Admission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
-    }
-
-    /// Stops reading until the user has a share again.
-    pub(super) fn await_link_share(&mut self) {
-        let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
-        own.is_waiting = true;
-        cluster.await_share(&own.share).into_iter().for_each(|renewed| self.pause_until(renewed));
-    }
-
-    /// Gives up the publishes of an ending connection if they wait for the share. None of them has an acknowledgement.
-    /// The other packets are still handled, because a DISCONNECT cancels the will. Returns true if packets wait.
-    pub(super) fn stop_waiting_for_links(&mut self) -> bool {
-        let Some(own) = self.link_use.as_mut().filter(|own| own.is_waiting) else { return false };
-        own.is_cut_short = true;
-        true
-    }
-
-    /// Charges the user with what `len` bytes of input have added to busy links.
-    pub(super) fn charge_links(&mut self, admission: Admission, len: usize) {
-        let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
-        // Other threads add bytes too.
-        let added = (cluster.busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
-        if added > 0 {
-            let period = cluster.charge(&own.share, added as usize);
-            own.bytes = own.bytes_in(period) + len;
-            own.period = period;
-        }
     }
 }

@@ -5,16 +5,13 @@
 //! session's waker wakes the connection.
 
 mod activity;
-mod durable;
-pub(crate) mod finish;
+pub(crate) mod admitted;
 mod input;
 mod limiter;
 mod link_use;
 mod pace;
-mod reload;
+mod steps;
 pub(crate) mod task;
-mod unconfirmed;
-mod work;
 
 use std::{
     cell::RefCell,
@@ -24,57 +21,66 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::internal::journal::QueueId;
-use primer_mqtt::{
-    ReasonCode,
-    codec::{Role, Rules},
-    session::Terms,
+use primer::{
+    drops::Reason,
+    internal::{
+        cluster::Confirmation,
+        frontend::Journal,
+        journal::{CommitId, QueueId},
+    },
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use primer_core::{commit::Accepted, pending::Decided};
+use primer_mqtt::{
+    ReasonCode, Violation,
+    codec::{
+        self, Decoded, Role, Rules,
+        packet::{Outcome, Packet},
+    },
+    session::Step,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
+    time::{sleep, timeout},
+};
 
 use self::{
     activity::ActivitySlot,
+    admitted::Admitted,
     input::{lets_others_first, poll_read},
     limiter::Limiter,
-    link_use::LinkUse,
+    link_use::{Admission, LinkUse},
+    steps::{Parsed, STEPS, Tally, arrival, awaits_answers, burst_len, recycle},
 };
 use crate::{
     access::Identity,
-    cluster::sessions::replicas,
-    front::listener::origin::Counted,
-    hub::Hub,
-    limits::{PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, TURN_MS_MAX, WRITES_PER_FLUSH_MAX},
-    loops::BrokerName,
-    quotas::Permit,
-    session::{
-        SharedSession, buffers, consume,
-        disconnect_reason::{Ending, Farewell},
-        end, keep_alive, retained,
+    auth::scram::{Exchange, Reply},
+    blocking,
+    lifecycle::{end, events},
+    limits::{
+        BATCH_PACKETS_MAX, FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_PATIENCE,
+        PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_PATIENCE, TURN_MS_MAX,
+        WRITES_PER_FLUSH_MAX,
     },
-    sys::events,
+    loops::BrokerName,
+    publish::{
+        batch::Batch,
+        pipeline::{self, Publisher},
+    },
+    replication::replicas,
+    session::{
+        SessionState, SharedSession, buffers, consume,
+        disconnect_reason::{Ending, Farewell},
+        hub::Hub,
+    },
+    stats::traffic::AckTimer,
+    subscription::{retained_replay, subscribe},
+    timers::keep_alive,
+    transport::{linger::drain, origin::Counted},
 };
 
 thread_local! {
     /// Read buffer of a worker thread. Idle connections have no read buffer.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BUFFER_BYTES]);
-}
-
-/// Session and terms of a client that has been admitted.
-#[derive(Debug)]
-pub(crate) struct Admitted {
-    pub(crate) session: Arc<SharedSession>,
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) terms: Terms,
-    /// Maximum size of a packet, as the CONNACK announces it.
-    pub(crate) packet_bytes_max: u32,
-    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before the client was judged.
-    pub(crate) reloads: u16,
-    /// Place of the client in its quotas.
-    pub(crate) permit: Option<Permit>,
-    /// Bytes received after the CONNECT.
-    pub(crate) rest: Vec<u8>,
-    /// True if the client compresses its further packets once the broker has accepted that.
-    pub(crate) offers_deflate: bool,
 }
 
 /// Connection with a session. `S` is the byte stream of the listener.
@@ -204,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// A message that is published before the look-up reaches its topic arrives twice: live and retained. The look-up
     /// therefore begins before the SUBACK is written to the socket.
     fn replay_retained(&self) {
-        retained::advance(&self.hub, &self.session);
+        retained_replay::advance(&self.hub, &self.session);
     }
 
     /// Takes messages from the queues that the client consumes.
@@ -313,7 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reads and handles input, a few times at most. Returns true if there may be more.
     fn read_some(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
-        if self.is_held_up() || self.is_ahead_of_the_store() {
+        if self.activity.is_held_up() || self.is_ahead_of_the_store() {
             return Ok(false);
         }
         if std::mem::take(&mut self.activity.has_rest) {
@@ -321,7 +327,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let mut begun_ms = None;
         for _ in 0..READS_PER_TURN_MAX {
-            if self.is_paused(cx) || self.is_ahead_of_the_store() || self.is_held_up() {
+            if self.is_paused(cx) || self.is_ahead_of_the_store() || self.activity.is_held_up() {
                 return Ok(false);
             }
             if self.activity.has_rest {
@@ -457,7 +463,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return false;
         }
         let is_paused = self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused);
-        if is_paused || self.is_ahead_of_the_store() || self.is_held_up() {
+        if is_paused || self.is_ahead_of_the_store() || self.activity.is_held_up() {
             return false;
         }
         keep_alive::has_timed_out(self.session.heard_at_ms(), self.silence_ms_max, self.hub.plane.clock.now_ms())
@@ -477,7 +483,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if !self.activity.is_blocked {
             // Checked after the flush, which may have made room for the next retained messages.
-            if !state.active.outbox.is_empty() || retained::can_advance(&state) || consume::can_advance(&state) {
+            if !state.active.outbox.is_empty() || retained_replay::can_advance(&state) || consume::can_advance(&state) {
                 return false;
             }
             // Idle connections have no buffers.
@@ -502,12 +508,620 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             connected.is_idle = true;
         }
         drop(state);
-        if awaits_nodes && !self.may_sleep_until_confirmed(cx.waker()) {
+        if awaits_nodes && !self.activity.may_sleep_until_confirmed(cx.waker()) {
             return false;
         }
         match (waits_for, self.hub.plane.journal()) {
             (Some(commit), Some(journal)) => journal.store().wake_when(commit, cx.waker()),
             _ => true,
+        }
+    }
+}
+
+/// Publishes and answers of a connection that are not durable yet.
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Submits the batch to the store. Acknowledgements that depend on the commit wait in `awaiting`.
+    fn submit(&mut self, batch: &mut Batch<'_>) {
+        if let Some((commit, acks)) = batch.submit(&self.hub)
+            && !acks.is_empty()
+        {
+            self.activity.awaiting.add(commit, acks);
+        }
+    }
+
+    /// Writes the acknowledgements of publishes whose commits have ended, and releases the packets held for
+    /// these commits.
+    fn take_durable(&mut self) -> Result<(), Ending> {
+        if self.activity.awaiting.is_empty() && self.queue.is_none() {
+            return Ok(());
+        }
+        let hub = Arc::clone(&self.hub);
+        let Some(journal) = hub.plane.journal() else { return Ok(()) };
+        let has_acks = self.count_durable(journal);
+        if has_acks {
+            self.note_answer();
+        } else if self.queue.is_none() {
+            return Ok(());
+        }
+        let mut guard = self.session.lock();
+        let state = &mut *guard;
+        let settled = if has_acks {
+            state.ensure_buffer();
+            pipeline::write_acks(&hub, &mut self.activity.acks, state)
+        } else {
+            Ok(())
+        };
+        let could_replay = retained_replay::can_advance(state);
+        let released = match &mut state.durable {
+            Some(durable) => durable.release(journal, &mut state.active.outbox),
+            None => Ok(()),
+        };
+        let can_resume_replay = !could_replay && retained_replay::can_advance(state);
+        drop(guard);
+        settled.map_err(|violation| self.violated(&violation))?;
+        released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
+        if can_resume_replay {
+            self.replay_retained();
+        }
+        Ok(())
+    }
+
+    /// Records the time of answers from the store or from other nodes.
+    fn note_answer(&mut self) {
+        if let Some(pace) = &mut self.pace {
+            pace.on_answer(self.hub.plane.clock.now_ms());
+        }
+    }
+
+    /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
+    fn count_durable(&mut self, journal: &Journal) -> bool {
+        let mut has_some = false;
+        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(journal) {
+            if result.is_err() {
+                self.hub.uncommitted.take_back_remembered(journal);
+            }
+            for ack in acks {
+                // One proof for each publish. The outcome of an ended commit never changes.
+                if let Some(answer) = Accepted::by(journal, commit) {
+                    self.activity.acks.answer(ack, answer);
+                    has_some = true;
+                }
+            }
+        }
+        has_some
+    }
+
+    /// Returns true if reading from the client must pause until the store has caught up.
+    fn is_ahead_of_the_store(&self) -> bool {
+        !self.activity.awaiting.is_empty()
+            && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
+    }
+
+    /// Returns the first commit that the connection or its session waits for.
+    fn waits_for(&self, state: &SessionState) -> Option<CommitId> {
+        if self.activity.awaiting.is_empty() && state.durable.is_none() {
+            return None;
+        }
+        let mine = self.activity.awaiting.first();
+        let of_session = state.durable.as_ref().and_then(|durable| durable.first_awaited());
+        mine.into_iter().chain(of_session).min()
+    }
+
+    /// Waits for the store's answer to the last publishes of an ending connection. The next connection then finds a
+    /// session without open publishes.
+    async fn await_store(&mut self) {
+        let hub = Arc::clone(&self.hub);
+        let (Some(commit), Some(journal)) = (self.activity.awaiting.last(), hub.plane.journal()) else { return };
+        // The connection ends even without the answer.
+        tokio::select! {
+            biased;
+            _ = timeout(STORE_PATIENCE, journal.store().ended(commit)) => {}
+            () = journal.hung() => {}
+        }
+        if self.count_durable(journal) {
+            let mut guard = self.session.lock();
+            // The connection is ending, so that a refusal needs no DISCONNECT.
+            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
+        }
+    }
+}
+
+/// End of a connection: handles the remaining input, releases the session, and closes the socket so that the last
+/// packet still arrives.
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Ends the connection if its end was requested or the socket cannot be written to any more. First handles
+    /// everything that the client had sent until then: a publish, or a DISCONNECT that cancels the will. Returns false
+    /// while there may be more input.
+    fn hear_out(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
+        let close = self.session.lock().must_close(&self.hub.shutdown);
+        let is_ending = close.is_some() || self.activity.lost_because.is_some();
+        if (is_ending || self.hub.shutdown.is_stopping()) && self.activity.last_bytes > 0 {
+            if !self.read_last(cx)? {
+                cx.waker().wake_by_ref();
+                return Ok(false);
+            }
+            // A busy system may deliver the new CONNECT before the last packets of this connection.
+            if close == Some(ReasonCode::SESSION_TAKEN_OVER) && self.waits_for_last(cx) {
+                return Ok(false);
+            }
+            self.activity.last_bytes = 0;
+            if let Some(connected) = self.session.lock().attachment.connected_mut() {
+                connected.is_heard_out = true;
+            }
+        }
+        match (close, &self.activity.lost_because) {
+            (Some(reason), _) => {
+                if reason == ReasonCode::SESSION_TAKEN_OVER {
+                    self.hub.stats.counters.totals.taken_over.add(1);
+                }
+                let is_expired =
+                    reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
+                Err(Ending::told(reason, is_expired.then(|| "the login has expired".to_owned())))
+            }
+            (None, Some(why)) => Err(Ending::lost(why.clone())),
+            (None, None) => Ok(true),
+        }
+    }
+
+    /// Returns true for a short time, in which input that the system has received can still reach the connection.
+    fn waits_for_last(&mut self, cx: &mut Context<'_>) -> bool {
+        let wait = self.activity.last_wait.get_or_insert_with(|| Box::pin(sleep(LAST_WAIT)));
+        wait.as_mut().poll(cx).is_pending()
+    }
+
+    /// Reads and handles the input that has arrived, regardless of the rate limit. Returns true if there is no more
+    /// input, or after as many bytes as a socket holds, so that a client cannot keep its session by sending more.
+    fn read_last(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
+        for _ in 0..READS_PER_TURN_MAX {
+            if std::mem::take(&mut self.activity.has_rest) {
+                self.work_on_pending()?;
+            }
+            if self.link_use.as_deref_mut().is_some_and(LinkUse::stop_waiting) || self.activity.has_rest {
+                continue; // the next read may find the end of the stream, so the packets that wait come first
+            }
+            match self.read_once(cx) {
+                Poll::Pending => return Ok(!self.activity.has_rest),
+                Poll::Ready(read) => self.activity.last_bytes = self.activity.last_bytes.saturating_sub(read?),
+            }
+        }
+        Ok(self.activity.last_bytes == 0 && !self.activity.has_rest)
+    }
+
+    /// Ends the connection. Releases the session before writing the last bytes, so that a slow socket does not delay
+    /// the next connection.
+    async fn finish(mut self, ending: Ending) {
+        if self.hub.plane.node.cluster().is_some() {
+            // After a pause of the process, another node may have published the will.
+            self.session.lock().attachment.request_close(ReasonCode::UNSPECIFIED_ERROR);
+            self.hub.replication.awake(&self.hub.plane.clock).await;
+        }
+        self.await_last_confirmation().await;
+        self.await_store().await;
+        let last = {
+            let mut guard = self.session.lock();
+            let state = &mut *guard;
+            if let Some((reason, why)) = &ending.tell {
+                let active = &mut *state.active;
+                active.machine.disconnect(*reason, why.as_deref(), &mut active.outbox);
+            }
+            self.activity.gate =
+                Confirmation::all(self.activity.gate.take().into_iter().chain(replicas::take_gate(&self.hub, state)));
+            std::mem::take(&mut state.active.outbox)
+        };
+        self.trace(&last);
+        self.has_let_go = true;
+        self.limiter = None; // the limiter has the client's place in its quotas
+        end::let_go(&self.hub, &self.session, ending.farewell, ending.session_expiry_s, || {
+            events::disconnected(&self.hub, &self.session, &self.identity, &ending);
+        });
+        let speaks = ending.tell.is_some();
+        let writing = std::mem::take(&mut self.activity.writing);
+        let unwritten = writing.get(self.activity.written..).unwrap_or_default();
+        let stream = &mut self.stream;
+        let gate = self.activity.gate.take();
+        let close = async {
+            if let Some(gate) = gate {
+                // Nodes never refuse a notice.
+                let _ = gate.wait().await;
+            }
+            stream.write_all(unwritten).await?;
+            stream.write_all(&last).await?;
+            stream.shutdown().await?;
+            if speaks {
+                drain(stream).await?;
+            }
+            io::Result::Ok(())
+        };
+        // A socket that is lost, or too slow for the last packet, is closed anyway.
+        let linger = if self.hub.shutdown.is_stopping() { LINGER_AT_STOP } else { LINGER };
+        if let Ok(Err(error)) = timeout(linger, close).await {
+            tracing::trace!(%error, "the last bytes were not written");
+        }
+    }
+}
+
+/// Use of the links to other nodes by a connection.
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
+    fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> Admission {
+        let Some(cluster) = self.hub.plane.node.cluster() else { return Admission::default() };
+        let first_use = || Box::new(LinkUse::new(self.hub.parties.link_share(&self.identity)));
+        self.link_use.get_or_insert_with(first_use).admit(cluster, batch, len)
+    }
+
+    /// Stops reading until the user has a share again.
+    fn await_link_share(&mut self) {
+        let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
+        own.wait(cluster).into_iter().for_each(|renewed| self.activity.pause_until(renewed));
+    }
+}
+
+/// Effects of a reload on an open connection. The limits that its CONNACK has announced stay.
+impl<S> Connection<S> {
+    /// Takes the present rates and quotas, and ends the connection if its listener might refuse the client now.
+    #[cold]
+    fn follow_reload(&mut self) {
+        let hub = &*self.hub;
+        self.reloads = hub.settings.reloads(); // first, so that a further reload is not missed
+        let permit = hub.access.quotas.keep(&hub.settings.options(), &self.identity);
+        let has_other_rules = self.counted.listener().has_other_rules(&hub.access, &self.identity);
+        if self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused) {
+            self.session.set_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent
+        }
+        self.limiter = Limiter::of(&hub.settings, &hub.plane, permit);
+        if has_other_rules {
+            self.activity.last_bytes = 0; // rules that were never meant for this client would judge its last packets
+        }
+        if has_other_rules || !self.counted.listener().keeps(&self.identity) {
+            let listener = self.counted.listener().name();
+            let client = &*self.identity.client_id;
+            tracing::info!(client, listener, "is disconnected, because its listener is closed or has changed");
+            self.session.lock().attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
+        }
+    }
+}
+
+/// Publishes and subscriptions of a connection that wait for other nodes.
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Answers the publishes and subscriptions that all nodes have confirmed.
+    fn take_confirmed(&mut self) -> Result<(), Ending> {
+        let has_acks = self.activity.count_confirmed();
+        let hub = Arc::clone(&self.hub);
+        let mut guard = self.session.lock();
+        let state = &mut *guard;
+        let mut has_suback = false;
+        if let Some(unconfirmed) = &mut self.activity.unconfirmed {
+            while let Some(held) = unconfirmed.subacks.pop_front_if(|held| held.confirmation.is_complete()) {
+                state.ensure_buffer();
+                held.release(state);
+                has_suback = true;
+            }
+            unconfirmed.pause.take_if(|pause| pause.is_complete());
+            if unconfirmed.publishes.is_empty() && unconfirmed.pause.is_none() && unconfirmed.subacks.is_empty() {
+                self.activity.unconfirmed = None;
+            }
+        }
+        let mut written = Ok(());
+        if has_acks {
+            state.ensure_buffer();
+            written = pipeline::write_acks(&hub, &mut self.activity.acks, state);
+        }
+        drop(guard);
+        if has_acks {
+            self.note_answer();
+        }
+        written.map_err(|violation| self.violated(&violation))?;
+        if has_suback {
+            self.replay_retained();
+        }
+        Ok(())
+    }
+
+    /// Waits for the other nodes' answers to the last publishes of an ending connection, so that the next connection
+    /// finds a session without open publishes.
+    async fn await_last_confirmation(&mut self) {
+        let Some(unconfirmed) = &self.activity.unconfirmed else { return };
+        let all: Vec<Arc<Confirmation>> =
+            unconfirmed.publishes.iter().map(|(confirmation, _)| Arc::clone(confirmation)).collect();
+        let all_answers = async {
+            for confirmation in all {
+                // The outcome is counted below.
+                let _ = confirmation.wait().await;
+            }
+        };
+        // The connection ends even if this takes longer.
+        let _ = timeout(NODES_PATIENCE, all_answers).await;
+        if self.activity.count_confirmed() {
+            let hub = Arc::clone(&self.hub);
+            let mut guard = self.session.lock();
+            // The connection is ending, so that a refusal needs no DISCONNECT.
+            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
+        }
+    }
+}
+
+/// Handling of one read.
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Handles all complete packets. Returns their length in bytes.
+    fn work(&mut self, bytes: &[u8]) -> Result<usize, Ending> {
+        let hub = Arc::clone(&self.hub);
+        let mut batch = Batch::of_read(&hub, Arc::clone(&self.identity), bytes);
+        let admission = self.admit_to_links(&mut batch, bytes.len());
+        self.session.set_heard(batch.now_ms);
+        self.has_heard = true;
+        let mut used = 0;
+        let mut tally = Tally::default();
+        let result = loop {
+            let mut steps = recycle(STEPS.take());
+            let answerable_before = tally.answerable();
+            let rest = bytes.get(used..).unwrap_or_default();
+            let parsed = self.parse(rest, admission, &mut steps, &mut tally, batch.now_ms);
+            if hub.diagnostics.watch.is_on() {
+                let read = bytes.get(used..used + parsed.used).unwrap_or_default();
+                if let Some((at, answer)) =
+                    hub.diagnostics.watch.read(batch.now_ms, &self.identity.client_id, read, &self.rules, &steps)
+                    && let Some(connected) = self.session.lock().attachment.connected_mut()
+                    && !connected.ack_timer.as_deref().is_some_and(AckTimer::has_sample)
+                {
+                    connected.ack_timer = AckTimer::of(&steps, at, self.activity.acks.len(), Some(answer));
+                }
+            }
+            used += parsed.used;
+            // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
+            self.activity.is_unflushed |= parsed.awaits_answers;
+            self.observe_pace(&mut batch, tally.answerable() - answerable_before);
+            let is_overdue = used > parsed.used && batch.is_overdue(&hub.plane);
+            let mut result = blocking::run(is_overdue, || self.carry_out(&mut batch, &steps));
+            STEPS.set(recycle(steps));
+            if result.is_ok()
+                && let Some(violation) = parsed.violation
+            {
+                result = Err(self.violated(&violation));
+            }
+            if result.is_err() || parsed.is_drained {
+                break result;
+            }
+            if parsed.needs_share {
+                self.await_link_share();
+            }
+            if parsed.needs_share || self.activity.awaits_suback() || tally.fills_turn() {
+                self.activity.has_rest = true;
+                break result;
+            }
+        };
+        self.submit(&mut batch);
+        self.activity.await_nodes(&mut batch);
+        let topic_bytes = if batch.link_share.is_some() { tally.topic_bytes } else { 0 };
+        batch.finish(&hub);
+        if let Some((cluster, own)) = hub.plane.node.cluster().zip(self.link_use.as_mut()) {
+            own.charge(cluster, admission, used + topic_bytes);
+        }
+        hub.stats.counters.totals.packets_received.add(tally.packets);
+        hub.stats.counters.totals.packets_sent.add(tally.answers);
+        hub.stats.counters.publishes_received.add(tally.publishes);
+        hub.stats.counters.totals.payload_received_bytes.add(tally.payload_bytes);
+        self.slow_down(tally.publishes.iter().sum(), used as u64);
+        result.map(|()| used)
+    }
+
+    /// Sets the patience of the batch, after `new` publishes at QoS 1 and 2. Only a store needs the patience.
+    fn observe_pace(&mut self, batch: &mut Batch<'_>, new: u64) {
+        if new > 0 && self.hub.plane.journal().is_some() {
+            let pace = self.pace.get_or_insert_default();
+            batch.patience = pace.on_publishes(batch.now_ms, self.activity.acks.len(), new as usize);
+        }
+    }
+
+    /// Decodes packets and passes them to the session machine, under the session's lock. Collects the remaining
+    /// work as steps.
+    fn parse<'b>(
+        &self,
+        bytes: &'b [u8],
+        admission: Admission,
+        steps: &mut Vec<Step<'b>>,
+        tally: &mut Tally,
+        now_ms: u64,
+    ) -> Parsed {
+        let mut parsed = Parsed::default();
+        let mut guard = self.session.lock();
+        let state = &mut *guard;
+        state.ensure_buffer();
+        let mut got_credit = false;
+        let publishes = tally.publishes.iter().sum::<u64>();
+        while steps.len() < BATCH_PACKETS_MAX && !tally.fills_turn() {
+            let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
+                Ok(Decoded::Packet { packet, len }) => (packet, len),
+                Ok(Decoded::Incomplete { .. }) => {
+                    parsed.is_drained = true;
+                    break;
+                }
+                Err(violation) => {
+                    parsed.violation = Some(violation);
+                    break;
+                }
+            };
+            if matches!(packet, Packet::PingReq) && !steps.is_empty() {
+                break; // earlier packets are answered first
+            }
+            let is_held_back = admission.holds_back(&packet);
+            parsed.needs_share = is_held_back && !admission.is_cut_short;
+            if parsed.needs_share {
+                break;
+            }
+            parsed.used += len;
+            if is_held_back {
+                self.hub.plane.drops.add(Reason::NodeBehind, u64::from(matches!(packet, Packet::Publish(_))));
+                continue;
+            }
+            tally.count(&packet);
+            match state.handle(&self.hub, packet) {
+                Ok(Step::Nothing) => {}
+                Ok(Step::Credit) => got_credit = true,
+                Ok(step) => {
+                    // What the client has sent after a SUBSCRIBE is handled after the SUBACK, which may wait for
+                    // others.
+                    let is_last = matches!(step, Step::Disconnect { .. })
+                        || matches!(step, Step::Subscribe(_)) && self.hub.plane.node.cluster().is_some();
+                    tally.topic_bytes += arrival(&step).map_or(0, |one| one.incoming.topic.len());
+                    steps.push(step);
+                    if is_last {
+                        break;
+                    }
+                }
+                Err(violation) => {
+                    parsed.violation = Some(violation);
+                    break;
+                }
+            }
+        }
+        if let Some(consuming) = &mut state.consuming {
+            consuming.leases.end_read();
+        }
+        if got_credit {
+            state.pump(&self.hub, now_ms); // also submits the session's changes to the store
+            self.session.note_room(state);
+        }
+        parsed.awaits_answers = awaits_answers(state);
+        state.account_aliases(&self.hub.plane);
+        state.attachment.note_traffic(parsed.used);
+        state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
+        if tally.answerable() > 0 {
+            self.time_an_answer(state, steps);
+        }
+        parsed.violation = parsed.violation.or_else(|| self.check_reading(state));
+        parsed
+    }
+
+    /// Begins to measure the time until the acknowledgement of one of the publishes, unless a measurement is running.
+    fn time_an_answer(&self, state: &mut SessionState, steps: &[Step<'_>]) {
+        if let Some(connected) = state.attachment.connected_mut().filter(|connected| connected.ack_timer.is_none()) {
+            connected.ack_timer = AckTimer::sample(steps, self.activity.acks.len());
+        }
+    }
+
+    /// Returns the violation of a client that does not read its answers.
+    fn check_reading(&self, state: &SessionState) -> Option<Violation> {
+        state.never_reads(&self.hub.settings).then(|| {
+            self.hub.stats.counters.totals.slow_closed.add(1);
+            let detail = "the client causes answers and does not read them";
+            Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
+        })
+    }
+
+    /// Routes publishes and changes subscriptions without the session's lock, then writes the acknowledgements
+    /// that are ready.
+    fn carry_out(&mut self, batch: &mut Batch<'_>, steps: &[Step<'_>]) -> Result<(), Ending> {
+        let mut ending = None;
+        let mut rest = steps;
+        let mut count = 0_usize;
+        let mut is_overdue = false;
+        while let Some(step) = rest.first()
+            && ending.is_none()
+        {
+            let burst = burst_len(rest);
+            count += 1;
+            is_overdue |= count.is_multiple_of(STEPS_PER_CLOCK_READ) && batch.is_overdue(&self.hub.plane);
+            match step {
+                Step::Publish { .. } => {
+                    let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
+                    arrivals.extend(rest.iter().take(burst).filter_map(arrival));
+                    let is_late = self.activity.last_bytes == 0 && self.hub.shutdown.is_stopping();
+                    let from = Publisher {
+                        session: &self.session,
+                        identity: &self.identity,
+                        queue: self.queue,
+                        is_late,
+                        bridge: self.bridge,
+                    };
+                    let acks = &mut self.activity.acks;
+                    blocking::run(is_overdue, || pipeline::publish(&self.hub, batch, acks, &from, &arrivals));
+                }
+                Step::Subscribe(packet) => {
+                    let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
+                    let held = blocking::run(is_heavy, || {
+                        subscribe::subscribe(&self.hub, &self.session, &self.identity, packet)
+                    });
+                    held.into_iter().for_each(|held| self.activity.hold_suback(held));
+                }
+                Step::Unsubscribe(packet) => {
+                    let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
+                    blocking::run(is_heavy, || subscribe::unsubscribe(&self.hub, &self.session, packet));
+                }
+                Step::Authenticate(outcome) => ending = self.authenticate_again(outcome).err(),
+                Step::Disconnect { with_will, session_expiry_s } => {
+                    let farewell = if *with_will { Farewell::WithWill } else { Farewell::Clean };
+                    let why = "the client said goodbye".to_owned();
+                    ending = Some(Ending { farewell, tell: None, why, session_expiry_s: *session_expiry_s });
+                }
+                Step::Nothing | Step::Credit | Step::Delivered { .. } => {}
+            }
+            rest = rest.get(burst..).unwrap_or_default();
+        }
+        self.abandon(rest);
+        if !self.activity.acks.is_empty() {
+            let mut state = self.session.lock();
+            if let Err(violation) = pipeline::write_acks(&self.hub, &mut self.activity.acks, &mut state) {
+                drop(state);
+                ending.get_or_insert_with(|| self.violated(&violation));
+            }
+        }
+        ending.map_or(Ok(()), Err)
+    }
+
+    /// Abandons the steps that are left when the connection ends. Their publishes count as never received.
+    fn abandon(&self, steps: &[Step<'_>]) {
+        for step in steps {
+            if let Step::Publish { token: Some(token), .. } = step {
+                self.session.lock().active.machine.abandon(*token);
+            }
+        }
+    }
+
+    fn violated(&self, violation: &Violation) -> Ending {
+        self.hub.stats.counters.totals.violations.add(1);
+        Ending::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
+    }
+
+    /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
+    fn authenticate_again(&mut self, outcome: &Outcome<'_>) -> Result<(), Ending> {
+        let ended = |reason| Ending::told(reason, Some("re-authentication".to_owned()));
+        let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
+        match outcome.reason {
+            ReasonCode::RE_AUTHENTICATE => {
+                self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub.access, &method).map_err(ended)?));
+            }
+            ReasonCode::CONTINUE_AUTHENTICATION if self.activity.exchange.is_some() => {}
+            _ => return Err(ended(ReasonCode::PROTOCOL_ERROR)),
+        }
+        let Some(exchange) = &mut self.activity.exchange else { return Ok(()) };
+        let data = outcome.properties.authentication_data().unwrap_or_default();
+        let (reason, data) = match exchange.step(&self.hub.access, data).map_err(ended)? {
+            Reply::Continue(data) => (ReasonCode::CONTINUE_AUTHENTICATION, data),
+            Reply::Done(username, data) => {
+                if self.identity.username.as_ref() != Some(&username) {
+                    return Err(ended(ReasonCode::NOT_AUTHORIZED)); // the user cannot change
+                }
+                self.activity.exchange = None;
+                (ReasonCode::SUCCESS, data)
+            }
+        };
+        let mut state = self.session.lock();
+        let active = &mut *state.active;
+        active.machine.continue_authentication(reason, Some(&data), &mut active.outbox);
+        Ok(())
+    }
+
+    /// Charges a read to the rate limits of the connection, and pauses reading if a limit is exceeded.
+    fn slow_down(&mut self, publishes: u64, bytes: u64) {
+        let Some(limiter) = &mut self.limiter else { return };
+        let now_ms = self.hub.plane.clock.now_ms();
+        let wait_ms = limiter.publishes.spend(publishes, now_ms).max(limiter.bytes.spend(bytes, now_ms));
+        // A client that only acknowledges or pings does not pay for the others.
+        let shared_ms = limiter.permit.as_ref().filter(|_| publishes > 0).map(|one| one.spend(publishes, now_ms));
+        let wait_ms = wait_ms.max(shared_ms.unwrap_or(0));
+        if wait_ms > 0 {
+            limiter.is_paused = true;
+            limiter.pause.as_mut().reset(self.hub.plane.clock.instant(now_ms + wait_ms).into());
         }
     }
 }
@@ -522,7 +1136,7 @@ impl<S> Drop for Connection<S> {
         }
         if !self.has_let_go {
             let report = || {
-                events::departed(&self.hub.access, &self.hub.shutdown, &self.session, &self.identity, events::CLOSED)
+                events::departed(&self.hub.access, &self.hub.shutdown, &self.session, &self.identity, events::CLOSED);
             };
             end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
         }

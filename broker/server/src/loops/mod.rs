@@ -4,6 +4,7 @@
 //! so that a message passes each Primer once at most. A broker also drops a message whose number it has seen, so that
 //! meshes deliver once. `rings` finds the loops that lose marks on the way.
 
+pub(crate) mod machine;
 mod mark;
 mod rings;
 mod seen;
@@ -27,7 +28,6 @@ use self::{
     rings::{Rings, Treatment},
     seen::Seen,
 };
-use crate::host;
 
 /// Subscription identifier with which a Primer's bridge asks another Primer for marks.
 pub const WANTS_MARKS: u32 = 268_435_001;
@@ -176,7 +176,7 @@ fn bound(count: u64, message: &Parts<'_>) -> u64 {
 impl Loops {
     pub(crate) fn new(random: &[u8], directory: Option<&Path>) -> Self {
         let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 18);
-        Self { number, place: host::place(directory), ..Self::default() }
+        Self { number, place: machine::place(directory), ..Self::default() }
     }
 
     /// Returns a name for the broker behind a client with the bridge bit.
@@ -184,7 +184,7 @@ impl Loops {
         BrokerName::of_foreign(&[self.name(node, now_ms).as_str().as_bytes(), client_id.as_bytes()])
     }
 
-    /// Returns the name of this broker. A lone broker adds the [place](host::place): SD cards get copied.
+    /// Returns the name of this broker. A lone broker adds the [place](machine::place): SD cards get copied.
     pub(crate) fn name(&self, node: &Node, now_ms: u64) -> BrokerName {
         let mut known = self.name.lock();
         if let Some((name, _)) = known.filter(|(_, until_ms)| now_ms < *until_ms) {

@@ -1,5 +1,6 @@
 //! Options of the broker. The field names contain the units.
 
+pub(crate) mod cluster;
 mod listener;
 pub(crate) mod quota;
 
@@ -15,8 +16,8 @@ pub use primer::{Definition, StoreOptions, internal::frontend::NodeOptions};
 pub use primer_core::backlog::{Bounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 
+pub use self::cluster::ClusterOptions;
 pub use self::listener::{ANY_PATH, Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions};
-pub use crate::cluster::options::ClusterOptions;
 
 pub use primer_core::address::Dialect;
 
@@ -87,7 +88,8 @@ pub struct Options {
     pub listeners: Vec<ListenerOptions>,
     /// Name of the node in `$SYS/brokers/NAME/...`.
     pub node_name: String,
-    /// Protocol limits, which the broker announces to clients and enforces.
+    /// Protocol limits, which the broker announces to clients and enforces. [`ServerOptions`] has their defaults,
+    /// such as the largest packet and the cap on the session expiry.
     pub protocol: ServerOptions,
     /// Limits of the node.
     pub node: NodeOptions,

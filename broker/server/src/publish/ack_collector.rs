@@ -5,11 +5,12 @@ use primer::internal::journal::{CommitId, Sync};
 use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
-use super::{
-    batch::{Batch, Burst},
-    targets,
+use super::batch::Batch;
+use crate::{
+    publication::{Burst, targets},
+    session::{delivery::Delivered, hub::Plane},
+    settings::Settings,
 };
-use crate::{hub::Plane, session::delivery::Delivered, settings::Settings};
 
 /// Notifier of a connection, which acknowledges the publishes of one client.
 pub(crate) type Acks = Notifier<PublishToken>;

@@ -4,7 +4,6 @@
 //! Consecutive publications with the same topic and QoS form a *burst*: the burst is routed once, and each destination
 //! is locked once for all of its publications.
 
-mod burst;
 mod frames;
 
 use std::{sync::Arc, task::Waker};
@@ -21,15 +20,18 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
-pub(crate) use self::burst::{Burst, Provenance, Publication, RetainedChange, expires_at_ms, of_program, qos_of};
 use self::frames::Frames;
 use crate::{
     access::Identity,
-    hub::{Hub, Plane},
     limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
     options::Options,
+    publication::{Burst, Publication},
     schema,
-    session::delivery::{Delivered, DeliveryOptions},
+    session::{
+        delivery::{Delivered, DeliveryOptions},
+        hub::{Hub, Plane},
+        uncommitted::{Moved, Uncommitted},
+    },
 };
 
 /// Work of a connection that results from one read. Borrows the bytes of the read for new messages.
@@ -287,6 +289,12 @@ impl<'b> Batch<'b> {
                 self.draft.message(ticket, &stored.destinations, expires_unix_ms, &content);
             }
         }
+    }
+
+    /// Records a move that depends on the commit of the batch's draft.
+    pub(crate) fn moves(&mut self, uncommitted: &Uncommitted, moved: Moved) {
+        let id = uncommitted.lock().add(moved);
+        self.moved.push(id);
     }
 
     /// Makes an acknowledgement wait until the draft is durable.

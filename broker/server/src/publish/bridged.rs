@@ -17,18 +17,21 @@ use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
 use super::{
     ack_collector::{AckCollector, Acks},
-    batch::{Batch, Burst, Provenance, Publication},
-    enqueue,
+    batch::Batch,
     fanout::{self, Marking},
     pipeline::{self, Arrival, Publisher},
+    to_queue,
 };
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    hub::{Hub, Plane},
+    bridge_routes::{Outlet, OutletRoute},
     loops::{Exit, Loops, Source, Trust},
-    outlet::{Outlet, OutletRoute},
-    session::SharedSession,
+    publication::{Burst, Provenance, Publication},
+    session::{
+        SharedSession,
+        hub::{Hub, Plane},
+    },
 };
 
 /// A client's numbers count only if the client may write any of these topics.
@@ -219,7 +222,7 @@ fn give_to_outbox(
     let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
     let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
     let queue = route.lasting_queue(burst.first().retain).unwrap_or(&route.queue);
-    enqueue::enqueue_in_transit(plane, batch, burst, queue, terms, |index, delivered| {
+    to_queue::enqueue_in_transit(plane, batch, burst, queue, terms, |index, delivered| {
         if !route.is_live_only {
             collector.count_queue(index, delivered);
         }

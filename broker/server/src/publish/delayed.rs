@@ -15,13 +15,13 @@ use primer_core::commit::Refused;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    batch::{Batch, Publication},
+    batch::Batch,
     pipeline::{self, Via},
-    recovery,
 };
 use crate::{
-    hub::{Hub, Plane},
+    publication::Publication,
     schema,
+    session::hub::{Hub, Plane},
 };
 
 /// Maximum number of messages in one commit.
@@ -54,7 +54,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
 async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
     let options =
         ConsumeOptions { keeps_leases: true, is_exclusive: true, ..ConsumeOptions::prefetch(BATCH_MAX as u32) };
-    let may_publish = || !hub.shutdown.is_stopping() && recovery::may_publish(&hub.plane);
+    let may_publish = || !hub.shutdown.is_stopping() && pipeline::may_publish(&hub.plane);
     if !may_publish() {
         return Ok(());
     }

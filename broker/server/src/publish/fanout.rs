@@ -9,22 +9,22 @@ use primer::internal::{
 use primer_core::trie::Subscribers;
 use primer_mqtt::codec::packet::QoS;
 
+use super::{copies, to_session};
 use crate::{
-    cluster::sessions::copies,
-    heavy,
-    hub::Hub,
+    blocking,
     limits::COPIES_EACH_MAX,
     loops::WANTS_MARKS,
     options::Overlap,
+    publication::Burst,
     publish::{
-        batch::{Batch, Burst},
+        batch::Batch,
         bridged,
         share_groups::{self, ServedGroups},
     },
     session::{
         SharedSession, Subscription,
         delivery::{Delivered, DeliveryOptions, Source},
-        intake,
+        hub::Hub,
     },
 };
 
@@ -62,7 +62,7 @@ pub(super) fn route(
     }
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
     let is_heavy = fan_out.count_deliveries(&matching);
-    let groups = heavy::run(is_heavy, || {
+    let groups = blocking::run(is_heavy, || {
         fan_out.give_to_subscribers(&matching, &mut answer);
         share_groups::give_own(&mut fan_out, matching.groups(), &mut answer)
     });
@@ -89,7 +89,7 @@ pub(crate) fn route_foreign(
     }
     let mut fan_out = FanOut::new(hub, batch, burst, Source::OtherNode);
     let is_heavy = fan_out.count_deliveries(&matching);
-    heavy::run(is_heavy, || {
+    blocking::run(is_heavy, || {
         if audience.has_subscribers {
             fan_out.give_to_subscribers(&matching, &mut |index, delivered| answer(index, &[], delivered));
         }
@@ -125,7 +125,7 @@ pub(crate) fn route_to_bridges(
     }
     let is_heavy = batch.is_heavy_with(0);
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    heavy::run(is_heavy, || fan_out.give_to_sessions(matches, &mut answer));
+    blocking::run(is_heavy, || fan_out.give_to_sessions(matches, &mut answer));
     drop(trie);
     fan_out.send_copies(answer);
 }
@@ -180,8 +180,8 @@ impl<'n> Matching<'n> {
 
 /// One burst on its way to sessions. Ends with [`send_copies`](Self::send_copies), after the routing table is unlocked.
 pub(super) struct FanOut<'f, 'b> {
-    pub(super) hub: &'f Hub,
-    pub(super) batch: &'f mut Batch<'b>,
+    pub(crate) hub: &'f Hub,
+    pub(crate) batch: &'f mut Batch<'b>,
     pub(super) burst: Burst<'f, 'f>,
     source: Source,
     /// True if several subscribers get the burst, so that its encoded frames are worth keeping.
@@ -192,7 +192,7 @@ pub(super) struct FanOut<'f, 'b> {
 }
 
 impl<'f, 'b> FanOut<'f, 'b> {
-    pub(super) const fn new(hub: &'f Hub, batch: &'f mut Batch<'b>, burst: Burst<'f, 'f>, source: Source) -> Self {
+    pub(crate) const fn new(hub: &'f Hub, batch: &'f mut Batch<'b>, burst: Burst<'f, 'f>, source: Source) -> Self {
         Self { hub, batch, burst, source, shares_frames: false, marking: None, copies: Vec::new() }
     }
 
@@ -294,7 +294,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
         which: impl ExactSizeIterator<Item = usize> + Clone,
         answer: impl FnMut(usize, Delivered),
     ) {
-        if let Some(copies) = intake::deliver(self.hub, self.batch, session, options, self.burst, which, answer) {
+        if let Some(copies) = to_session::deliver(self.hub, self.batch, session, options, self.burst, which, answer) {
             self.copies.extend(copies);
         }
     }

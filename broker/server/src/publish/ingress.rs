@@ -11,19 +11,16 @@ use primer::{
 };
 use primer_core::{address::Target, commit::Refused};
 
-use super::{
-    ack_collector::AckCollector,
-    batch::{Batch, Provenance, Publication, of_program},
-    delaying::Delay,
-    enqueue, pipeline,
-    targets::target,
-    uncommitted::Moved,
-};
+use super::{ack_collector::AckCollector, batch::Batch, delay_intake::Delay, pipeline, to_queue};
 use crate::{
-    heavy,
-    hub::{Hub, Plane},
-    inspect::{incidents::Event, model::Kind},
-    session::delivery::Delivered,
+    blocking,
+    diagnostics::{incidents::Event, model::Kind},
+    publication::{Provenance, Publication, of_program, targets::target},
+    session::{
+        delivery::Delivered,
+        hub::{Hub, Plane},
+        uncommitted::Moved,
+    },
 };
 
 /// Passes publications of one topic through the ingress, and then to their destinations, after a delay if there is one.
@@ -38,7 +35,7 @@ pub(crate) fn commit(
     // Consecutive unchanged publications continue together.
     let mut passed = 0;
     for (index, one) in publications.iter().enumerate() {
-        let admission = heavy::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(one)));
+        let admission = blocking::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(one)));
         if matches!(admission, Admission::Pass) {
             continue;
         }
@@ -150,7 +147,7 @@ fn produce(
 ) {
     let Product { queue, message } = product;
     if let Some(queue) = queue {
-        let answers = enqueue::enqueue_product(&hub.plane, batch, queue, message, source.qos);
+        let answers = to_queue::enqueue_product(&hub.plane, batch, queue, message, source.qos);
         return answers.into_iter().for_each(|answer| collector.count_queue(0, answer));
     }
     let Ok(built) = message.stored(batch.now_ms, "") else {

@@ -1,22 +1,29 @@
 //! Path of a publish: rights, mapping rules, destinations, commit, acknowledgement.
+//!
+//! `pipeline` has the order of the steps. `fanout` finds the subscribers, and each `to_*` serves one destination.
+//! In a cluster, `copies` sends the messages of a session to its other nodes, where `holder` queues them.
 
 pub(crate) mod ack_collector;
-pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod bridged;
+mod capacity;
+pub(crate) mod control;
+pub(crate) mod copies;
+mod delay_intake;
 pub(crate) mod delayed;
-mod delaying;
-pub(crate) mod enqueue;
+pub(crate) mod direct_messages;
 pub(crate) mod fanout;
+pub(crate) mod holder;
 mod ingress;
 pub(crate) mod pipeline;
-pub(crate) mod recovery;
 pub(crate) mod refusal;
 mod requests;
-pub(crate) mod retaining;
-mod room;
-mod served;
+pub(crate) mod retained_in_cluster;
 mod share_dispatch;
 pub(crate) mod share_groups;
-pub(crate) mod targets;
-pub(crate) mod uncommitted;
+pub(crate) mod share_handover;
+mod to_devices;
+pub(crate) mod to_log;
+pub(crate) mod to_queue;
+pub(crate) mod to_retained;
+pub(crate) mod to_session;

@@ -24,28 +24,33 @@ use primer_mqtt::{
 
 use super::{
     ack_collector::{AckCollector, Acks},
-    append,
-    batch::{Batch, Burst, Provenance, Publication, expires_at_ms},
-    bridged,
-    delaying::{Delay, hold},
-    enqueue,
+    batch::Batch,
+    bridged, capacity,
+    delay_intake::{Delay, hold},
     fanout::{self, Routed},
     ingress,
     refusal::{code_of, note_refusal, tell_denied},
     requests::{is_v5, take_answers, take_commands},
-    retaining::{self, RetainedOutcome},
-    room, served,
     share_groups::ServedGroups,
-    targets::{target, undelayed},
+    to_devices, to_log, to_queue,
+    to_retained::{self, RetainedOutcome},
 };
 use crate::{
     access::{self, Identity},
     access_control::AccessControl,
-    cluster::replication::Replication,
-    hub::{Hub, Plane},
     loops::{BrokerName, is_marked},
+    publication::{
+        Burst, Provenance, Publication, expires_at_ms,
+        targets::{target, undelayed},
+    },
     schema,
-    session::{SessionState, SharedSession, delivery::Delivered, registry::Registry},
+    session::{
+        SessionState, SharedSession,
+        delivery::Delivered,
+        hub::{Hub, Plane},
+        registry::Registry,
+        replication_state::Replication,
+    },
     settings::Settings,
 };
 
@@ -128,15 +133,15 @@ pub(crate) fn route(
         Ok(Target { address: Address::Control, .. }) => take_commands(hub, from, &publications, &mut collector),
         Ok(Target { address: Address::Lease(token), .. }) => take_answers(hub, from, token, burst, &mut collector),
         Ok(Target { address: Address::Queue(_), delay_s: None, .. })
-            if publications.iter().any(|one| enqueue::shown_topic(one).is_some()) =>
+            if publications.iter().any(|one| to_queue::shown_topic(one).is_some()) =>
         {
             push_shown(hub, batch, from, &publications, &mut collector);
         }
         // A client that has proven nothing reaches neither the rules nor the queue of delayed messages.
-        Ok(_) if identity.is_provisioning() => served::serve(hub, batch, burst, &mut collector, give_to_topic),
+        Ok(_) if identity.is_provisioning() => to_devices::serve(hub, batch, burst, &mut collector, give_to_topic),
         Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
-            enqueue::push_delayed(
+            to_queue::push_delayed(
                 &hub.plane,
                 &hub.registry,
                 batch,
@@ -210,15 +215,15 @@ fn push_shown(
     collector: &mut AckCollector<'_>,
 ) {
     for (index, one) in publications.iter().enumerate() {
-        let shown = Publication { topic: enqueue::shown_topic(one).unwrap_or(one.topic), ..*one };
+        let shown = Publication { topic: to_queue::shown_topic(one).unwrap_or(one.topic), ..*one };
         let answers = if hub.access.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
-            enqueue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, &shown)
+            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, &shown)
         } else if session.lock().consuming.is_some() {
             // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
-            enqueue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, one)
+            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, one)
         } else {
             tell_denied(&hub.stats, batch.now_ms, identity, &shown, &"it may not write there");
-            enqueue::refusal(&hub.plane, Refused::NotAuthorized)
+            to_queue::refusal(&hub.plane, Refused::NotAuthorized)
         };
         answers.into_iter().for_each(|answer| collector.count_queue(index, answer));
     }
@@ -351,7 +356,7 @@ fn give_to_all(
     let mut routed = burst;
     let unretained;
     if burst.first().retain {
-        match retaining::give_to_retained(hub, batch, burst, collector, burst.first().provenance.retained_change) {
+        match to_retained::give_to_retained(hub, batch, burst, collector, burst.first().provenance.retained_change) {
             RetainedOutcome::Done => {}
             RetainedOutcome::NoRoom => return,
             RetainedOutcome::OlderStays => {
@@ -380,7 +385,7 @@ fn give_to_all(
 /// Gives a burst to all destinations of its topic. A publish that is refused for lack of room reaches none.
 fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     // At QoS 0 nobody hears of a refusal, and only the full destination misses the message.
-    let room = if collector.is_awaited() { room::check(hub, batch, burst) } else { Ok(()) };
+    let room = if collector.is_awaited() { capacity::check(hub, batch, burst) } else { Ok(()) };
     match room {
         Ok(()) => give_to_all(hub, batch, burst, collector, Wanted::All),
         Err(why) if burst.len() == 1 => collector.count(0, Delivered::Queued(Err(why))),
@@ -404,9 +409,9 @@ fn give_to_queues_and_logs(
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
-    enqueue::enqueue(plane, registry, batch, burst, None, collector);
+    to_queue::enqueue(plane, registry, batch, burst, None, collector);
     if plane.node.backend().has_bound_logs() {
-        append::give_to_logs(plane, batch, burst, collector);
+        to_log::give_to_logs(plane, batch, burst, collector);
     }
 }
 
@@ -449,14 +454,14 @@ fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mu
     batch.next_burst();
     match Address::of(burst.first().topic) {
         Address::Topic if hub.access.devices.serves(burst.first().topic) => {
-            served::serve(hub, batch, burst, collector, give_to_topic);
+            to_devices::serve(hub, batch, burst, collector, give_to_topic);
         }
         Address::Topic => give_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {
             give_to_queues_and_logs(&hub.plane, &hub.registry, batch, burst, collector);
             batch.store(&hub.plane, burst);
         }
-        Address::Log(_) => append::give_to_logs(&hub.plane, batch, burst, collector),
+        Address::Log(_) => to_log::give_to_logs(&hub.plane, batch, burst, collector),
         Address::Reply => answer_calls(&hub.plane, batch, burst, collector),
         Address::Control | Address::Lease(_) => {} // these need a connected client, which a will does not have
     }
@@ -539,4 +544,9 @@ pub(crate) fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
         return Cow::Borrowed(incoming.properties.as_bytes());
     }
     Cow::Owned(incoming.properties.forwardable().flatten().copied().collect())
+}
+
+/// Returns true if due messages can be published now.
+pub(crate) fn may_publish(plane: &Plane) -> bool {
+    plane.journal().is_none_or(|journal| journal.admits().is_ok())
 }

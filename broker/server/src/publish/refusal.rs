@@ -6,11 +6,10 @@ use primer::drops::reason_of;
 use primer_core::commit::Refused;
 use primer_mqtt::ReasonCode;
 
-use super::batch::{Burst, Publication};
 use crate::{
     access::Identity,
-    diagnostics::Diagnostics,
-    inspect::{incidents::Event, model::Kind},
+    diagnostics::{Diagnostics, incidents::Event, model::Kind},
+    publication::{Burst, Publication},
     settings::Settings,
     stats::Stats,
 };

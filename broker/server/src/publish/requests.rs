@@ -3,16 +3,15 @@
 use primer::drops::reason_of;
 use primer_mqtt::Version;
 
+use super::control;
 use crate::{
-    control,
-    hub::Hub,
+    publication::{Burst, Publication},
     publish::{
         ack_collector::AckCollector,
-        batch::{Burst, Publication},
         pipeline::Publisher,
         refusal::{note_refusal, tell_denied},
     },
-    session::{SharedSession, consume, delivery::Delivered},
+    session::{SharedSession, consume, delivery::Delivered, hub::Hub},
 };
 
 pub(super) fn take_commands(

@@ -18,18 +18,15 @@ use primer_core::trie;
 
 use crate::{
     access,
-    hub::Hub,
     limits::SHARE_LOOKS_MAX,
     options::ShareStrategy,
-    publish::{
-        batch::{Batch, Burst},
-        fanout::FanOut,
-        share_dispatch,
-    },
+    publication::Burst,
+    publish::{batch::Batch, fanout::FanOut, share_dispatch},
     schema::Share,
     session::{
         Subscription,
         delivery::{Delivered, Source},
+        hub::Hub,
     },
 };
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::hub::Hub;
 use crate::{
     access::Identity,
-    hub::Hub,
     schema,
     session::{SessionState, consume},
 };

@@ -1,7 +1,6 @@
 //! Consuming of queues and logs by a connected client: joins them, and moves their messages into the session while the
 //! client has room. [`Consuming`] has the subscriptions.
 
-pub(crate) mod browse;
 pub(crate) mod feed;
 pub(crate) mod lease;
 pub(crate) mod log_feed;
@@ -17,8 +16,8 @@ use self::{
     feed::{Unserved, Worker},
     lease::Leaving,
 };
+use super::hub::Hub;
 use crate::{
-    hub::Hub,
     limits::{PASSED_OVER_MAX, PREFETCH_MAX, PUMP_BYTES_MAX},
     session::{
         SessionState,
@@ -105,7 +104,7 @@ pub(crate) fn can_advance(state: &SessionState) -> bool {
     state.consuming.as_ref().is_some_and(|consuming| consuming.has_more()) && has_room(state)
 }
 
-fn has_room(state: &SessionState) -> bool {
+pub(crate) fn has_room(state: &SessionState) -> bool {
     state.is_connected()
         && !state.holds_packets()
         && state.attachment.close_reason().is_none()

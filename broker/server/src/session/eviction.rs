@@ -5,11 +5,11 @@ use std::sync::Arc;
 use primer::internal::frontend::{Holder, Room};
 use tokio::time::Instant;
 
-use super::SharedSession;
-use crate::{
+use super::{
+    SharedSession,
     hub::{Hub, Plane},
-    limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART},
 };
+use crate::limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART};
 
 /// Returns true if [`relieve`] must not wait for the next sweep.
 pub(crate) fn is_urgent(plane: &Plane) -> bool {
@@ -111,5 +111,5 @@ pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
             sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, party }));
         }
     }
-    crate::heavy::run(true, || hub.plane.node.backend().make_room(room, sessions))
+    crate::blocking::run(true, || hub.plane.node.backend().make_room(room, sessions))
 }

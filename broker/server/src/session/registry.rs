@@ -14,10 +14,7 @@ use parking_lot::Mutex;
 use primer::internal::frontend::SubscriberKey;
 use primer_core::backlog::{Backlog, Bounds};
 
-use crate::{
-    limits::REGISTRY_SHARDS,
-    session::{SharedSession, keep_alive::SessionPlace},
-};
+use crate::{limits::REGISTRY_SHARDS, session::SharedSession, timers::keep_alive::SessionPlace};
 
 type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 

@@ -129,7 +129,7 @@ pub(crate) struct SessionGuard<'s> {
 
 impl SessionGuard<'_> {
     /// Leaves it to a later lock to let the session hibernate, because the next use is likely to come soon.
-    pub(super) const fn stay_awake(&mut self) {
+    pub(crate) const fn stay_awake(&mut self) {
         self.may_hibernate = false;
     }
 }

@@ -1,7 +1,7 @@
 //! State of a session under its lock: a few parts, each with its own file, and the methods that change several of them.
 //!
-//! The work that is done *with* a session is elsewhere, and calls into here: `opening` and `end`, `subscribe`, `intake`
-//! for new messages, `consume` for queues and logs, and `cluster::sessions` for replication.
+//! The work that is done *with* a session is elsewhere, and calls into here: `lifecycle`, `subscription`,
+//! `publish::to_session` for new messages, `consume` for queues and logs, and `replication`.
 
 pub(crate) mod active;
 pub(crate) mod attachment;
@@ -55,24 +55,20 @@ use super::{
     buffers,
     consume::lease::{Leaving, OpenLeases},
     delivery::Queued,
-    keep_alive,
+    hub::{Hub, Plane},
+    replication_state::Replication,
     will::Will,
 };
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    cluster::replication::Replication,
-    hub::{Hub, Plane},
-    inspect::{
-        incidents::Event,
-        model::Kind,
-        traffic::{Traffic, Visit},
-    },
+    diagnostics::{incidents::Event, model::Kind},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     schema,
     settings::Settings,
     shutdown::Shutdown,
-    timers::Timers,
+    stats::traffic::{Traffic, Visit},
+    timers::{Timers, keep_alive},
 };
 
 /// State of a session that its lock protects.
@@ -101,7 +97,7 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    pub(super) fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+    pub(crate) fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
         Self {
             client_id,
             active: ActiveSlot::new(queue),
@@ -173,7 +169,7 @@ impl SessionState {
     }
 
     /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
-    /// [`share_handover::end`](super::share_handover::end) removes from the store.
+    /// [`share_handover::end`](crate::publish::share_handover::end) removes from the store.
     pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
         let mut rest = None;
         self.lifetime.end();

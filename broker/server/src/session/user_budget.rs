@@ -5,11 +5,7 @@
 
 pub(crate) mod kept_messages;
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -22,7 +18,10 @@ use primer::{
 };
 use primer_core::shares::PartyId;
 
-use crate::{access::Identity, limits::BROWSES_MAX};
+use crate::{
+    access::{Identity, network_of},
+    limits::BROWSES_MAX,
+};
 
 /// Name of a party.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -35,14 +34,6 @@ enum Name {
 impl Name {
     fn of(identity: &Identity) -> Self {
         identity.proven().map_or_else(|| Self::Address(network_of(identity.peer.ip())), |user| Self::User(user.into()))
-    }
-}
-
-/// Returns the address that stands for one customer: an IPv4 address, or the /64 prefix of an IPv6 address.
-pub(crate) fn network_of(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
-        ip => ip,
     }
 }
 

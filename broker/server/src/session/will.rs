@@ -21,16 +21,12 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::{self, QoS};
 
+use super::hub::{Hub, Plane};
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    hub::{Hub, Plane},
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
-    publish::{
-        batch::{Provenance, Publication, expires_at_ms},
-        targets,
-        uncommitted::Due,
-    },
+    publication::{Provenance, Publication, expires_at_ms, targets},
     schema::{self, WillRecord},
     stats::Stats,
 };
@@ -224,5 +220,22 @@ impl Will {
             provenance: self.provenance,
             ..Publication::of_message(&self.message, self.qos, self.retain, now_ms)
         }
+    }
+}
+
+/// A published will, and its data in the store.
+#[derive(Debug)]
+pub(crate) struct Due {
+    pub(crate) client_id: Arc<str>,
+    /// The will; `None` if the publication stored nothing.
+    pub(crate) will: Option<Box<Will>>,
+    pub(crate) store: StoredWill,
+    /// Stamp of the row that had the will when it was first published, in a cluster.
+    pub(crate) row: Option<Stamp>,
+}
+
+impl Due {
+    pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<Will>>, store: StoredWill) -> Self {
+        Self { client_id, will, store, row: None }
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use primer::drops::Reason;
 use tokio::time::Instant;
 
-use crate::{hub::Plane, stats::Stats};
+use crate::{session::hub::Plane, stats::Stats};
 
 /// Minimum time between two lines.
 const PAUSE: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use primer::info::QueueInfo;
 use super::snapshot::Snapshot;
 use crate::limits::QUEUES_SHOWN_MAX;
 
-pub(super) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
+pub(crate) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
     let infos = &snapshot.queues;
     let total = |of: fn(&QueueInfo) -> u64| infos.iter().map(of).sum::<u64>().to_string();
     let mut values = vec![

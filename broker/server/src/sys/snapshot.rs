@@ -6,8 +6,8 @@ use primer::{drops::Reason, info::QueueInfo, internal::journal::Figures};
 
 use super::store;
 use crate::{
-    hub::Hub,
-    sys::counters::{Histogram, Totals},
+    session::hub::Hub,
+    stats::counters::{Histogram, Totals},
 };
 
 /// Figures of a broker. Counters start at zero with the process.

@@ -9,7 +9,7 @@ use primer_core::commit::Refused;
 use super::snapshot::Snapshot;
 use crate::{
     diagnostics::Diagnostics,
-    hub::{Hub, Plane},
+    session::hub::{Hub, Plane},
     settings::Settings,
 };
 
@@ -17,7 +17,7 @@ use crate::{
 const LOSSES_NAMED_MAX: usize = 5;
 
 /// Returns the values by topic below `$SYS/`; none for a broker in memory.
-pub(super) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
+pub(crate) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
     let Some(figures) = snapshot.store else { return Vec::new() };
     let Figures { written_bytes, payload_bytes, commits, messages, .. } = figures;
     let drops = |reason| snapshot.dropped_for(reason).to_string();

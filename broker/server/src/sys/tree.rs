@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use super::{queues, snapshot::Snapshot, store};
 use crate::{
     diagnostics::Diagnostics,
-    hub::{Hub, Plane},
     publish::{batch::Batch, pipeline},
+    session::hub::{Hub, Plane},
     settings::Settings,
 };
 

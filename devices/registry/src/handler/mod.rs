@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use primer::internal::frontend::{CommandError, Router, stored, within};
 use primer_broker::{
     bans::{self, Ban, BanKind},
-    inspect::model::{Finding, Severity},
+    diagnostics::model::{Finding, Severity},
 };
 use primer_core::readable::span;
 use primer_devices::twin::{ShadowId, ShadowOperation, ShadowRejection, list_named_shadows};

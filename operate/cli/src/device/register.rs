@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, path::PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use primer_broker::accounts::commands::GetRights;
+use primer_broker::commands::access::GetRights;
 use primer_registry::{
     commands::{AddDevices, AddedDevices, UpdateDevice},
     status::DeviceSecret,

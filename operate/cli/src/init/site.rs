@@ -9,10 +9,10 @@ use primer::internal::frontend::{self, Command};
 use primer_broker::{
     Broker, Options,
     access::{AccessOptions, Guard},
-    accounts::commands::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
-    cluster::{
-        Invitation, Secret,
-        commands::{Create, Join},
+    cluster::{Invitation, Secret},
+    commands::{
+        access::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
+        cluster::{Create, Join},
     },
 };
 use tokio::time::{Instant, sleep};

@@ -3,9 +3,9 @@
 use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
-use primer_broker::inspect::{
-    commands::ListAudit,
-    model::{AuditEntry, AuditKind},
+use primer_broker::{
+    admin::inspect::commands::ListAudit,
+    diagnostics::model::{AuditEntry, AuditKind},
 };
 use serde::Deserialize;
 use serde_json::json;

@@ -3,9 +3,9 @@
 use std::{collections::VecDeque, io::IsTerminal, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use primer_broker::inspect::{
-    commands::{AskWhy, Disconnect, GetOverview},
-    model::Overview,
+use primer_broker::{
+    admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
+    diagnostics::model::Overview,
 };
 use primer_mapping::commands::{FiguresByRule, GetStats};
 use ratatui::{

@@ -1,7 +1,7 @@
 //! Pages of `primer top`, as text.
 
 use clap::ValueEnum;
-use primer_broker::inspect::model::{Finding, Flow, NodeShare, Overview};
+use primer_broker::diagnostics::model::{Finding, Flow, NodeShare, Overview};
 use primer_mapping::commands::FiguresByRule;
 
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use primer_broker::inspect::{commands, model::Traced};
+use primer_broker::{admin::inspect::commands, diagnostics::model::Traced};
 use serde_json::json;
 
 use crate::{

@@ -3,9 +3,9 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
-use primer_broker::inspect::{
-    commands::AskWhy,
-    model::{self, Severity},
+use primer_broker::{
+    admin::inspect::commands::AskWhy,
+    diagnostics::model::{self, Severity},
 };
 
 use super::trace::Tracer;

@@ -10,7 +10,7 @@ use primer::{
         frontend::{CommandError, Router, within},
     },
 };
-use primer_broker::console::logging::{self, GetLevel, LogLevels, SetLevel};
+use primer_broker::commands::logging::{self, GetLevel, LogLevels, SetLevel};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::AbortHandle,

@@ -12,10 +12,8 @@ use primer::internal::frontend::{CommandError, Router};
 use primer_broker::{
     Broker,
     access::{AccessFiles, Guard},
-    console::{
-        Actor,
-        reload::{KeyChange, Reload, Reloaded},
-    },
+    admin::console::Actor,
+    commands::config::{KeyChange, Reload, Reloaded},
 };
 use primer_config::{Access, Difference, Flags, Settings};
 use primer_login::HookMemory;

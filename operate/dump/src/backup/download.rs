@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use primer::internal::frontend::CommandError;
-use primer_broker::console::Replies;
+use primer_broker::admin::console::Replies;
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -12,7 +12,7 @@ mod slots;
 use std::sync::Arc;
 
 use primer::internal::frontend::{CommandError, Router};
-use primer_broker::console::Console;
+use primer_broker::admin::console::Console;
 use serde::{Deserialize, Serialize};
 
 use self::{

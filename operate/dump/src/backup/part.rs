@@ -10,7 +10,7 @@ use primer::internal::{
     cluster::Call,
     journal::{Image, ImageHandle},
 };
-use primer_broker::console::Console;
+use primer_broker::admin::console::Console;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, mpsc},

@@ -5,10 +5,9 @@ use axum::{
     extract::{Path, Query},
     response::IntoResponse,
 };
-use primer_broker::accounts::commands::{Access, AclSubject};
-use primer_broker::accounts::commands::{
-    AccessChanged, AccountList, AclRule, AddAclRule, CreateUser, DeleteUser, EffectiveRights, GetAccess, GetRights,
-    RemoveAclRule, SetPassword, SetRequirement,
+use primer_broker::commands::access::{
+    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
+    GetAccess, GetRights, RemoveAclRule, SetPassword, SetRequirement,
 };
 use serde::Deserialize;
 

@@ -9,7 +9,7 @@ use axum::{
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use primer::internal::cluster::Call;
-use primer_broker::console::{Console, Replies};
+use primer_broker::admin::console::{Console, Replies};
 use serde::{Deserialize, Serialize};
 
 use super::pagination::{Page, Paging};

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::{Path, Query};
 use primer::internal::cluster::Call;
-use primer_broker::console::Replies;
+use primer_broker::admin::console::Replies;
 use serde::{Deserialize, Serialize};
 
 use super::{

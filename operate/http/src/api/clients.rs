@@ -11,7 +11,7 @@ use axum::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::future::join_all;
 use primer::internal::cluster::Call;
-use primer_broker::console::{Console, SessionError, SessionInfo, SessionMessage};
+use primer_broker::admin::console::{Console, SessionError, SessionInfo, SessionMessage};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

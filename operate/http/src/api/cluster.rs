@@ -5,7 +5,7 @@ use axum::{
     extract::{Path, Query},
 };
 use primer::internal::cluster::Cluster;
-use primer_broker::cluster::commands::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
+use primer_broker::commands::cluster::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 
 use super::{
     aggregate::{ClusterAnswer, Gathered, Scope},

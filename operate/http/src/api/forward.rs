@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use primer::internal::cluster::Call;
-use primer_broker::console::SessionError;
+use primer_broker::admin::console::SessionError;
 use serde::{Deserialize, Serialize};
 
 use crate::{app::App, error::ApiError};

@@ -8,13 +8,13 @@ use primer::internal::{
     journal::{Cause, Figures, Wear},
 };
 use primer_broker::{
-    console::Replies,
-    inspect::{
-        commands::{AskWhy, ListIncidents},
-        model::{
-            AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection,
-            Sort, Why,
-        },
+    admin::{
+        console::Replies,
+        inspect::commands::{AskWhy, ListIncidents},
+    },
+    diagnostics::model::{
+        AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort,
+        Why,
     },
 };
 use serde::{Deserialize, Serialize};

@@ -13,9 +13,9 @@ use axum::{
     response::{IntoResponse, Response, Sse, sse::Event},
 };
 use futures_util::{StreamExt, stream};
-use primer_broker::inspect::{
-    commands::Trace,
-    model::{Flow, Overview, Selection, Traced},
+use primer_broker::{
+    admin::inspect::commands::Trace,
+    diagnostics::model::{Flow, Overview, Selection, Traced},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -10,7 +10,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::{StreamExt, future::join_all};
-use primer_broker::console::{Outgoing, PublishError};
+use primer_broker::admin::console::{Outgoing, PublishError};
 use primer_core::{text, topic};
 use primer_mqtt::{
     ReasonCode,

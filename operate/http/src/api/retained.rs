@@ -9,7 +9,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::internal::{cluster::Call, frontend::RetainedMessage};
-use primer_broker::console::{Branch, Console};
+use primer_broker::admin::console::{Branch, Console};
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
 

@@ -8,9 +8,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use primer::internal::{cluster::Call, frontend};
-use primer_broker::console::{
+use primer_broker::commands::{
+    config::{Reload, Reloaded},
     logging::{GetLevel, LogLevel, LogLevels, SetLevel},
-    reload::{Reload, Reloaded},
 };
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, Method, StatusCode},
     response::{IntoResponse, Redirect, Response},
 };
-use primer_broker::console::Actor;
+use primer_broker::admin::console::Actor;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -8,8 +8,8 @@ use axum::{
 };
 use primer::internal::cluster::{Call, Cluster};
 use primer_broker::{
-    console::Replies,
-    inspect::model::{Finding, ListenerRow},
+    admin::console::Replies,
+    diagnostics::model::{Finding, ListenerRow},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

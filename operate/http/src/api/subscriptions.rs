@@ -13,7 +13,7 @@ use axum::{
     response::IntoResponse,
 };
 use primer::internal::cluster::Call;
-use primer_broker::console::{Console, SubscriptionInfo};
+use primer_broker::admin::console::{Console, SubscriptionInfo};
 use primer_core::topic;
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use axum::http::{
     uri::Authority,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer_broker::{access::Credential, console::Actor};
+use primer_broker::{access::Credential, admin::console::Actor};
 
 use super::{
     keys,

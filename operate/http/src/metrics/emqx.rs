@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use primer::drops::Reason;
-use primer_broker::{Snapshot, console::Console};
+use primer_broker::{Snapshot, admin::console::Console};
 
 use super::scrape::Scrape;
 

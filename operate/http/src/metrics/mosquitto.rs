@@ -1,6 +1,6 @@
 //! Numbers of `$SYS/broker` under the names that mosquitto-exporter gives them.
 
-use primer_broker::console::Console;
+use primer_broker::admin::console::Console;
 
 use super::scrape::{Sample, Scrape};
 

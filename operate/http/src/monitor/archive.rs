@@ -11,7 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_broker::console::Console;
+use primer_broker::admin::console::Console;
 use primer_core::row::Reader;
 use tokio::time::sleep;
 

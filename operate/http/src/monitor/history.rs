@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use primer_broker::{Snapshot, inspect::model::Finding};
+use primer_broker::{Snapshot, diagnostics::model::Finding};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of ended alarms.
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn each_bridge_has_an_alarm_of_its_own() {
         let down = |name: &str, seconds: u64| Finding {
-            severity: primer_broker::inspect::model::Severity::Warning,
+            severity: primer_broker::diagnostics::model::Severity::Warning,
             name: "bridge_down".to_owned(),
             text: format!("the bridge {name} has had no connection for {seconds} s"),
             bridge: Some(name.to_owned()),

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::internal::frontend;
 use primer_bridge::commands::{BridgeList, ListBridges};
-use primer_broker::{Snapshot, console::Console};
+use primer_broker::{Snapshot, admin::console::Console};
 use primer_mapping::{RuleStats, commands::GetStats};
 use primer_registry::{commands::StatDevices, status::DeviceCounts};
 use tokio::{

@@ -2,7 +2,7 @@
 
 use primer::{info::QueueInfo, internal::frontend::unix_ms_of, log::LogInfo};
 use primer_bridge::status::BridgeStatus;
-use primer_broker::{Snapshot, console::Console};
+use primer_broker::{Snapshot, admin::console::Console};
 use serde::{Deserialize, Serialize};
 
 /// Kind of thing that has a chart. The numbers are on the disk.

@@ -11,7 +11,7 @@
 use std::io::{self, Read, Write};
 
 use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
-use primer_broker::inspect::model::Incident;
+use primer_broker::diagnostics::model::Incident;
 use primer_core::row::{Reader, Writer};
 use prost::Message;
 use serde::{Deserialize, Serialize};

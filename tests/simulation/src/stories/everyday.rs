@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use primer_broker::console::{Actor, Outgoing};
+use primer_broker::admin::console::{Actor, Outgoing};
 use primer_harness::wire::{self, Packet, Version};
 use primer_mqtt::codec::{packet::QoS, properties::PropertiesBuf};
 use serde_json::json;

@@ -15,16 +15,20 @@ use primer_core::{
 use primer_harness::ScratchDir;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions, Will as WillPacket};
 
-use super::super::*;
 use crate::{
     access::{Anonymous, Open},
-    publish::{batch::Publication, delayed, enqueue, pipeline, recovery, uncommitted::Due},
+    broker::*,
+    failed_commits,
+    lifecycle::end,
+    publication::Publication,
+    publish::{delayed, pipeline, share_handover, to_queue},
     schema::{self, Share},
     session::{
-        SharedSession, StoredRest, Subscription, end, share_handover,
+        SharedSession, StoredRest, Subscription,
         state::durable::Durable,
-        will::{StoredWill, Will},
+        will::{Due, StoredWill, Will},
     },
+    will::due,
 };
 
 fn start(directory: &Path) -> Broker {
@@ -153,7 +157,7 @@ async fn a_will_is_published_again() {
     let hub = &broker.hub;
     let will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") })));
     let mut batch = Batch::begin(hub);
-    Due::new("gone".into(), will, StoredWill::Nothing).publish(hub, &mut batch);
+    due::publish(Due::new("gone".into(), will, StoredWill::Nothing), hub, &mut batch);
     end(hub, batch, true).await;
     until("it is published", || hub.uncommitted.is_settled() && retained(hub) == ["due"]).await;
     stop(broker).await;
@@ -178,7 +182,7 @@ async fn a_delayed_message_is_published_again() {
         // The broker's own consumer leaves, so that the test can spoil the first attempt.
         broker.tasks.iter().for_each(JoinHandle::abort);
         tokio::task::yield_now().await;
-        assert!(enqueue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
+        assert!(to_queue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
         end(hub, batch, false).await;
 
         let queue = hub.plane.node.backend().delayed_queue().unwrap();
@@ -186,7 +190,7 @@ async fn a_delayed_message_is_published_again() {
         let mut transaction = delayed::publish_turn(hub, due.into_iter());
         spoil(&mut transaction.along().draft);
         drop(transaction.commit().await.unwrap_err());
-        recovery::look(hub, &mut Batch::begin(hub));
+        failed_commits::look(hub, &mut Batch::begin(hub));
         assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
         if waits {
             let consumer = tokio::spawn(delayed::run(Arc::clone(hub)));

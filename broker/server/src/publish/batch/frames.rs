@@ -5,8 +5,7 @@ use primer_mqtt::{
     codec::{packet::QoS, publish::PublishFrame},
 };
 
-use super::burst::Burst;
-use crate::limits::SHARED_FRAME_BYTES_MAX;
+use crate::{limits::SHARED_FRAME_BYTES_MAX, publication::Burst};
 
 /// QoS 0 frames of a burst, one after another. The first subscriber with a protocol version causes the encoding for
 /// that version.

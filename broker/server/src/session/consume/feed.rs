@@ -28,7 +28,7 @@ use crate::{
     access::{Decider, Identity},
     schema::SubscriptionRecord,
     session::{subscription_rights::is_routed, user_budget::Membership},
-    sys::denials::Denials,
+    stats::denial_log::Denials,
 };
 
 /// Subscription to a queue or a log.

@@ -19,10 +19,10 @@ use primer_mqtt::session::{Delivery, HibernatedSession, PublishToken, Sent, Sess
 
 use super::{replica::SmallReplica, retained_lookups::Replays};
 use crate::{
-    inspect::traffic::Ages,
     loops::Claim,
     session::{buffers::KEPT_BYTES_MAX, delivery::Queued},
     settings::Settings,
+    stats::traffic::Ages,
 };
 
 /// Messages of a session, from the queue through the protocol machine to the output.

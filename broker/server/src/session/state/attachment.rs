@@ -7,9 +7,9 @@ use primer_mqtt::ReasonCode;
 
 use crate::{
     access::Identity,
-    hub::Plane,
-    inspect::traffic::AckTimer,
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
+    session::hub::Plane,
+    stats::traffic::AckTimer,
     timers::{Timer, Timers},
 };
 

@@ -12,7 +12,6 @@ use super::{durable::Durable, filters};
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    hub::{Hub, Plane},
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, Ids},
     session::{
@@ -21,6 +20,7 @@ use crate::{
             lease::{Leaving, OpenLeases},
         },
         delivery::Queued,
+        hub::{Hub, Plane},
         subscription_rights,
     },
     settings::Settings,

@@ -15,9 +15,8 @@ use primer_core::{
 };
 
 use crate::{
-    hub::Plane,
     schema,
-    session::{SharedSession, delivery::Queued},
+    session::{SharedSession, delivery::Queued, hub::Plane},
 };
 
 /// Stored part of a session.

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, ops::Bound};
 
 use crate::{
-    inspect::model::cut,
+    diagnostics::model::cut,
     limits::{LOOK_BYTES_MAX, SWEEP_SLICE},
     session::state::cluster_routes::Announcement,
 };

@@ -10,10 +10,13 @@ use primer_core::{
 };
 
 use crate::{
-    hub::{Hub, Plane},
     limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
     schema::{self, Ids},
-    session::{SessionState, SharedSession, delivery::Queued},
+    session::{
+        SessionState, SharedSession,
+        delivery::Queued,
+        hub::{Hub, Plane},
+    },
 };
 
 /// Message to load from the store.

@@ -22,11 +22,9 @@ use primer_mqtt::{
 
 use super::durable::Durable;
 use crate::{
-    cluster::replication::Replication,
-    hub::Plane,
     limits::{MESSAGE_ID_BYTES, REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
-    session::delivery::Queued,
+    session::{delivery::Queued, hub::Plane, replication_state::Replication},
     settings::Settings,
 };
 

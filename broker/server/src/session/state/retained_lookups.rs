@@ -1,4 +1,4 @@
-//! Unfinished look-ups of retained messages in one session. `session::retained` carries them out.
+//! Unfinished look-ups of retained messages in one session. `subscription::retained_replay` carries them out.
 
 use std::collections::BTreeMap;
 

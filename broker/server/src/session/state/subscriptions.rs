@@ -12,9 +12,11 @@ use super::{
 use crate::{
     access::{Identity, Reading, Scope},
     access_control::AccessControl,
-    hub::{Hub, Plane},
     limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
-    session::subscription_rights::{is_routed, split},
+    session::{
+        hub::{Hub, Plane},
+        subscription_rights::{is_routed, split},
+    },
     settings::Settings,
 };
 

@@ -12,8 +12,8 @@ use primer_core::commit::Refused;
 use super::{Parties, Party};
 use crate::{
     access::Identity,
-    hub::{Hub, Plane},
     limits::RESERVE_PART,
+    session::hub::{Hub, Plane},
 };
 
 /// Bytes charged for a delayed message beside its own.

@@ -1,0 +1,364 @@
+//! Execution of the commands about users and ACL rules. A change is answered once it is durable and in force at every
+//! node that answers.
+
+use std::{path::Path, sync::Arc};
+
+use primer::internal::{
+    cluster::Call,
+    frontend::{self, CommandError, Router},
+    system,
+};
+use primer_access::{
+    Hash, Kind,
+    accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE, user_key},
+    acl::Access,
+    passwords,
+};
+use primer_core::address::CONTROL;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::effective_rights;
+use crate::{
+    access::Guard,
+    accounts::{TABLE, apply, follow_cluster, markers, new_node},
+    commands::access::{
+        AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
+        GetAccess, GetRights, HANDLER, ImportFiles, RemoveAclRule, Requirement, SetPassword, SetRequirement,
+    },
+    limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
+    session::hub::Hub,
+};
+
+const RULES_ARE_OFF: &str =
+    "no rule applies yet, and all clients may use all topics; `primer acl require on` ends that";
+
+/// State of one command.
+struct Context {
+    hub: Arc<Hub>,
+    guard: Guard,
+}
+
+/// Asks a node to apply and store the table as soon as an entry has a value.
+#[derive(Clone, Serialize, Deserialize)]
+struct AwaitEntry {
+    key: String,
+    value: Option<String>,
+}
+
+impl Call for AwaitEntry {
+    const CHANNEL: &'static str = "$cluster/access/await";
+    type State = Hub;
+    type Reply = ();
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        timeout(primer::limits::CALL_PATIENCE, await_entry(hub, &self)).await.ok()?.ok()
+    }
+}
+
+/// Registers the commands, unless the host program has an authenticator of its own.
+pub(crate) fn serve(hub: &Arc<Hub>) {
+    new_node::serve(hub);
+    let Some(guard) = hub.access.authenticator.guard().cloned() else { return };
+    let backend = hub.plane.node.backend();
+    // Opening the table shares it with the cluster.
+    let _ = backend.find_shared_table(TABLE);
+    backend.channels().serve_call::<AwaitEntry>(hub);
+    let weak = Arc::downgrade(hub);
+    let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone() });
+    let router = Router::new(context)
+        .on(get_access)
+        .on(get_rights)
+        .on(import_files)
+        .on(create_user)
+        .on(set_password)
+        .on(delete_user)
+        .on(add_rule)
+        .on(remove_rule)
+        .on(set_requirement);
+    backend.set_commands(HANDLER, Arc::new(router));
+}
+
+async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> Result<(), CommandError> {
+    let table = hub.plane.node.shared_table(TABLE);
+    let mut changes = table.watch(key);
+    while table.get(key).as_deref() != value.as_deref().map(str::as_bytes) {
+        changes.next().await;
+    }
+    follow_cluster(hub);
+    frontend::stored(&hub.plane.node).await?;
+    markers::saved(hub).await;
+    Ok(())
+}
+
+/// Key of an entry of the table, and its new value.
+type Entry = (String, Option<String>);
+
+impl Context {
+    /// Sets or removes entries at all nodes, in their order.
+    async fn change(&self, mut entries: Vec<Entry>, warning: Option<String>) -> Result<AccessChanged, CommandError> {
+        let node = &self.hub.plane.node;
+        let table = node.shared_table(TABLE);
+        for (key, value) in &entries {
+            table.check(key, value.as_deref().map(str::as_bytes)).map_err(|error| format!("{key:.60}: {error}"))?;
+        }
+        for (key, value) in &entries {
+            table.set(key, value.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
+        }
+        apply(&self.hub, &self.guard);
+        frontend::stored(node).await?;
+        markers::saved(&self.hub).await;
+        let missing = match entries.pop() {
+            Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
+            None => Vec::new(),
+        };
+        Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning })
+    }
+
+    /// Checks that this node takes its users or its rules from the cluster, so that a change has an effect.
+    fn check_source(&self, requirement: Requirement) -> Result<(), CommandError> {
+        let realm = self.guard.in_force();
+        let (file, what) = match requirement {
+            Requirement::Login => (realm.users_file, "users"),
+            Requirement::Rule => (realm.rules_file, "rules"),
+        };
+        let Some(file) = file else { return Ok(()) };
+        let advice = "edit that file and reload, or take it into the cluster with `primer acl import`";
+        Err(format!("nothing was changed, because this node takes its {what} from {}: {advice}", file.display()).into())
+    }
+
+    fn check_source_of_user(&self, name: &str) -> Result<(), CommandError> {
+        if self.guard.lists_user(name) {
+            return Err(CommandError::exists(format!("the user {name:?} is in access.users: change it there")));
+        }
+        self.check_source(Requirement::Login)
+    }
+
+    fn check_user_exists(&self, name: &str) -> Result<(), CommandError> {
+        self.check_source_of_user(name)?;
+        if self.guard.accounts().users.knows(name) {
+            return Ok(());
+        }
+        Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")))
+    }
+
+    fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), String> {
+        let accounts = self.guard.accounts();
+        if accounts.users.users().len() + new_users > MANAGED_USERS_MAX {
+            return Err(format!(
+                "{MANAGED_USERS_MAX} users are the limit: `primer device create` gives devices secrets"
+            ));
+        }
+        if accounts.acl.rules() + new_rules > MANAGED_RULES_MAX {
+            return Err(format!("{MANAGED_RULES_MAX} rules are the limit: one rule with %u can replace many"));
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why a rule makes no difference, if any.
+    fn why_idle(&self, rule: &AclRule) -> Option<String> {
+        let accounts = self.guard.accounts();
+        if let Some(other) = accounts.overriding(rule) {
+            return Some(format!("this changes nothing, because of the rule {other}"));
+        }
+        if !accounts.requires_rule && !rule.topic.starts_with(CONTROL) {
+            return Some(RULES_ARE_OFF.to_owned());
+        }
+        let is_device =
+            |name| self.hub.access.devices.service().is_some_and(|service| service.login_of(name).is_some());
+        match (rule.who, rule.name.as_deref()) {
+            (AclSubject::Anonymous, _) if !self.guard.admits_anonymous() => {
+                Some("clients need a login, unless their listener has allow_anonymous = true".to_owned())
+            }
+            (AclSubject::User, Some(name)) if name.starts_with("bridge/") => self
+                .guard
+                .exempts_bridges()
+                .then(|| "no rule applies to bridges: see access.restrict_bridges".to_owned()),
+            (AclSubject::User, Some(name)) if !self.guard.in_force().knows(name) && !is_device(name) => {
+                Some(format!("there is no user or device {name:?} yet"))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn present(key: impl Into<String>) -> Entry {
+    (key.into(), Some(PRESENT.to_owned()))
+}
+
+async fn get_access(Context { hub, guard }: Context, _: GetAccess) -> Result<AccountList, CommandError> {
+    let accounts = guard.accounts();
+    let realm = guard.in_force();
+    let acl = realm.acl.as_ref().unwrap_or(&accounts.acl);
+    let shown = |file: &Path| file.display().to_string();
+    Ok(AccountList {
+        users: realm.user_names(),
+        rules: acl.lines().iter().map(|line| line.rule.clone()).collect(),
+        requires_login: accounts.requires_login,
+        requires_rule: accounts.requires_rule,
+        admits_anonymous: guard.admits_anonymous(),
+        users_file: realm.users_file.as_deref().map(shown),
+        rules_file: realm.rules_file.as_deref().map(shown),
+        exceptions: effective_rights::exceptions(&hub.settings, &guard),
+        applies_rules: realm.has_rules(),
+    })
+}
+
+async fn get_rights(Context { hub, guard }: Context, request: GetRights) -> Result<EffectiveRights, CommandError> {
+    effective_rights::of(&hub, &guard, &request)
+}
+
+async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged, CommandError> {
+    let files = context.guard.configured();
+    if files.roles.is_some() {
+        return Err("the roles of a dynamic security file have priorities, which rules cannot express".into());
+    }
+    if files.passwords.is_none() && files.acl.is_none() {
+        return Err("this node has no files: name them in access.password_file and access.acl_file, and reload".into());
+    }
+    let lines = files.acl.as_ref().map_or(&[][..], |acl| acl.lines());
+    if let Some(line) = lines.iter().find(|line| line.has_literal_placeholder()) {
+        return Err(format!("{}: %u and %c need `pattern` in the ACL file; correct it, and reload", line.rule).into());
+    }
+    let accounts = context.guard.accounts();
+    // A file that is out of use must not bring back an old password.
+    let is_new = |name: &str| !(accounts.requires_login && accounts.users.knows(name));
+    let users = files.passwords.iter().flat_map(|file| file.users()).filter(|(name, _)| is_new(name));
+    let mut entries: Vec<Entry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
+    context.check_room(entries.len(), lines.len())?;
+    entries.extend(lines.iter().map(|line| present(line.rule.key())));
+
+    // The requirements come last, so that no node leaves its files before it has their content.
+    if files.passwords.is_some() && !context.guard.admits_anonymous() {
+        entries.push(present(REQUIRE_LOGIN));
+    }
+    if files.acl.is_some() {
+        entries.push(present(REQUIRE_RULE));
+    }
+    let names = files.passwords.iter().flat_map(|file| file.users()).map(|(name, _)| name);
+    let (added, skipped): (Vec<_>, Vec<_>) = names.partition(|name| is_new(name));
+    let new_rules = lines.iter().filter(|line| accounts.rules().all(|known| *known != line.rule)).count();
+    // An old file may bring back what was removed since its first import.
+    let warning = (accounts.requires_login || accounts.requires_rule).then(|| {
+        format!("added {new_rules} rules and the users {added:?}; these exist, and keep their passwords: {skipped:?}")
+    });
+    context.change(entries, warning).await
+}
+
+async fn create_user(context: Context, request: CreateUser) -> Result<AccessChanged, CommandError> {
+    let name = request.name.clone();
+    if !passwords::is_name(&name) || name.len() > USER_NAME_BYTES_MAX {
+        return Err(format!(
+            "a user name has 1 to {USER_NAME_BYTES_MAX} bytes, no colon and no control character. It does not begin \
+             with # or a space, and does not end with a space"
+        )
+        .into());
+    }
+    let mut rules = Vec::new();
+    if let Some(preset) = request.rights {
+        context.check_source(Requirement::Rule)?;
+        rules = preset.rules(&name).ok_or("the name of a sensor is a level of its topics: leave out +, #, / and %")?;
+    }
+    let hash = hash_of(request).await?;
+    context.check_source_of_user(&name)?;
+    if context.guard.accounts().users.knows(&name) {
+        return Err(CommandError::exists(format!("the user {name:?} exists: `primer user passwd` changes a password")));
+    }
+    context.check_room(1, rules.len())?;
+    let mut entries: Vec<Entry> = rules.iter().map(|rule| present(rule.key())).collect();
+    entries.push((user_key(&name), Some(hash.to_string())));
+
+    let realm = context.guard.in_force();
+    let warning = if context.guard.admits_anonymous() {
+        Some("clients without a login are still admitted; `primer user require on` ends that".to_owned())
+    } else if !realm.has_rules() {
+        Some(RULES_ARE_OFF.to_owned())
+    } else if rules.is_empty()
+        && realm.rules_for(&effective_rights::identity(&context.hub.access, Some(&name))).is_empty()
+    {
+        Some(format!("{name} may do nothing yet: `primer acl create --user {name} readwrite TOPIC` gives a right"))
+    } else {
+        None
+    };
+    context.change(entries, warning).await
+}
+
+async fn set_password(context: Context, SetPassword(request): SetPassword) -> Result<AccessChanged, CommandError> {
+    if request.rights.is_some() {
+        return Err("`rights` is for new users: `primer acl` changes the rules of a user".into());
+    }
+    let name = request.name.clone();
+    let hash = hash_of(request).await?;
+    context.check_user_exists(&name)?;
+    context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
+}
+
+async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
+    context.check_user_exists(&name)?;
+    let accounts = context.guard.accounts();
+    let rules = accounts.rules().filter(|rule| rule.who == AclSubject::User && rule.name.as_ref() == Some(&name));
+    // A device or a certificate may have the same name, and must not gain what a rule denies it.
+    let grants = rules.filter(|rule| rule.access != Access::Deny);
+    let keys = std::iter::once(user_key(&name)).chain(grants.map(AclRule::key));
+    let entries = keys.map(|key| (key, None)).collect();
+    context.change(entries, None).await
+}
+
+async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
+    rule.check().map_err(|error| error.to_string())?;
+    context.check_source(Requirement::Rule)?;
+    context.check_room(0, 1)?;
+    // Also a rule that exists is written again, so that it wins against an earlier removal beyond a split.
+    context.change(vec![present(rule.key())], context.why_idle(&rule)).await
+}
+
+async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Result<AccessChanged, CommandError> {
+    context.check_source(Requirement::Rule)?;
+    if !context.guard.accounts().rules().any(|known| *known == rule) {
+        return Err(CommandError::not_found(format!("there is no rule {rule}: `primer acl ls` lists the rules")));
+    }
+    let changed = context.change(vec![(rule.key(), None)], None).await?;
+    Ok(AccessChanged { warning: context.why_idle(&rule), ..changed })
+}
+
+async fn set_requirement(context: Context, request: SetRequirement) -> Result<AccessChanged, CommandError> {
+    context.check_source(request.name)?;
+    let guard = &context.guard;
+    let accounts = guard.accounts();
+    let (key, was_on, is_empty) = match request.name {
+        Requirement::Login => (REQUIRE_LOGIN, accounts.requires_login, guard.in_force().user_names().is_empty()),
+        Requirement::Rule => (REQUIRE_RULE, accounts.requires_rule, accounts.acl.rules() == 0),
+    };
+    // This slip would stop a running plant.
+    if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
+        return Err(match request.name {
+            Requirement::Login => "nobody could log in any more: first create a user, with `primer user create NAME`",
+            Requirement::Rule => "no client could do anything any more: first add rules, with `primer acl create`",
+        }
+        .into());
+    }
+    let changed = context.change(vec![(key.to_owned(), request.is_on.then(|| PRESENT.to_owned()))], None).await?;
+    let is_in_force = match request.name {
+        Requirement::Login => !guard.admits_anonymous(),
+        Requirement::Rule => guard.in_force().has_rules(),
+    };
+    let warning = if is_in_force && !request.is_on {
+        Some("the configuration still requires it: see the table [access]")
+    } else {
+        (was_on == request.is_on).then_some("this changes nothing, because it was so before")
+    };
+    Ok(AccessChanged { warning: warning.map(str::to_owned), ..changed })
+}
+
+/// Returns the hash that a request has, or computes it beside the runtime's workers.
+async fn hash_of(request: CreateUser) -> Result<Hash, CommandError> {
+    let password = match (request.password, request.password_hash) {
+        (None, Some(hash)) => return Hash::parse(&hash).map_err(|error| format!("`password_hash`: {error}").into()),
+        (Some(password), None) if !password.is_empty() => password,
+        _ => return Err("give either a `password` that is not empty, or a `password_hash`".into()),
+    };
+    let mut salt = vec![0; Kind::DEFAULT.salt_bytes()];
+    system::fill_secret(&mut salt).map_err(|_| CommandError::unavailable("the system gives no random bytes"))?;
+    let hashing = system::spawn_blocking(move || Hash::new(Kind::DEFAULT, password.as_bytes(), &salt));
+    hashing.await.map_err(|_| CommandError::stopping())?.map_err(|error| error.to_string().into())
+}

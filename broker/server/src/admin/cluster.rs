@@ -1,0 +1,289 @@
+//! Handler of the [commands](crate::commands::cluster) about the cluster.
+
+use std::sync::{Arc, Weak};
+
+use primer::internal::{
+    cluster::{Cluster, NodeId, Peer, Presence, blocked_pairs},
+    frontend::{CommandError, Empty, Router, stored},
+    tls,
+};
+use primer_core::queue::name::OUTBOX;
+
+use crate::{
+    accounts,
+    cluster::{Invitation, Secret, calls, heal_reports, leaving},
+    commands::cluster::{
+        BlockedLink, Create, Drain, Forget, Forgotten, GetStatus, Heals, Invited, Join, Joined, Leave, Left, ListHeals,
+        Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Resume, Rotate, Rotated, Uncopied,
+    },
+    restore_hold,
+    session::{
+        hub::{Hub, Plane},
+        registry::Registry,
+    },
+    settings::Settings,
+};
+
+const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
+
+const RESTORED: &str = "this broker was restored from a dump, and stays alone: `primer cluster join` connects it";
+
+const CONFIGURED: &str = "the configuration names a cluster: join that one without a line. For another cluster or a \
+    new secret, change the configuration, and restart the broker";
+
+const HAS_ACCOUNTS: &str = "this broker has users, rules or API keys of its own, which would count at all nodes. For a \
+    further box of a site, run `primer init --join` in an empty directory. `primer cluster join --with-accounts` \
+    brings them along; of two users with one name, and of two certificate authorities, only one remains";
+
+const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
+    them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
+    empty data directory. If no other node has these messages, add --with-messages";
+
+pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
+    Router::new(move || hub.upgrade())
+        .on(status)
+        .on(create)
+        .on(join)
+        .on(rotate)
+        .on(leave)
+        .on(forget)
+        .on(readmit)
+        .on(ready)
+        .on(drain)
+        .on(resume)
+        .on(heals)
+        .on(promote)
+}
+
+/// Returns the cluster, or the reason why the broker is alone.
+fn cluster(plane: &Plane) -> Result<&Cluster, &'static str> {
+    let why_alone = if restore_hold::holds_cluster(&plane.node) { RESTORED } else { ALONE };
+    plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone)
+}
+
+async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
+    let cluster = cluster(&hub.plane)?;
+    let was_alone = cluster.peers().len() == 1;
+    if was_alone {
+        crate::cluster::dissolve(&hub).await?;
+    } else {
+        check_nothing_stays(&hub.plane)?;
+        leaving::drain_on_request(&hub).await?;
+        check_nothing_stays(&hub.plane)?; // clients could publish until the drain
+        crate::cluster::leave(&hub, cluster).await?;
+    }
+    Ok(Left { id: cluster.node().to_string(), was_alone })
+}
+
+fn check_nothing_stays(plane: &Plane) -> Result<(), String> {
+    match only_here(plane) {
+        0 => Ok(()),
+        count => Err(format!(
+            "{count} messages in local queues are only at this node: consume or purge them first. To give them \
+             up, stop this node, and run `primer cluster forget` at another one"
+        )),
+    }
+}
+
+async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError> {
+    let cluster = cluster(&hub.plane)?;
+    let node = request.node.map_or(Ok(cluster.node()), |name| find(cluster, &name).map(|peer| peer.id))?;
+    let objection = calls::objection(&hub, cluster, node).await;
+    Ok(Readiness {
+        is_ready: objection.is_none(),
+        objections: objection.into_iter().collect(),
+        only_here: (node == cluster.node()).then(|| only_here(&hub.plane)),
+    })
+}
+
+async fn drain(hub: Arc<Hub>, _: Drain) -> Result<Uncopied, CommandError> {
+    cluster(&hub.plane)?;
+    leaving::drain_on_request(&hub).await?;
+    Ok(Uncopied { only_here: only_here(&hub.plane) })
+}
+
+async fn resume(hub: Arc<Hub>, _: Resume) -> Result<Uncopied, CommandError> {
+    cluster(&hub.plane)?;
+    leaving::set_draining(&hub.plane, &hub.replication, false);
+    Ok(Uncopied { only_here: only_here(&hub.plane) })
+}
+
+async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, CommandError> {
+    cluster(&hub.plane)?;
+    heal_reports::of_cluster(&hub, node.as_deref()).await
+}
+
+/// Returns the number of messages that are never copied. The outbox of a log is local too, but a drain empties it.
+fn only_here(plane: &Plane) -> usize {
+    let infos = plane.node.infos().into_iter();
+    let local = infos.filter(|queue| queue.definition.local && !queue.name.starts_with(OUTBOX));
+    local.map(|queue| queue.messages).sum()
+}
+
+/// Returns true if any message waits in a queue or a session.
+fn has_messages(plane: &Plane, registry: &Registry) -> bool {
+    plane.node.infos().iter().any(|queue| queue.messages > 0)
+        || registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
+}
+
+async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {
+    if hub.plane.node.cluster().is_none() {
+        if crate::cluster::invitation(&hub.settings, &hub.plane).is_some() {
+            return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
+        }
+        crate::cluster::join_now(&hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
+    }
+    invite(&hub.settings, &hub.plane)
+}
+
+fn new_secret() -> Result<Secret, &'static str> {
+    Secret::generate().map_err(|_| "the system gives no random bytes")
+}
+
+/// Returns the line that starts another node.
+fn invite(settings: &Settings, plane: &Plane) -> Result<Invited, CommandError> {
+    let secret = tls::newest_secret(&plane.node, &crate::cluster::invitation(settings, plane).ok_or(ALONE)?.secret);
+    let invitation = Invitation { secret, seeds: vec![crate::cluster::own_address(settings)] };
+    Ok(Invited { join: invitation.to_string(), is_kept: crate::cluster::is_kept(settings, plane) })
+}
+
+async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
+    let Join { join: line, with_messages, with_accounts } = request;
+    if restore_hold::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub.plane, &hub.registry) {
+        return Err(WOULD_REPEAT.into());
+    }
+    let invitation = match line {
+        Some(_) if hub.plane.node.cluster().is_none() && hub.settings.options().cluster.secret.is_some() => {
+            return Err(CONFIGURED.into());
+        }
+        Some(line) => {
+            let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
+            invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+            if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub.plane) {
+                return Err(HAS_ACCOUNTS.into());
+            }
+            crate::cluster::join_now(&hub, &invitation).await?;
+            invitation
+        }
+        None => {
+            let known = crate::cluster::invitation(&hub.settings, &hub.plane)
+                .ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
+            crate::cluster::rejoin(&hub, &known).await?;
+            known
+        }
+    };
+    restore_hold::release_all(&hub.plane.node).map_err(|error| error.to_string())?;
+    stored(&hub.plane.node).await?;
+    Ok(Joined { seeds: invitation.seeds })
+}
+
+async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
+    let cluster = cluster(&hub.plane)?;
+    let node = &hub.plane.node;
+    let given = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or(ALONE)?.secret;
+    tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
+    if let Some(known) = cluster.routes_known() {
+        // A node that does not answer gets the secret when it returns.
+        let _ = known.wait().await;
+    }
+    stored(node).await?;
+    let absent = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
+    Ok(Rotated { invited: invite(&hub.settings, &hub.plane)?, absent })
+}
+
+fn name_of(peer: &Peer) -> String {
+    if peer.member.name.is_empty() { peer.id.to_string() } else { peer.member.name.clone() }
+}
+
+async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
+    let peers = cluster(&hub.plane)?.peers();
+    let name = |id| peers.iter().find(|peer| peer.id == id).map(name_of);
+    let node = |peer: &Peer| {
+        let link = peer.link.as_ref();
+        let state = match link.map(|link| link.presence) {
+            None => "here",
+            Some(Presence::Steady) if link.is_some_and(|link| link.is_syncing) => "syncing",
+            Some(Presence::Steady) => "connected",
+            Some(Presence::Quiet) => "silent",
+            Some(Presence::Lost) => "lost",
+        };
+        Member {
+            id: peer.id.to_string(),
+            name: name_of(peer),
+            zone: peer.member.zone.clone(),
+            version: peer.member.version.clone(),
+            addresses: peer.member.addresses.clone(),
+            state: state.to_owned(),
+            is_draining: peer.member.is_draining && !peer.member.is_witness,
+            is_witness: peer.member.is_witness,
+            is_program: peer.member.is_program,
+            is_rebalancing: peer.member.is_rebalancing,
+            is_full: peer.member.is_full,
+            is_unwritable: peer.member.is_unwritable,
+            is_unsteady: link.is_some_and(|link| link.is_unsteady),
+            is_slow: link.is_some_and(|link| link.is_slow),
+            copy_at: peer.copy_at.clone(),
+            clock: link.and_then(|link| link.skew).map(|skew| skew.name().to_owned()),
+            through: link.and_then(|link| link.through).and_then(name),
+            heard_ms_ago: link.map(|link| link.heard_ms_ago),
+            waiting_bytes: link.map(|link| link.waiting_bytes as u64),
+        }
+    };
+    let nodes = peers.iter().map(node).collect();
+    let (voters, are_voters_known) = hub.plane.node.backend().voters();
+    let pair = |(from, to)| BlockedLink { from: name_of(from), to: name_of(to) };
+    let blocked = blocked_pairs(&peers).into_iter().map(pair).collect();
+    Ok(Members { nodes, blocked, voters, are_voters_known })
+}
+
+fn find(cluster: &Cluster, name: &str) -> Result<Peer, String> {
+    let mut named = cluster.peers().into_iter().filter(|peer| name_of(peer) == name || peer.id.to_string() == name);
+    match (named.next(), named.next()) {
+        (None, _) => Err(format!("there is no node {name:?}: `primer cluster status` lists them")),
+        (Some(one), None) => Ok(one),
+        _ => Err(format!("several nodes have the name {name:?}: give the identifier of one")),
+    }
+}
+
+fn identifier(text: &str) -> Option<NodeId> {
+    u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
+}
+
+async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<Forgotten, CommandError> {
+    let cluster = cluster(&hub.plane)?;
+    let node = match find(cluster, &name) {
+        Ok(peer) if peer.id == cluster.node() => {
+            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster").into());
+        }
+        Ok(peer) if peer.is_steady() && !force => {
+            return Err(format!(
+                "the node {name:?} is connected: stop it first, or run `primer cluster leave` there. If it is not \
+                 yours, `--force` throws it out"
+            )
+            .into());
+        }
+        Ok(peer) => peer.id,
+        Err(why) => identifier(&name).ok_or(why)?, // no node that has heard of it may be running any more
+    };
+    cluster.forget(node);
+    stored(&hub.plane.node).await?;
+    Ok(Forgotten { name, id: node.to_string() })
+}
+
+async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
+    let cluster = cluster(&hub.plane)?;
+    if !identifier(&id).is_some_and(|node| cluster.readmit(node)) {
+        let why = format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused");
+        return Err(why.into());
+    }
+    stored(&hub.plane.node).await?;
+    Ok(Readmitted { id })
+}
+
+async fn promote(hub: Arc<Hub>, request: Promote) -> Result<Empty, CommandError> {
+    if request.accept_loss != Some(true) {
+        return Err("records of logs may be lost: say so with `accept_loss`".into());
+    }
+    hub.plane.node.promote().await?;
+    Ok(Empty {})
+}

@@ -1,0 +1,99 @@
+//! What somebody may really do. The decisions come from the functions that judge connected clients.
+
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+
+use primer::internal::frontend::CommandError;
+use primer_core::topic;
+
+use super::inspect::why;
+use crate::{
+    access::{Action, Authenticator, Guard, Identity, QoS, Reading, Realm},
+    access_control::AccessControl,
+    bans,
+    commands::access::{Access, AccessDecision, EffectiveRights, GetRights},
+    device_service::DeviceLogin,
+    session::hub::Hub,
+    settings::Settings,
+};
+
+pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
+    let realm = guard.in_force();
+    let identity = identity(&hub.access, request.user.as_deref());
+    let rules = realm.rules_for(&identity);
+    let may_do_nothing = realm.has_rules() && realm.roles.is_none() && rules.is_empty();
+    let who = request.user.as_deref().unwrap_or("A client without a login");
+    let login = match identity.proven() {
+        _ if bans::is_banned(&hub.plane.node, &identity) => "is banned, and cannot connect",
+        Some(_) if identity.grant.is_some() => "is a registered device",
+        Some(name) if realm.knows(name) => "logs in with a password",
+        Some(_) => "is no user, and has these rights only with a certificate or a token of that name",
+        None if guard.admits_anonymous() => "can connect",
+        None => "cannot connect",
+    };
+    let mut summary = vec![format!("{who} {login}.")];
+    if !realm.has_rules() {
+        summary.push("The rules are off, so every client may use all topics, queues and logs.".to_owned());
+    } else if realm.roles.is_some() {
+        summary.push("The roles of the dynamic security file come before any rule.".to_owned());
+    } else if may_do_nothing {
+        summary.push(format!("{who} has no rule, and may do nothing."));
+    }
+    if hub.access.decider.may_publish(&identity, crate::commands::access::TOPIC, QoS::AtLeastOnce, false) {
+        summary.push(format!("{who} may change users and rules, and so can gain any right."));
+    }
+    summary.extend(exceptions(&hub.settings, guard));
+
+    let mut decisions = Vec::new();
+    if let Some(filter) = &request.topic {
+        topic::check_filter(filter).map_err(|error| format!("the topic {error}"))?;
+        decisions.push(decide(hub, &realm, &identity, filter, Action::Read));
+        if topic::check_topic(filter).is_ok() {
+            decisions.push(decide(hub, &realm, &identity, filter, Action::Write));
+        }
+    }
+    Ok(EffectiveRights { summary, rules, may_do_nothing, decisions })
+}
+
+/// Returns a sentence for each setting of this node that gives access beside the users and rules.
+pub(crate) fn exceptions(settings: &Settings, guard: &Guard) -> Vec<String> {
+    // A set, because a listener has an entry for each of its addresses.
+    let mut all = BTreeSet::new();
+    for listener in &settings.options().listeners {
+        let name = &listener.name;
+        if guard.is_realm(name) {
+            all.insert(format!("The listener {name} has its own access settings, and ignores these users and rules."));
+        } else if listener.allow_anonymous == Some(true) {
+            all.insert(format!("The listener {name} admits clients without a login."));
+        }
+    }
+    if !guard.in_force().authorities.is_empty() {
+        all.insert("Tokens or the hook admit further clients, which can bring their own rights.".to_owned());
+    }
+    Vec::from_iter(all)
+}
+
+/// Returns the identity of a device, or of a user whose client identifier is the user name.
+pub(super) fn identity(access: &AccessControl, name: Option<&str>) -> Identity {
+    let nowhere = (Ipv4Addr::UNSPECIFIED, 0).into();
+    match name.and_then(|id| access.devices.service()?.login_of(id)) {
+        Some(DeviceLogin { names: Some((id, user)), grant }) => {
+            Identity { grant: Some(Arc::new(grant)), ..Identity::remote(id, Some(user), nowhere) }
+        }
+        _ => Identity::remote(name.unwrap_or_default().into(), name.map(Arc::from), nowhere),
+    }
+}
+
+fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Action) -> AccessDecision {
+    let access = if action == Action::Read { Access::Read } else { Access::Write };
+    if let Some(reason) = why::denial(&hub.settings, &hub.access, identity, topic, action) {
+        return AccessDecision { access, is_allowed: false, reason };
+    }
+    let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == Reading::Some;
+    let reason = match realm.covering_rule(identity, access, topic) {
+        _ if is_partial => "in part, as the rules decide for each topic".to_owned(),
+        Some(rule) => rule,
+        None if realm.has_rules() => "the rules allow it".to_owned(),
+        None => "the rules are off".to_owned(),
+    };
+    AccessDecision { access, is_allowed: true, reason }
+}

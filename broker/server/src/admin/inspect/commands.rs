@@ -1,0 +1,124 @@
+//! Commands that look into a broker and its cluster: `$CONTROL/broker/v1`.
+//! [`model`](crate::diagnostics::model) has the answers.
+
+use std::sync::Arc;
+
+use primer::internal::{
+    frontend::{CommandError, Router, within},
+    system::random,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{inspector::Inspector, queries};
+use crate::diagnostics::model::{
+    AuditKind, AuditPage, AuditSelection, Incident, Kind, Overview, Selection, Sort, Traced, Why, cut,
+};
+
+/// Default and maximum number of rows of a list.
+const ROWS: (usize, usize) = (100, 1_000);
+
+primer::internal::commands! {
+    handler "broker";
+    Reads "getOverview": GetOverview => Overview;
+    Reads "why": AskWhy => Why;
+    Reads "listIncidents": ListIncidents => Incidents;
+    Reads "listAudit": ListAudit => AuditPage;
+    Reads "trace": Trace => Traced;
+    Changes "disconnect": Disconnect => Disconnected;
+}
+
+primer::internal::requests! {
+    /// Returns the figures and the first rows of the cluster, or of one `node`. `filter` is a part of a name.
+    GetOverview { sort: Option<Sort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
+    /// Follows a message of `topic` to a client.
+    AskWhy { client: String, topic: Option<String> }
+    /// Lists the last incidents of all nodes, or of one `node`.
+    ListIncidents { kind: Option<Kind>, client: Option<String>, node: Option<String>, limit: Option<usize> }
+    /// Lists the audit trail, without its `skip` newest entries.
+    ListAudit {
+        kind: Option<AuditKind>, user: Option<String>, node: Option<String>, skip: Option<usize>, limit: Option<usize>
+    }
+    /// Begins a trace of a client. With the number `trace` from the first answer, returns the next lines.
+    Trace { client: String, topic: Option<String>, trace: Option<u64> }
+    /// Closes the connection of a client.
+    Disconnect { client: String }
+}
+
+/// Last incidents.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Incidents {
+    /// Incidents, newest first.
+    pub incidents: Vec<Incident>,
+    /// Nodes that have not answered, and so do not count.
+    #[serde(default)]
+    pub missing: Vec<String>,
+}
+
+/// Client whose connection is closed.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Disconnected {
+    /// Client identifier.
+    pub name: String,
+}
+
+pub(crate) fn router(inspector: Arc<Inspector>) -> Router<Arc<Inspector>> {
+    Router::new(move || Some(inspector.clone()))
+        .on(get_overview)
+        .on(why)
+        .on(list_incidents)
+        .on(list_audit)
+        .on(trace)
+        .on(disconnect)
+}
+
+async fn get_overview(inspector: Arc<Inspector>, request: GetOverview) -> Result<Overview, CommandError> {
+    let selection = Selection {
+        sort: request.sort.unwrap_or_default(),
+        filter: request.filter.unwrap_or_default(),
+        limit: rows(request.limit)?,
+        node: request.node,
+    };
+    inspector.overview(&selection).await
+}
+
+async fn why(inspector: Arc<Inspector>, AskWhy { client, topic }: AskWhy) -> Result<Why, CommandError> {
+    check_topic(topic.as_deref())?;
+    inspector.why(queries::AskWhy { client, topic }).await
+}
+
+async fn list_incidents(inspector: Arc<Inspector>, request: ListIncidents) -> Result<Incidents, CommandError> {
+    let question = queries::ListIncidents { kind: request.kind, client: request.client, limit: rows(request.limit)? };
+    let (incidents, missing) = inspector.incidents(question, request.node.as_deref()).await?;
+    Ok(Incidents { incidents, missing })
+}
+
+async fn list_audit(inspector: Arc<Inspector>, request: ListAudit) -> Result<AuditPage, CommandError> {
+    let ListAudit { kind, user, node, skip, limit } = request;
+    let skip = within("skip", skip, 0, 0..=u32::MAX as usize)?;
+    inspector.audit(&AuditSelection { kind, user, node, skip, limit: rows(limit)? }).await
+}
+
+async fn trace(inspector: Arc<Inspector>, Trace { client, topic, trace }: Trace) -> Result<Traced, CommandError> {
+    check_topic(topic.as_deref())?;
+    // The number has to be unique among the viewers at all nodes, and exact in JavaScript.
+    let trace = within("trace", trace, 1 + (random() >> 16), 1..=u64::MAX)?;
+    inspector.trace(queries::Trace { trace, client, topic }).await
+}
+
+async fn disconnect(
+    inspector: Arc<Inspector>,
+    Disconnect { client }: Disconnect,
+) -> Result<Disconnected, CommandError> {
+    inspector.disconnect(&client).await?;
+    Ok(Disconnected { name: client })
+}
+
+fn rows(limit: Option<usize>) -> Result<usize, String> {
+    within("limit", limit, ROWS.0, 1..=ROWS.1)
+}
+
+fn check_topic(topic: Option<&str>) -> Result<(), String> {
+    let Some(topic) = topic else { return Ok(()) };
+    primer_core::topic::check_topic(topic)
+        .map_err(|error| format!("{:?} {error}: give the topic of one message", cut(topic)))
+}

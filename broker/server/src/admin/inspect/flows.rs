@@ -1,0 +1,268 @@
+//! Flows: samples of publishes, grouped by their topics and destinations.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+};
+
+use primer_core::address::Address;
+use primer_mqtt::codec::packet::QoS;
+
+use crate::{
+    bridge_routes::Outlets,
+    diagnostics::{
+        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
+        model::{Flow, Incident, Kind, Loss, Passed, cut},
+        topics::readable,
+        trace::Sample,
+    },
+    limits::{LOOKS_MAX, SHOWN_BYTES_MAX},
+    session::hub::{Hub, Plane},
+};
+
+/// Maximum number of names in a column of a flow.
+const NAMES_MAX: usize = 8;
+
+/// Destinations of a topic at the moment.
+#[derive(Debug, Default)]
+struct Way {
+    rules: BTreeSet<String>,
+    queues: BTreeSet<String>,
+    subscribers: BTreeSet<String>,
+    is_stored: bool,
+}
+
+/// Time over which losses are averaged. A full session loses messages in batches, with pauses between.
+const LOSS_WINDOW_MS: u64 = 15_000;
+
+/// Maximum number of samples in a flow.
+pub(super) const SAMPLES_MAX: usize = 3;
+
+/// Samples and incidents of a topic, or of a flow.
+#[derive(Default)]
+struct Lane<'l> {
+    way: Way,
+    topics: Vec<&'l str>,
+    samples: Vec<&'l Sample>,
+    losses: Vec<&'l Incident>,
+}
+
+/// Returns the flows from the publishers of this node.
+pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
+    let now_ms = hub.plane.clock.now_ms();
+    let (samples, window_ms) = hub.diagnostics.watch.samples(now_ms);
+    let is_loss = |one: &Incident| {
+        one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*one.reason)
+    };
+    let losses = hub
+        .diagnostics
+        .incidents
+        .last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
+    let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
+        losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
+    let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();
+    samples.iter().for_each(|one| topics.entry(&one.topic).or_default().samples.push(one));
+    of_topics.into_iter().for_each(|one| topics.entry(&one.topic).or_default().losses.push(one));
+    let mut lanes: BTreeMap<_, Lane<'_>> = BTreeMap::new();
+    for (topic, one) in topics {
+        let (qos, retain) = one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
+        let way = way_of(&hub.plane, &hub.outlets, topic, qos, retain);
+        let kinds = [&way.rules, &way.queues, &way.subscribers]
+            .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
+        let lane = lanes
+            .entry((topic.split('/').next().map(kind), topic.split('/').count(), kinds, way.is_stored))
+            .or_default();
+        lane.way.rules.extend(way.rules);
+        lane.way.queues.extend(way.queues);
+        lane.way.subscribers.extend(way.subscribers);
+        lane.way.is_stored = way.is_stored;
+        lane.topics.push(topic);
+        lane.samples.extend(one.samples);
+        lane.losses.extend(one.losses);
+        tokio::task::consume_budget().await;
+    }
+    // A session drops old messages without reading their topics. The busiest lane of the client shows the loss.
+    let mut lanes: Vec<Lane<'_>> = lanes.into_values().collect();
+    lanes.sort_by_key(|lane| Reverse(lane.samples.len()));
+    let mut rest = Lane { topics: vec!["#"], ..Lane::default() };
+    for loss in of_sessions {
+        let lane = lanes.iter_mut().find(|lane| lane.way.subscribers.contains(&loss.client)).unwrap_or(&mut rest);
+        lane.way.subscribers.insert(loss.client.clone());
+        lane.losses.push(loss);
+    }
+    lanes.extend(Some(rest).filter(|rest| !rest.losses.is_empty()));
+    let mut flows: Vec<Flow> = lanes.into_iter().map(|lane| flow(lane, now_ms, window_ms)).collect();
+    sort(&mut flows);
+    flows
+}
+
+/// Puts faults first, then warnings, then the higher rates.
+pub(crate) fn sort(flows: &mut [Flow]) {
+    let worst = |flow: &Flow| flow.losses.iter().map(|loss| loss.severity).max().unwrap_or_default();
+    flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
+}
+
+/// Returns the subscribers of this node that get any of the topics, with similar names joined.
+pub(crate) fn subscribers(plane: &Plane, outlets: &Outlets, topics: &[String]) -> Vec<String> {
+    joined(&topics.iter().flat_map(|topic| way_of(plane, outlets, topic, QoS::AtMostOnce, false).subscribers).collect())
+}
+
+fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
+    let mut all: BTreeMap<_, Loss> = BTreeMap::new();
+    for one in incidents {
+        let new =
+            || Loss { client: one.client.clone(), reason: one.reason.clone(), severity: one.severity(), rate: 0.0 };
+        all.entry((one.kind, &one.reason)).or_insert_with(new).rate +=
+            one.count as f64 * 1_000.0 / LOSS_WINDOW_MS as f64;
+    }
+    all.into_values().collect()
+}
+
+fn passed(sample: &Sample, now_ms: u64) -> Passed {
+    let Sample { at_ms, retain, bytes, .. } = *sample;
+    let answer = sample.answer.as_ref().and_then(|answer| answer.get());
+    Passed {
+        at_ms,
+        age_ms: now_ms.saturating_sub(at_ms),
+        ack_us: answer.map(|(took, _)| took.as_micros() as u64),
+        refusal: answer.and_then(|(_, reason)| Some((*reason)?.name().to_owned())),
+        client: sample.client.clone(),
+        topic: sample.topic.clone(),
+        qos: sample.qos as u8,
+        retain,
+        bytes,
+        text: Some(readable(&sample.head, SHOWN_BYTES_MAX)),
+    }
+}
+
+fn way_of(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool) -> Way {
+    let node = &plane.node;
+    let topic = crate::publication::targets::undelayed(whole);
+    let mut queues = match Address::of(topic) {
+        Address::Queue(name) => node.find_queue(name).into_iter().collect(),
+        _ => node.backend().queues_of(topic).unwrap_or_default(),
+    };
+    queues.extend(outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
+    let mut way = Way {
+        rules: node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
+        queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
+        subscribers: BTreeSet::new(),
+        is_stored: node.backend().journal().is_some() && (retain || topic != whole)
+            || queues.iter().any(|queue| queue.info().is_kept),
+    };
+    for appender in node.backend().appenders_of(topic).unwrap_or_default() {
+        way.subscribers.insert(format!("$log/{}", appender.log()));
+        way.is_stored |= node.backend().journal().is_some();
+    }
+    plane.routes.read().matching(topic, |found| {
+        way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
+        let is_alone = node.cluster().is_none();
+        let direct = found.direct().take(LOOKS_MAX / 10);
+        let own = direct.filter(|(_, one)| is_alone || one.session.lock().is_served_here());
+        way.subscribers.extend(own.map(|(_, one)| cut(&one.session.client_id).to_owned()));
+        way.subscribers.extend((found.direct_len() > LOOKS_MAX / 10).then(|| "others".to_owned()));
+        let members = found.groups().flat_map(|(_, group)| group.members().values());
+        let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
+        way.is_stored |=
+            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().is_durable(plane));
+    });
+    way
+}
+
+fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window_ms: u64) -> Flow {
+    let mut levels: Vec<&str> = topics[0].split('/').collect();
+    for topic in topics {
+        levels
+            .iter_mut()
+            .zip(topic.split('/'))
+            .filter(|(known, level)| *known != level)
+            .for_each(|(known, _)| *known = "+");
+    }
+    let shown = SAMPLES_MAX.min(samples.len());
+    if samples.len() > shown {
+        samples.select_nth_unstable_by_key(shown, |one| Reverse(one.at_ms));
+    }
+    samples[..shown].sort_by_key(|one| Reverse(one.at_ms));
+    let refused = losses.iter().filter(|one| one.kind == Kind::Refusal).map(|one| &one.client);
+    let publishers: HashSet<&String, foldhash::fast::RandomState> =
+        samples.iter().map(|one| &one.client).chain(refused).collect();
+    let rate = |of: fn(&Sample) -> u64| {
+        samples.iter().map(|one| one.weight * of(one)).sum::<u64>() as f64 * 1_000.0 / window_ms as f64
+    };
+    Flow {
+        publishers: joined(&publishers.into_iter().cloned().collect()),
+        topic: levels.join("/"),
+        rules: joined(&way.rules),
+        queues: joined(&way.queues),
+        subscribers: joined(&way.subscribers),
+        is_stored: way.is_stored,
+        rate: rate(|_| 1),
+        byte_rate: rate(|one| one.bytes),
+        is_estimate: samples.iter().any(|one| one.weight > 1),
+        losses: by_reason(&losses),
+        samples: samples[..shown].iter().map(|one| passed(one, now_ms)).collect(),
+    }
+}
+
+/// Returns a name with `*` for each number. Hexadecimal words count as numbers.
+pub(crate) fn kind(name: &str) -> String {
+    let mut kind = String::new();
+    for part in name.split_inclusive(|letter: char| !letter.is_alphanumeric()) {
+        let is_number = part.contains(char::is_numeric)
+            && part.chars().all(|letter| letter.is_ascii_hexdigit() || !letter.is_alphanumeric());
+        for letter in part.chars() {
+            if !(letter.is_ascii_digit() || is_number && letter.is_ascii_hexdigit()) {
+                kind.push(letter);
+            } else if !kind.ends_with('*') {
+                kind.push('*');
+            }
+        }
+    }
+    kind
+}
+
+/// Joins names of the same kind.
+pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
+    join_counted(names.iter().map(|name| (name.as_str(), 1)))
+}
+
+/// Joins the [joined] names of two nodes.
+pub(super) fn rejoined(first: &[String], second: &[String]) -> Vec<String> {
+    // Each client is at one node, but logs and share groups are at all.
+    let is_new = |name: &&String| !first.contains(name) || counted(name).1 > 1 && !name.starts_with('$');
+    join_counted(first.iter().chain(second.iter().filter(is_new)).map(|name| counted(name)))
+}
+
+/// Splits a name such as `plc-* (40)`.
+pub(super) fn counted(name: &str) -> (&str, usize) {
+    let parts = name.strip_suffix(')').and_then(|rest| rest.rsplit_once(" (")).filter(|(kind, _)| kind.contains('*'));
+    parts.and_then(|(kind, count)| Some((kind, count.parse::<u16>().ok()?.into()))).unwrap_or((name, 1))
+}
+
+fn join_counted<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
+    let mut kinds: BTreeMap<String, (&str, usize)> = BTreeMap::new();
+    for (name, count) in names {
+        kinds.entry(kind(name)).or_insert((name, 0)).1 += count;
+    }
+    let more = (kinds.len() > NAMES_MAX).then(|| "...".to_owned());
+    let shown = kinds
+        .into_iter()
+        .map(|(kind, (name, count))| if count == 1 { name.to_owned() } else { format!("{kind} ({count})") });
+    shown.take(NAMES_MAX).chain(more).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_clients_of_two_nodes_add_up_and_their_logs_do_not() {
+        let first = ["$log/l* (2)", "cam-1", "plc-* (2)"].map(str::to_owned);
+        let second = ["$log/l* (2)", "cam-2", "plc-* (2)"].map(str::to_owned);
+        assert_eq!(super::rejoined(&first, &second), ["$log/l* (2)", "cam-* (2)", "plc-* (4)"]);
+    }
+
+    #[test]
+    fn names_that_differ_in_numbers_are_joined() {
+        let names = ["plc-7", "plc-12", "cam1", "cam2", "esp_3fa9", "esp_b07c", "cafe", "hall-2"].map(str::to_owned);
+        assert_eq!(super::joined(&names.into()), ["cafe", "cam* (2)", "esp_* (2)", "hall-2", "plc-* (2)"]);
+    }
+}

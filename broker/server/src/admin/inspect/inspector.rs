@@ -1,0 +1,215 @@
+//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-answers). A broker that is alone is a cluster
+//! of one.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
+
+use futures_util::future::join;
+use primer::internal::{
+    cluster::{Call, Cluster, Peer, Replies},
+    frontend::CommandError,
+};
+
+use super::{
+    flows::rejoined,
+    merge,
+    overview::Observer,
+    queries::{
+        self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace,
+        WhyReply,
+    },
+};
+use crate::{
+    diagnostics::model::{
+        AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut,
+    },
+    limits::TRACES_MAX,
+    session::hub::Hub,
+};
+
+/// Means to ask all brokers of a cluster.
+#[derive(Debug)]
+pub(crate) struct Inspector {
+    hub: Weak<Hub>,
+    pub(crate) observer: Observer,
+}
+
+impl Inspector {
+    /// Creates the inspector of a broker, which then also answers those of other nodes.
+    pub(crate) fn start(hub: &Arc<Hub>) -> Arc<Self> {
+        let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: Observer::default() });
+        hub.plane.node.backend().set_name(&hub.settings.options().node_name);
+        queries::serve_all(hub, &inspector);
+        inspector
+    }
+
+    pub(crate) async fn overview(self: &Arc<Self>, selection: &Selection) -> Result<Overview, CommandError> {
+        let hub = self.hub()?;
+        let question = GetOverview(selection.clone());
+        let Replies { mut by_node, missing } =
+            hub.plane.node.backend().gather(question, self, selection.node.as_deref()).await?;
+        if hub.plane.node.cluster().is_none() && !by_node.is_empty() {
+            return Ok(by_node.remove(0).1);
+        }
+        self.add_subscribers(&mut by_node, &missing).await?;
+        let parts = by_node.into_iter().map(|(_, part)| part).collect();
+        let all = merge::overviews(parts).ok_or_else(CommandError::stopping)?;
+        // Each node has applied the filter, and joined names need not contain it any more.
+        Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
+    }
+
+    pub(crate) async fn topics(
+        &self,
+        filter: String,
+        limit: usize,
+        node: Option<&str>,
+    ) -> Result<LiveTopics, CommandError> {
+        let filter = filter.to_lowercase();
+        let Replies { by_node, missing } = self.ask(ListTopics { filter: filter.clone(), limit }, node).await?;
+        let hub = self.hub()?;
+        let unix_ms = hub.plane.clock.unix_ms();
+        let mut parts: Vec<_> = by_node.into_iter().map(|(_, part)| part).collect();
+        // Retained messages belong to the cluster, and each node has all of them.
+        if node.is_none() {
+            parts.extend(
+                primer::internal::system::spawn_blocking(move || {
+                    crate::diagnostics::topics::retained(&hub.plane.retained, &hub.plane.clock, &filter)
+                })
+                .await,
+            );
+        }
+        Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
+    }
+
+    /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
+    pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
+        let Replies { mut by_node, missing } = self.ask(question.clone(), None).await?;
+        by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
+            let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
+            Reverse((*has_session, last.map(|last| last.unix_ms)))
+        });
+        let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
+        let mut all = parts.next().ok_or_else(CommandError::stopping)?;
+        all.incidents.extend(parts.flat_map(|part| part.incidents));
+        all.incidents.sort_by_key(|one| Reverse(one.unix_ms));
+        Ok(Why { missing, ..all })
+    }
+
+    /// Returns the last incidents, newest first, and the nodes that are missing.
+    pub(super) async fn incidents(
+        &self,
+        question: ListIncidents,
+        node: Option<&str>,
+    ) -> Result<(Vec<Incident>, Vec<String>), CommandError> {
+        let limit = question.limit;
+        let Replies { by_node, missing } = self.ask(question, node).await?;
+        // A single node knows the order of its incidents better than its wall clock does.
+        let needs_sorting = by_node.len() > 1;
+        let mut all = Vec::new();
+        for (node, part) in by_node {
+            all.extend(part.into_iter().map(|one| Incident { node: node.clone(), ..one }));
+        }
+        if needs_sorting {
+            all.sort_by_key(|one| Reverse(one.unix_ms));
+        }
+        all.truncate(limit);
+        Ok((all, missing))
+    }
+
+    pub(crate) async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
+        let own = self.hub()?.diagnostics.node_name();
+        let changes_from = selection.node.clone().unwrap_or(own);
+        let question = ListAuditEntries { selection: selection.clone(), changes_from };
+        let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
+        let count = by_node.iter().map(|(_, part)| part.count).fold(0, usize::saturating_add);
+        let mut all: Vec<_> = by_node.into_iter().flat_map(|(_, part)| part.entries).collect();
+        all.sort_by(|(a, _), (b, _)| b.cmp(a));
+        let entries = all.into_iter().skip(selection.skip).take(selection.limit).map(|(_, entry)| entry).collect();
+        Ok(AuditPage { entries, count, missing })
+    }
+
+    pub(crate) async fn trace(&self, question: Trace) -> Result<Traced, CommandError> {
+        let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
+        let mut all =
+            parts.next().ok_or_else(|| format!("{TRACES_MAX} traces are running: end one, and wait 10 seconds"))?;
+        for part in parts {
+            all.lines.extend(part.lines);
+            all.left_out = all.left_out.saturating_add(part.left_out);
+        }
+        all.lines.sort_by_key(|(unix_ms, _)| *unix_ms);
+        Ok(all)
+    }
+
+    pub(super) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
+        let replies = self.ask(Disconnect { client: client.to_owned() }, None).await?;
+        if replies.by_node.iter().any(|(_, was_connected)| *was_connected) {
+            return Ok(());
+        }
+        let client = cut(client);
+        Err(match replies.missing.first() {
+            Some(node) => CommandError::unavailable(format!("{client:?} may be at {node}, which does not answer")),
+            None => CommandError::not_found(format!("the client {client:?} is not connected")),
+        })
+    }
+
+    pub(super) fn hub(&self) -> Result<Arc<Hub>, CommandError> {
+        self.hub.upgrade().ok_or_else(CommandError::stopping)
+    }
+
+    /// Returns the names of all brokers, in order.
+    pub(crate) fn node_names(&self) -> Vec<String> {
+        let Some(hub) = self.hub.upgrade() else { return Vec::new() };
+        let others = hub.plane.node.cluster().into_iter().flat_map(other_brokers).map(|peer| peer.member.name);
+        let names: BTreeSet<String> = others.chain([hub.diagnostics.node_name()]).collect();
+        names.into_iter().collect()
+    }
+
+    /// Asks all brokers, or the one named `node`.
+    async fn ask<C: Call<State = Hub>>(&self, call: C, node: Option<&str>) -> Result<Replies<C::Reply>, CommandError> {
+        let hub = self.hub()?;
+        hub.plane.node.backend().gather(call, &hub, node).await
+    }
+
+    /// Adds to the flows of each node the subscribers that the other nodes have.
+    async fn add_subscribers(&self, parts: &mut [(String, Overview)], missing: &[String]) -> Result<(), CommandError> {
+        let topics: Vec<_> = parts.iter().flat_map(|(_, part)| &part.flows).map(topics_of).collect();
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let question = ListSubscribers(topics);
+        let hub = self.hub()?;
+        let own = question.clone().answer(&hub);
+        let others = hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|one| one != node));
+        let (own, others) = join(own, others).await;
+        let own = own.map(|lists| (hub.diagnostics.node_name(), lists));
+        for (node, lists) in own.into_iter().chain(others.by_node) {
+            let mut lists = lists.iter();
+            for (origin, part) in &mut *parts {
+                for (flow, subscribers) in part.flows.iter_mut().zip(&mut lists) {
+                    if *origin != node {
+                        flow.subscribers = rejoined(&flow.subscribers, subscribers);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the other members that have clients.
+fn other_brokers(cluster: &Cluster) -> Vec<Peer> {
+    let mut peers = if cluster.has_ended() { Vec::new() } else { cluster.brokers() };
+    peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness);
+    peers
+}
+
+/// Returns topics that stand for a flow. One that has only losses has no samples.
+fn topics_of(flow: &Flow) -> Vec<String> {
+    if flow.samples.is_empty() {
+        return vec![flow.topic.replace(['+', '#'], "_")];
+    }
+    flow.samples.iter().map(|sample| sample.topic.clone()).collect()
+}

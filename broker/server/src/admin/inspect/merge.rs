@@ -1,0 +1,160 @@
+//! Joins the replies of several nodes into one answer. Asks nobody, and reads no clock.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+};
+
+use super::{
+    alarms,
+    flows::{self, SAMPLES_MAX, counted, kind, rejoined},
+};
+use crate::diagnostics::model::{Finding, Flow, LiveTopics, Overview, QueueRow, StoreRow, TopicRow};
+
+/// Joins the overviews of nodes. The time is that of the first one.
+pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
+    for part in &mut parts {
+        part.alarms.iter_mut().for_each(|alarm| alarm.nodes = vec![part.node.clone()]);
+    }
+    let mut all = parts.into_iter().reduce(append)?;
+    let listed = all.flows.len();
+    all.flows = combine(all.flows, flow_key, add_flow);
+    all.flow_count = all.flow_count.saturating_sub((listed - all.flows.len()) as u64);
+    flows::sort(&mut all.flows);
+    all.queues = combine(all.queues, |queue| queue.name.clone(), add_queue);
+    // The leader of such a queue is a program, or has not answered. Only a leader can tell that consumers stall.
+    for queue in all.queues.iter().filter(|queue| !queue.is_from_leader) {
+        all.waiting = all.waiting.saturating_add(queue.messages);
+        all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalls"));
+    }
+    all.alarms = combine(all.alarms, alarm_key, add_alarm);
+    all.alarms.sort_by_key(|alarm| Reverse(alarm.severity));
+    all.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    Some(all)
+}
+
+/// Joins lists of topics, and keeps those with the latest messages.
+pub(crate) fn topics(parts: impl IntoIterator<Item = LiveTopics>, limit: usize) -> LiveTopics {
+    let mut all = LiveTopics::default();
+    for part in parts {
+        all.is_estimate |= part.is_estimate;
+        all.topics.extend(part.topics);
+    }
+    all.topics = combine(all.topics, |row| row.last.topic.clone(), add_topic);
+    all.topics.sort_by_key(|row| row.last.age_ms);
+    all.is_estimate |= all.topics.len() > limit;
+    all.topics.truncate(limit);
+    all
+}
+
+fn append(mut all: Overview, part: Overview) -> Overview {
+    all.connected = all.connected.saturating_add(part.connected);
+    all.away = all.away.saturating_add(part.away);
+    all.waiting = all.waiting.saturating_add(part.waiting);
+    all.dropped = all.dropped.saturating_add(part.dropped);
+    all.flow_count = all.flow_count.saturating_add(part.flow_count);
+    all.in_rate += part.in_rate;
+    all.out_rate += part.out_rate;
+    all.store = all.store.into_iter().chain(part.store).reduce(|all, part| add_store(&all, &part));
+    all.nodes.extend(part.nodes);
+    all.alarms.extend(part.alarms);
+    all.clients.extend(part.clients);
+    all.flows.extend(part.flows);
+    all.queues.extend(part.queues);
+    all
+}
+
+fn add_store(all: &StoreRow, part: &StoreRow) -> StoreRow {
+    StoreRow {
+        written_today_bytes: all.written_today_bytes.saturating_add(part.written_today_bytes),
+        daily_budget_bytes: all.daily_budget_bytes.saturating_add(part.daily_budget_bytes),
+        write_rate: all.write_rate + part.write_rate,
+        payload_rate: all.payload_rate + part.payload_rate,
+        commit_rate: all.commit_rate + part.commit_rate,
+        live_bytes: all.live_bytes.saturating_add(part.live_bytes),
+        file_bytes: all.file_bytes.saturating_add(part.file_bytes),
+        limit_bytes: all.limit_bytes.saturating_add(part.limit_bytes),
+        full_in_ms: all.full_in_ms.into_iter().chain(part.full_in_ms).min(),
+    }
+}
+
+/// Adds each row to the first one with the same key.
+fn combine<T, K: Ord>(rows: Vec<T>, key: fn(&T) -> K, add: fn(&mut T, T)) -> Vec<T> {
+    let mut all = BTreeMap::new();
+    for row in rows {
+        match all.entry(key(&row)) {
+            Entry::Occupied(known) => add(known.into_mut(), row),
+            Entry::Vacant(place) => {
+                place.insert(row);
+            }
+        }
+    }
+    all.into_values().collect()
+}
+
+/// Returns what the flows of one lane have in common: the shape of their topics, and the kinds of their destinations.
+fn flow_key(flow: &Flow) -> (Option<String>, usize, [BTreeSet<String>; 3]) {
+    let kinds = |names: &Vec<String>| names.iter().map(|name| kind(counted(name).0)).collect();
+    let destinations = [&flow.rules, &flow.queues, &flow.subscribers].map(kinds);
+    (flow.topic.split('/').next().map(kind), flow.topic.split('/').count(), destinations)
+}
+
+fn add_flow(all: &mut Flow, part: Flow) {
+    let levels = all.topic.split('/').zip(part.topic.split('/'));
+    all.topic = levels.map(|(own, other)| if own == other { own } else { "+" }).collect::<Vec<_>>().join("/");
+    all.publishers = rejoined(&all.publishers, &part.publishers);
+    unite(&mut all.rules, part.rules);
+    unite(&mut all.queues, part.queues);
+    unite(&mut all.subscribers, part.subscribers);
+    all.is_stored |= part.is_stored;
+    all.is_estimate |= part.is_estimate;
+    all.rate += part.rate;
+    all.byte_rate += part.byte_rate;
+    all.losses.extend(part.losses);
+    all.samples.extend(part.samples);
+    all.samples.sort_by_key(|sample| sample.age_ms);
+    all.samples.truncate(SAMPLES_MAX);
+}
+
+fn add_queue(all: &mut QueueRow, mut part: QueueRow) {
+    if (part.is_from_leader, part.messages) > (all.is_from_leader, all.messages) {
+        std::mem::swap(all, &mut part);
+    }
+    all.clients = rejoined(&all.clients, &part.clients);
+    all.at_limit = rejoined(&all.at_limit, &part.at_limit);
+    // A local queue has its leader at each node. Its outlook is that of the longest one.
+    if part.is_from_leader {
+        all.messages = all.messages.saturating_add(part.messages);
+        all.consumers = all.consumers.saturating_add(part.consumers);
+        all.leased = all.leased.saturating_add(part.leased);
+        all.in_rate += part.in_rate;
+        all.out_rate += part.out_rate;
+    }
+}
+
+/// Losses of different clients stay apart, because each sentence names only its own.
+fn alarm_key(alarm: &Finding) -> (String, Option<String>) {
+    let (name, about) = alarm.subject();
+    (name.to_owned(), about.or(alarm.client.as_deref()).map(str::to_owned))
+}
+
+/// Keeps the worse alarm, or else the one that says more: only one node may know the cause.
+fn add_alarm(all: &mut Finding, mut part: Finding) {
+    if (part.severity, part.text.len()) > (all.severity, all.text.len()) {
+        std::mem::swap(all, &mut part);
+    }
+    unite(&mut all.nodes, part.nodes);
+}
+
+fn unite(names: &mut Vec<String>, more: Vec<String>) {
+    names.extend(more);
+    names.sort();
+    names.dedup();
+}
+
+fn add_topic(all: &mut TopicRow, part: TopicRow) {
+    all.rate += part.rate;
+    if part.last.age_ms < all.last.age_ms {
+        all.last = part.last;
+    }
+}

@@ -1,0 +1,354 @@
+//! Overview of one node: rates from two walks over sessions and queues, computed once for all viewers.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use primer::{
+    Keeping,
+    info::{GroupInfo, QueueInfo},
+    internal::{
+        frontend::{SubscriberKey, unix_ms_of},
+        journal::Figures,
+    },
+};
+use primer_core::{
+    address::{Dialect, FilterAddress},
+    queue::name::DEFAULT_GROUP,
+};
+use tokio::{
+    sync::Mutex,
+    task::yield_now,
+    time::{Instant, sleep},
+};
+
+use super::{alarms, flows};
+use crate::{
+    diagnostics::model::{ClientRow, NodeShare, Overview, QueueRow, Selection, Sort, StoreRow, cut},
+    limits::{SWEEP_SLICE, WATCH_LEASE_MS},
+    session::{
+        SharedSession,
+        hub::{Hub, Plane},
+    },
+    settings::Settings,
+    stats::traffic::Traffic,
+};
+
+/// Shortest pause between two walks.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Longest pause between two walks.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Pause as a multiple of the duration of a walk, which then takes half a percent of a core.
+const PAUSE_FACTOR: u32 = 200;
+
+/// Number of messages from which a queue has a backlog, and not just a few long jobs.
+const BACKLOG_MIN: usize = 10;
+
+/// Time that a worker may take for a restart before its absence is an alarm, in milliseconds.
+const UNATTENDED_MS: u64 = 15_000;
+
+/// Last walk, while there are viewers.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Observer(Arc<Mutex<Option<Walk>>>);
+
+#[derive(Debug, Default)]
+struct Walk {
+    at_ms: u64,
+    next_ms: u64,
+    took: Duration,
+    publishes: [u64; 2],
+    sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
+    /// Two earlier states of the queues, older first.
+    queues: [Arc<Baseline>; 2],
+    store: Option<Figures>,
+    overview: Arc<Overview>,
+}
+
+/// Time between two baselines. Over a single second, the outlook of a slow queue would come and go.
+const BASELINE_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+struct Baseline {
+    at_ms: u64,
+    queues: HashMap<Arc<str>, QueueInfo>,
+}
+
+impl Observer {
+    /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
+    pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
+        let mut last = self.0.lock().await;
+        let clock = hub.plane.clock.clone();
+        hub.diagnostics.watch.prolong(clock.now_ms());
+        // The last walk stays until the next walk is complete, because a viewer can leave at any time.
+        let before = match &mut *last {
+            Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&walk.overview),
+            Some(walk) => &*walk,
+            None => &{
+                let first = Walk::after(&Walk::default(), hub).await;
+                sleep(PAUSE_MIN).await;
+                first
+            },
+        };
+        let next = Walk::after(before, hub).await;
+        let walk = last.insert(next);
+        let shared = Arc::clone(&self.0);
+        let at_ms = walk.at_ms;
+        let end = clock.instant(walk.next_ms + WATCH_LEASE_MS);
+        primer::internal::system::spawn(async move {
+            tokio::time::sleep_until(end.into()).await;
+            shared.lock().await.take_if(|walk| walk.at_ms == at_ms);
+        });
+        Arc::clone(&walk.overview)
+    }
+}
+
+impl Walk {
+    async fn after(before: &Self, hub: &Hub) -> Self {
+        let begun = Instant::now();
+        let at_ms = hub.plane.clock.now_ms();
+        let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
+        let publishes = [hub.stats.counters.publishes_received.get(), hub.stats.counters.publishes_sent.get()];
+        let mut walk =
+            Self { at_ms, publishes, store: hub.plane.journal().map(|one| one.store().figures()), ..Self::default() };
+        let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
+        let store = walk
+            .store
+            .zip(before.store)
+            .map(|(now, before)| store_row(&hub.settings, &hub.plane, &now, &before, seconds));
+        let mut all = Overview {
+            node: hub.diagnostics.node_name(),
+            uptime_ms: at_ms,
+            unix_ms: hub.plane.clock.unix_ms(),
+            in_rate,
+            out_rate,
+            store,
+            dropped: hub.plane.drops.total(),
+            ..Overview::default()
+        };
+        let mut idle = Duration::ZERO;
+        let mut consumers = Consumers::new();
+        for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
+            for session in sessions {
+                let earlier = before.sessions.get(&session.key).cloned().unwrap_or_default();
+                let (row, traffic) = client_row(session, &all.node, at_ms, &earlier, seconds);
+                walk.sessions.insert(session.key, traffic);
+                all.clients.extend(row);
+                note_consumer(&mut consumers, session);
+            }
+            idle += let_others_run().await;
+        }
+        let [older, newer] = &before.queues;
+        let mut now = Baseline { at_ms, ..Baseline::default() };
+        for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
+            for info in queues.iter().map(primer::Queue::info) {
+                let known =
+                    [older, newer].into_iter().find_map(|one| Some((one.queues.get(&info.name)?, at_ms - one.at_ms)));
+                let (then, ago_ms) = known.unwrap_or((&info, 1));
+                let [clients, mut at_limit] =
+                    consumers.remove(&*info.name).unwrap_or_default().map(|names| flows::joined(&names));
+                if info.is_paused || info.groups.iter().all(|group| group.figures.ready() == 0) {
+                    at_limit.clear();
+                }
+                let row = queue_row(&hub.plane, &info, then, ago_ms as f64 / 1_000.0);
+                all.queues.push(QueueRow { clients, at_limit, ..row });
+                now.queues.insert(Arc::clone(&info.name), info);
+            }
+            idle += let_others_run().await;
+        }
+        let is_due = at_ms >= newer.at_ms + BASELINE_MS || now.queues.len() != newer.queues.len();
+        walk.queues = if is_due { [Arc::clone(newer), Arc::new(now)] } else { before.queues.clone() };
+        all.connected = all.clients.iter().filter(|row| row.from.is_some()).count() as u64;
+        all.away = all.clients.len() as u64 - all.connected;
+        let at_leader: Vec<QueueRow> = all.queues.iter().filter(|row| row.is_from_leader).cloned().collect();
+        all.waiting = all.clients.iter().map(|row| row.waiting).chain(at_leader.iter().map(|row| row.messages)).sum();
+        all.nodes = vec![node_share(&all)];
+        all.flows = flows::all(hub).await;
+        all.alarms = alarms::all(hub, &at_leader).await;
+        all.flow_count = all.flows.len() as u64;
+        walk.took = begun.elapsed().saturating_sub(idle);
+        // A single walk can be slow because the system has interrupted the thread.
+        let pause = (walk.took.min(before.took) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
+    }
+}
+
+/// Consuming clients by queue: all, and those that owe an answer.
+type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
+
+fn note_consumer(all: &mut Consumers, session: &SharedSession) {
+    let state = session.lock();
+    if !state.is_connected() || state.consuming.is_none() {
+        return;
+    }
+    let owes_answer = state.owes_answer();
+    drop(state);
+    for whole in session.consumed().flatten() {
+        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, Dialect::Standard) {
+            let [clients, busy] = all.entry(name.to_owned()).or_default();
+            let id = cut(&session.client_id);
+            clients.insert(id.to_owned());
+            busy.extend(owes_answer.then(|| id.to_owned()));
+        }
+    }
+}
+
+async fn let_others_run() -> Duration {
+    let begun = Instant::now();
+    yield_now().await;
+    begun.elapsed()
+}
+
+fn node_share(all: &Overview) -> NodeShare {
+    let Overview { connected, in_rate, out_rate, .. } = *all;
+    NodeShare { name: all.node.clone(), connected, in_rate, out_rate, store: all.store.clone() }
+}
+
+/// Returns no row for the session of another node, because that node reports it.
+fn client_row(
+    session: &SharedSession,
+    node: &str,
+    now_ms: u64,
+    before: &Traffic<u32>,
+    seconds: f64,
+) -> (Option<ClientRow>, Traffic<u32>) {
+    let state = session.lock();
+    let traffic = state.traffic.snapshot();
+    let from = state.attachment.identity().map(|identity| identity.peer);
+    let row = || ClientRow {
+        node: node.to_owned(),
+        id: cut(&session.client_id).to_owned(),
+        user: state.rights.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
+        from,
+        in_rate: (traffic.received - before.received) as f64 / seconds,
+        out_rate: f64::from(traffic.sent.wrapping_sub(before.sent)) / seconds,
+        byte_rate: (traffic.bytes - before.bytes) as f64 / seconds,
+        drop_rate: f64::from(traffic.dropped.wrapping_sub(before.dropped)) / seconds,
+        waiting: state.active.queue.len() as u64,
+        oldest_ms: state.active.oldest_ms(now_ms),
+        unacknowledged: state.active.machine.in_flight() as u64,
+        heard_ms_ago: from.map(|_| now_ms.saturating_sub(session.heard_at_ms())),
+    };
+    (state.is_served_here().then(row), traffic)
+}
+
+pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
+    let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
+    let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
+    let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
+    let fills_disk = now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Keeping::Memory;
+    let disk_left = plane.journal().filter(|_| fills_disk).and_then(|journal| journal.full_in_ms());
+    let time_left = |(now, before, max): (u64, u64, u64)| {
+        (now > before || now >= max).then(|| {
+            (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
+        })
+    };
+    let fill = limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0);
+    // A queue that trims swings between its two watermarks, and that is one trouble.
+    let is_trimming = now.has_trimmed || now.counts.trimmed > 0 && fill > 0.85;
+    let is_over = 2 * now.messages > before.messages && now.counts.refused > before.counts.refused;
+    let oldest_ms = now.oldest.map(|at| plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
+    // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
+    let owes_most = |group: &GroupInfo| {
+        group.figures.consumers > 0 && 2 * group.figures.pending.saturating_sub(group.figures.waiting) > now.messages
+    };
+    let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
+    // A message whose time is unknown has waited long enough to leave the memory.
+    let has_waited = now.messages > 0 && oldest_ms.is_none_or(|ms| ms >= UNATTENDED_MS);
+    QueueRow {
+        is_trimming,
+        unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
+        is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
+        is_from_leader: now.leader.zip(plane.node.cluster()).is_none_or(|(leader, cluster)| leader == cluster.node()),
+        name: now.name.to_string(),
+        messages: now.messages as u64,
+        oldest_ms,
+        consumers: now.groups.iter().map(|group| group.figures.consumers as u64).sum(),
+        leased: now.groups.iter().map(|group| group.figures.leased as u64).sum(),
+        in_rate: now.counts.pushed.saturating_sub(before.counts.pushed) as f64 / seconds,
+        out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
+        full_in_ms: limits.into_iter().filter_map(time_left).chain(disk_left).chain(is_over.then_some(0)).min(),
+        is_paused: now.is_paused,
+        clients: Vec::new(),
+        at_limit: Vec::new(),
+        fill,
+        empty_in_ms: (1..before.messages)
+            .contains(&now.messages)
+            .then(|| (now.messages as f64 * 1_000.0 * seconds / (before.messages - now.messages) as f64) as u64),
+    }
+}
+
+/// Returns a group that has messages ready, and no consumer.
+fn unattended_group(queue: &QueueInfo) -> Option<&str> {
+    if queue.groups.is_empty() {
+        return Some(DEFAULT_GROUP);
+    }
+    queue
+        .groups
+        .iter()
+        .find(|group| group.figures.consumers == 0 && group.figures.ready() > 0)
+        .map(|group| &*group.name)
+}
+
+fn store_row(settings: &Settings, plane: &Plane, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {
+    let rate = |of: fn(&Figures) -> u64| (of(now) - of(before)) as f64 / seconds;
+    StoreRow {
+        written_today_bytes: now.written_today_bytes,
+        daily_budget_bytes: crate::sys::store::daily_budget(settings),
+        write_rate: rate(|one| one.written_bytes),
+        payload_rate: rate(|one| one.payload_bytes),
+        commit_rate: rate(|one| one.commits),
+        live_bytes: now.live_bytes,
+        file_bytes: now.file_bytes,
+        limit_bytes: now.budget_bytes,
+        full_in_ms: plane.journal().and_then(|journal| journal.full_in_ms()),
+    }
+}
+
+impl Overview {
+    /// Returns the overview with the first of the selected rows.
+    pub(super) fn page(&self, selection: &Selection) -> Self {
+        let Selection { sort, limit, .. } = *selection;
+        let figure = |row: &ClientRow| match sort {
+            Sort::In => row.in_rate,
+            Sort::Out => row.out_rate,
+            Sort::Bytes => row.byte_rate,
+            Sort::Wait => row.waiting as f64,
+            Sort::Drops => row.drop_rate,
+            Sort::Name => 0.0,
+        };
+        let filter = selection.filter.to_lowercase();
+        let is_wanted = |name: &String| filter.is_empty() || name.to_lowercase().contains(&filter);
+        let clients = self.clients.iter().filter(|row| is_wanted(&row.id));
+        let flows = self.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(is_wanted));
+        let queues = self.queues.iter().filter(|row| is_wanted(&row.name));
+        Self {
+            clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
+            flows: flows.take(limit).cloned().collect(),
+            queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
+            node: self.node.clone(),
+            nodes: self.nodes.clone(),
+            missing: self.missing.clone(),
+            alarms: self.alarms.clone(),
+            store: self.store.clone(),
+            ..*self
+        }
+    }
+}
+
+fn first<'r, T: Clone + 'r>(
+    rows: impl Iterator<Item = &'r T>,
+    limit: usize,
+    order: impl Fn(&&T, &&T) -> std::cmp::Ordering,
+) -> Vec<T> {
+    let mut rows: Vec<&T> = rows.collect();
+    if rows.len() > limit {
+        rows.select_nth_unstable_by(limit, &order);
+        rows.truncate(limit);
+    }
+    rows.sort_by(order);
+    rows.into_iter().cloned().collect()
+}

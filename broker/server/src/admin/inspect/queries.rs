@@ -1,0 +1,226 @@
+//! Questions that each node answers for itself, whether the viewer is at this node or at another one.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use primer::internal::{cluster::Call, system::spawn_blocking};
+use primer_mqtt::ReasonCode;
+use serde::{Deserialize, Serialize};
+
+use super::{flows, inspector::Inspector, merge, why};
+use crate::{
+    diagnostics::model::{
+        AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut,
+    },
+    session::hub::Hub,
+};
+
+/// Maximum number of similar topics in an answer.
+const SIMILAR_MAX: usize = 8;
+
+/// Lets a broker answer the questions of other nodes.
+pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
+    let channels = hub.plane.node.backend().channels();
+    channels.serve_call::<GetOverview>(inspector);
+    channels.serve_call::<ListSubscribers>(hub);
+    channels.serve_call::<ListTopics>(hub);
+    channels.serve_call::<AskWhy>(hub);
+    channels.serve_call::<ListIncidents>(hub);
+    channels.serve_call::<ListAuditEntries>(hub);
+    channels.serve_call::<Trace>(hub);
+    channels.serve_call::<Disconnect>(hub);
+}
+
+/// Asks for the figures and the first rows.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetOverview(pub(crate) Selection);
+
+impl Call for GetOverview {
+    const CHANNEL: &'static str = "$cluster/inspect/overview";
+    type State = Inspector;
+    type Reply = Overview;
+
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let hub = inspector.hub().ok()?;
+        let all = inspector.observer.overview(&hub).await;
+        spawn_blocking(move || all.page(&self.0)).await.ok()
+    }
+}
+
+/// Asks for the subscribers of flows, each of which is given by some of its topics.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListSubscribers(pub(crate) Vec<Vec<String>>);
+
+impl Call for ListSubscribers {
+    const CHANNEL: &'static str = "$cluster/inspect/subscribers";
+    type State = Hub;
+    type Reply = Vec<Vec<String>>;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
+        spawn_blocking(move || {
+            self.0.iter().map(|topics| flows::subscribers(&hub.plane, &hub.outlets, topics)).collect()
+        })
+        .await
+        .ok()
+    }
+}
+
+/// Asks for the topics in use.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListTopics {
+    pub(crate) filter: String,
+    pub(crate) limit: usize,
+}
+
+impl Call for ListTopics {
+    const CHANNEL: &'static str = "$cluster/inspect/topics";
+    type State = Hub;
+    type Reply = LiveTopics;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
+        spawn_blocking(move || {
+            merge::topics([hub.diagnostics.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit)
+        })
+        .await
+        .ok()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct WhyReply {
+    pub(super) has_session: bool,
+    pub(super) why: Why,
+}
+
+/// Asks for the way of a message to a client.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AskWhy {
+    pub(crate) client: String,
+    pub(crate) topic: Option<String>,
+}
+
+impl Call for AskWhy {
+    const CHANNEL: &'static str = "$cluster/inspect/why";
+    type State = Hub;
+    type Reply = WhyReply;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
+        let has_session = hub.registry.get(&self.client).is_some_and(|session| session.lock().is_served_here());
+        let why = spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref())).await.ok()?;
+        Some(WhyReply { has_session, why })
+    }
+}
+
+/// Asks for the last incidents, newest first.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListIncidents {
+    pub(crate) kind: Option<Kind>,
+    pub(crate) client: Option<String>,
+    pub(crate) limit: usize,
+}
+
+impl Call for ListIncidents {
+    const CHANNEL: &'static str = "$cluster/inspect/incidents";
+    type State = Hub;
+    type Reply = Vec<Incident>;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let Self { kind, client, limit } = self;
+        let last = hub.diagnostics.incidents.last(limit, |one| {
+            kind.is_none_or(|kind| kind == one.incident.kind)
+                && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
+        });
+        Some(last.into_iter().take(limit).map(|one| one.incident).collect())
+    }
+}
+
+/// Asks for the newest entries of the audit trail, up to the end of a page.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListAuditEntries {
+    pub(super) selection: AuditSelection,
+    /// The one node that lists changes, because all nodes have all of them.
+    pub(super) changes_from: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct AuditReply {
+    /// Entries with their keys, which order the entries of all nodes.
+    pub(crate) entries: Vec<(String, AuditEntry)>,
+    pub(crate) count: usize,
+}
+
+impl Call for ListAuditEntries {
+    const CHANNEL: &'static str = "$cluster/inspect/audit";
+    type State = Hub;
+    type Reply = AuditReply;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let hub = Arc::clone(hub);
+        let AuditSelection { kind, user, node, skip, limit } = self.selection;
+        let lists_changes = hub.diagnostics.node_name() == self.changes_from;
+        let is_wanted = move |entry: &AuditEntry| {
+            let is_of_node = node.as_ref().is_none_or(|node| *node == entry.node);
+            let is_listed_here = entry.kind != AuditKind::Change || lists_changes && is_of_node;
+            is_listed_here && entry.matches(kind, user.as_deref())
+        };
+        let mut entries =
+            spawn_blocking(move || hub.diagnostics.audit.entries(&hub.plane.node, is_wanted)).await.ok()?;
+        let count = entries.len();
+        entries.truncate(skip.saturating_add(limit));
+        Some(AuditReply { entries, count })
+    }
+}
+
+/// Begins or prolongs a trace, and takes its lines. A node with too many traces does not reply.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Trace {
+    pub(crate) trace: u64,
+    pub(crate) client: String,
+    pub(crate) topic: Option<String>,
+}
+
+impl Call for Trace {
+    const CHANNEL: &'static str = "$cluster/inspect/trace";
+    type State = Hub;
+    type Reply = Traced;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let Self { trace, client, topic } = self;
+        let now_ms = hub.plane.clock.now_ms();
+        let unix_ms = hub.plane.clock.unix_ms();
+        let taken = hub.diagnostics.watch.take_lines(now_ms, trace, &client, topic.as_deref())?;
+        let mut similar = Vec::new();
+        if let Some(topic) = topic.filter(|_| !taken.has_met) {
+            let used: BTreeSet<String> =
+                hub.diagnostics.watch.samples(now_ms).0.iter().map(|one| one.topic.clone()).collect();
+            similar
+                .extend(used.into_iter().filter(|used| *used != topic && why::is_near(used, &topic)).take(SIMILAR_MAX));
+        }
+        let lines =
+            taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
+        Some(Traced { trace, lines, left_out: taken.left_out, similar })
+    }
+}
+
+/// Closes the connection of a client. The reply is true at the node that has had one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Disconnect {
+    pub(crate) client: String,
+}
+
+impl Call for Disconnect {
+    const CHANNEL: &'static str = "$cluster/inspect/disconnect";
+    type State = Hub;
+    type Reply = bool;
+
+    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+        let session = hub.registry.get(&self.client);
+        let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
+        let Some(mut state) = state else { return Some(false) };
+        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
+        state.attachment.wake();
+        Some(true)
+    }
+}

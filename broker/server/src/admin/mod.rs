@@ -1,0 +1,7 @@
+//! Operation of a running broker: the console for other frontends, inspection, and the handlers of commands.
+
+pub(crate) mod accounts;
+pub(crate) mod cluster;
+pub mod console;
+pub(crate) mod effective_rights;
+pub mod inspect;

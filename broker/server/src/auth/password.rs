@@ -1,0 +1,110 @@
+//! Check of the user name and password of a CONNECT: by the device registry, the authorities, or the authenticator.
+
+use std::sync::Arc;
+
+use primer_access::device_secret::looks_like_secret;
+use primer_mqtt::ReasonCode;
+
+use super::login_throttle::LoginAttempt;
+use crate::{
+    access::{Attempt, Denial, Grant, Ruling, Standing},
+    access_control::AccessControl,
+    device_service::DeviceLogin,
+    session::hub::Plane,
+    transport::origin::Origin,
+};
+
+/// Contents of a CONNECT that an authenticator needs.
+pub(crate) struct Login {
+    pub(crate) client_id: Arc<str>,
+    pub(crate) username: Option<Arc<str>>,
+    pub(crate) password: Option<Vec<u8>>,
+    pub(crate) origin: Origin,
+}
+
+/// Result of a successful login.
+pub(crate) struct Admission {
+    /// Identifier of a registered device, in place of the client's own.
+    pub(crate) client_id: Option<Arc<str>>,
+    pub(crate) username: Option<Arc<str>>,
+    pub(crate) standing: Standing,
+    pub(crate) grant: Option<Grant>,
+}
+
+impl Login {
+    /// Admits or refuses the client.
+    pub(crate) async fn check(
+        self,
+        plane: &Plane,
+        access: &AccessControl,
+        turn: Option<&LoginAttempt<'_>>,
+    ) -> Result<Admission, Denial> {
+        let username = self.username.clone();
+        let attempt = self.attempt();
+        let registry = access.devices.service().filter(|_| !attempt.is_certified);
+        if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
+            let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };
+            let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
+            return Ok(Admission { client_id, username, standing, grant: Some(grant) });
+        }
+        let ruling = match access.authenticator.consult(&plane.node, &attempt) {
+            Some(asking) => asking.await,
+            None => Ruling::NotMine(None),
+        };
+        match ruling {
+            Ruling::Yes { user, grant } => {
+                let standing = if user.is_some() { Standing::Proven } else { Standing::Claimed };
+                // Rules, events and operators would take an unproven name for the user of that name.
+                Ok(Admission { client_id: None, username: user, standing, grant: Some(grant) })
+            }
+            Ruling::No(denial) | Ruling::NotMine(Some(denial)) => Err(denial),
+            Ruling::NotMine(None) => match self.authenticate(access, turn).await {
+                Ok(standing) => Ok(Admission { client_id: None, username, standing, grant: None }),
+                Err(reason) => Err((reason, "check the user name and the password")),
+            },
+        }
+    }
+
+    /// Calls the authenticator. If it is slow, the call runs on a thread of its own, and only a few at a time, so that
+    /// other work can continue.
+    async fn authenticate(
+        self,
+        access: &AccessControl,
+        turn: Option<&LoginAttempt<'_>>,
+    ) -> Result<Standing, ReasonCode> {
+        if !access.authenticator.is_slow() {
+            return access.authenticator.authenticate(&self.attempt());
+        }
+        let permit = match turn {
+            Some(turn) => Some(turn.core().await),
+            None => None, // without a user name, there is no password to check
+        };
+        let authenticator = Arc::clone(&access.authenticator);
+        let check = primer::internal::system::spawn_blocking(move || {
+            let _permit = permit;
+            authenticator.authenticate(&self.attempt())
+        });
+        check.await.unwrap_or(Err(ReasonCode::UNSPECIFIED_ERROR))
+    }
+
+    fn attempt(&self) -> Attempt<'_> {
+        let Self { client_id, username, password, origin } = self;
+        Attempt {
+            client_id,
+            username: username.as_deref(),
+            password: password.as_deref(),
+            peer: origin.peer,
+            listener: origin.listener.name(),
+            is_certified: origin.certified.is_some(),
+            allow_anonymous: origin.listener.allow_anonymous(),
+            is_operator: origin.is_operator,
+        }
+    }
+}
+
+/// Returns true if the registry will find the secret of a device in a login. The secret is the user name, if that has
+/// the shape of one, and else the password.
+pub(crate) fn is_device(access: &AccessControl, username: &str, password: &[u8]) -> bool {
+    let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
+    access.devices.service().is_some_and(|registry| registry.is_secret(secret))
+}

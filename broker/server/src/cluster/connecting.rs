@@ -1,0 +1,223 @@
+//! CONNECT in a cluster: moves the session to the node of the client, and tells all nodes about the connection.
+//!
+//! 1. The node claims the session. From then on new messages come to the local node, and are parked.
+//! 2. All steady nodes answer the claim; the former leader answers after its connection has ended.
+//! 3. All steady nodes report which messages are done, and which exchanges are open.
+//! 4. The session is opened as without a cluster. Older messages are fetched meanwhile, and go before the parked ones.
+
+use std::sync::Arc;
+
+use primer::internal::cluster::{
+    Confirmation,
+    session::{
+        MessageIdSet, ownership, wills,
+        wire::{Message as _, SessionRow},
+    },
+};
+use primer_core::address::SHARE;
+use primer_mqtt::session::Terms;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt},
+    time::{Instant, timeout},
+};
+
+use super::{client_ids, reconcile, reports};
+use crate::{
+    access::Identity,
+    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_PATIENCE, REPLICA_TICK},
+    replication::{exchanges, replicas, rows::Rows},
+    session::{
+        SessionState, SharedSession,
+        hub::{Hub, Plane},
+        replication_state::Replication,
+        user_budget::Parties,
+        will::Will,
+    },
+};
+
+/// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
+///
+/// Returns false if the client has closed its connection meanwhile. Such a client is probably at another node, and its
+/// old CONNECT would take the session away from there. `rest` has the bytes behind the CONNECT.
+pub(crate) async fn await_nodes(
+    plane: &Plane,
+    replication: &Replication,
+    stream: &mut (impl AsyncRead + Unpin + ?Sized),
+    rest: &mut Vec<u8>,
+) -> bool {
+    let begun = Instant::now();
+    if let Some(cluster) = plane.node.cluster() {
+        cluster.ready().await;
+    }
+    replication.awake(&plane.clock).await;
+    let may_be_gone = rest.is_empty() && begun.elapsed() >= REPLICA_TICK;
+    !(may_be_gone && matches!(timeout(REPLICA_TICK, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
+}
+
+/// Charges the user of a client with the rows about the connection. Large rows wait for the user's share of the links.
+pub(crate) async fn use_links(plane: &Plane, parties: &Parties, identity: &Identity, will: Option<&Will>) {
+    let Some(cluster) = plane.node.cluster() else { return };
+    let share = parties.link_share(identity);
+    // The will crosses twice: in its row, and when it is published.
+    let will_bytes = will.map_or(0, |will| 2 * will.bytes());
+    let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
+    while bytes > MODEST_BYTES_MAX
+        && let Some(renewed) = cluster.await_share(&share)
+    {
+        // Room on a link is never refused.
+        let _ = renewed.wait().await;
+    }
+    cluster.charge(&share, bytes);
+}
+
+/// Moves the persistent session of a client to the local node, if there is such a session elsewhere.
+pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {
+    hub.replication.awake(&hub.plane.clock).await;
+    let Some(session) = begin_move(hub, identity) else { return };
+    session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
+    if terms.clean_start && session.lock().subscriptions.filters().any(|filter| filter.starts_with(SHARE)) {
+        // The session is about to end, and hands its messages to other members.
+        let has_all =
+            session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
+        // Messages that are still missing end with the session.
+        let _ = timeout(MOVE_PATIENCE, has_all).await;
+    }
+}
+
+/// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
+///
+/// The waits of `finish_move` spare the client duplicates, and may time out without a loss of messages.
+fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
+    let rows = Rows::lock(hub)?;
+    let client_id = &*identity.client_id;
+    let (row, stamp) = rows.session(client_id)?;
+    reconcile::session(&rows, client_id);
+    let row = row.filter(|row| row.is_persistent)?;
+    let session = hub.registry.get(client_id)?;
+    let mut state = session.lock();
+    let may_move = state.rights.reader().is_none_or(|owner| hub.access.may_take_over(owner, identity));
+    let replica = state.replica.as_mut().filter(|_| may_move)?;
+    if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
+        replica.messages.catch_up();
+        let view = hub.replication.view();
+        let now_ms = hub.plane.clock.now_ms();
+        let is_pending = |will: &Will| wills::moves_along(now_ms, &row, will.delay_s, &replica.ownership, &view);
+        let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
+        let claim = rows.cluster.next_claim(client_id);
+        client_ids::tell(rows.cluster, claim, identity);
+        rows.write(
+            client_id,
+            Some(&SessionRow { leader: rows.own.0, is_connected: false, will, ..row }.encode_to_vec()),
+            claim,
+        );
+        // A task of its own, because the client may give up.
+        primer::internal::system::spawn(finish_move(
+            Arc::clone(hub),
+            Arc::clone(&session),
+            rows.barrier([client_id.to_owned()]),
+        ));
+    }
+    drop(state);
+    reconcile::session(&rows, client_id);
+    Some(session)
+}
+
+async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>) {
+    if let Some(claimed) = claimed {
+        // A node that does not answer in time merges its state later.
+        let _ = timeout(MOVE_PATIENCE, claimed.wait()).await;
+    }
+    // Waits for the end of an earlier connection at this node, but not for long.
+    let _ = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
+    reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
+    session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
+    reports::poll(&hub, [Arc::clone(&session)]);
+    let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
+    // A node that does not answer in time merges its state later.
+    let _ = timeout(MOVE_PATIENCE, all_have_answered).await;
+    let mut state = session.lock();
+    let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
+    let is_free = !state.is_connected();
+    if let Some(replica) = &mut state.replica {
+        replica.ownership.end_move();
+        if replica.ownership.is_leader() && is_free {
+            replica.note.served_ms = claim_ms;
+            exchanges::adopt(&hub.plane, &hub.replication, &mut state);
+            replicas::store_note(&mut state);
+            hub.stats.counters.sessions_moved.add(1);
+        }
+    }
+    drop(state);
+    session.changed.notify_waiters();
+}
+
+/// Tells all nodes about a new connection. The CONNACK waits until the nodes know the session and the will.
+pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
+    let Some(rows) = Rows::lock(hub) else {
+        if let Some(cluster) = hub.plane.node.cluster() {
+            let claim = cluster.stamp();
+            session.lock().claim = Some(Box::new(claim));
+            client_ids::tell(cluster, claim, identity);
+        }
+        return;
+    };
+    let client_id = &*session.client_id;
+    let before = rows.session(client_id);
+    let row = before.as_ref().and_then(|(row, _)| row.as_ref());
+    let mut state = session.lock();
+    if state.replica.is_some() && row.is_none_or(|row| row.leader != rows.own.0) {
+        // The client has connected to another node since the move.
+        state.will.set(None);
+        replicas::yield_to_later(hub, &mut state);
+        return hub.replication.defer(client_id);
+    }
+    let claim = rows.cluster.next_claim(client_id);
+    state.claim = Some(Box::new(claim));
+    let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
+    if is_new {
+        replicas::replicate(&hub.plane, &mut state, None, MessageIdSet::default(), |_| None);
+    }
+    if let Some(replica) = &mut state.replica {
+        if is_new {
+            replica.note.epoch = ownership::first_epoch(claim, terms.clean_start, before.as_ref());
+        }
+        replica.note.served_ms = claim.unix_ms;
+        replica.ownership.handle_connect();
+        replica.exchanges.handle_connect();
+        replicas::store_note(&mut state);
+        state.count_dropped(hub); // also notifies the store
+        state.announce_all(hub);
+    }
+    if let Some(will) = state.will.get().and_then(|will| will.retained()) {
+        hub.replication.retained_wills.lock().insert(Arc::clone(&session.client_id), will.clone());
+    }
+    if !client_ids::is_fresh(identity, terms) {
+        client_ids::tell(rows.cluster, claim, identity);
+    }
+    let new = rows.row_of(&state);
+    if new.is_some() || row.is_some() {
+        rows.write(client_id, new.as_deref(), claim);
+    }
+    if new.is_some() || before.is_some() {
+        // After a crash, the stored end of an earlier session would end this one.
+        let stored = (is_new && before.is_some()).then(|| when_stored(&hub.plane));
+        state.attachment.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
+    }
+    drop(state);
+    if is_new {
+        reconcile::subscriptions(&rows, session);
+    }
+}
+
+/// Returns a confirmation that is complete once all earlier changes are stored.
+fn when_stored(plane: &Plane) -> Arc<Confirmation> {
+    let node = plane.node.clone();
+    let stored = Confirmation::of(1);
+    let confirmation = Arc::clone(&stored);
+    primer::internal::system::spawn(async move {
+        // If the commit fails, a later commit repeats its changes.
+        let _ = node.sync().await;
+        stored.confirm(Ok(()));
+    });
+    confirmation
+}

@@ -1,0 +1,161 @@
+//! A node that is about to stop, or to leave its cluster, and hands its sessions to the other nodes.
+
+use std::time::Duration;
+
+use primer::internal::{
+    cluster::{
+        Cluster, Peer,
+        session::stop_checks::{Findings, Objection},
+    },
+    frontend::CommandError,
+};
+use primer_mqtt::ReasonCode;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::{
+    access::{COMMAND_LINE_PREFIX, Identity},
+    limits::{DRAIN_PATIENCE, MOVE_PATIENCE, REPLICA_TICK},
+    replication::rows::Rows,
+    session::{
+        hub::{Hub, Plane},
+        registry::Registry,
+        replication_state::Replication,
+    },
+};
+
+/// Returns true if another node answers and is not draining.
+pub(crate) fn has_successor(replication: &Replication) -> bool {
+    replication.view().staying().next().is_some()
+}
+
+/// Begins or ends the draining of the local node.
+pub(crate) fn set_draining(plane: &Plane, replication: &Replication, is_draining: bool) {
+    if let Some(cluster) = plane.node.cluster().filter(|_| replication.is_on()) {
+        cluster.set_draining(is_draining);
+    }
+}
+
+/// Drains for an operator.
+pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
+    if !has_successor(&hub.replication) {
+        return Err(explain(&hub.plane, Objection::NoSuccessor).into());
+    }
+    if drain(hub, DRAIN_PATIENCE).await {
+        return Ok(());
+    }
+    if !hub.replication.is_draining() {
+        return Err("`primer cluster resume` has ended the drain".into());
+    }
+    let why = explain(&hub.plane, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
+    Err(CommandError::unavailable(format!(
+        "{why}. This node goes on draining: run the command again, or `primer cluster resume`"
+    )))
+}
+
+/// Returns an objection in words, with the other nodes that may be its cause.
+pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
+    let trouble = |peer: &Peer| {
+        let state = match &peer.member {
+            _ if !peer.is_steady() => "does not answer",
+            member if member.is_draining && !member.is_witness => "is draining",
+            member if member.is_full => "is full",
+            _ => return None,
+        };
+        Some(format!("{} {state}", peer.member.name))
+    };
+    let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
+    let troubles: Vec<String> = peers.iter().skip(1).filter_map(trouble).collect();
+    if troubles.is_empty() {
+        return objection.text().to_owned();
+    }
+    format!("{} ({})", objection.text(), troubles.join(", "))
+}
+
+/// Hands over what cannot wait for the next start, for `patience` at most. Other nodes take over the rest later.
+pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration) {
+    if hub.plane.journal().is_some() && !hub.replication.is_draining() {
+        cluster.change_member(|member| {
+            member.is_draining = true;
+            member.is_restarting = true;
+        });
+    }
+    drain(hub, patience).await;
+}
+
+/// Sends the clients away, and waits until other nodes have the sessions and their messages.
+/// Returns false if that takes longer than `patience`, if there is no other node, or after a `resume`.
+pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
+    let end = Instant::now() + patience;
+    set_draining(&hub.plane, &hub.replication, true);
+    // A stop goes on without the answer.
+    let _ = timeout(patience, check_view(hub)).await;
+    let view = hub.replication.view();
+    let is_restarting = view.get(view.own).is_some_and(|own| own.is_restarting);
+    while has_successor(&hub.replication) && hub.replication.is_draining() {
+        let mut is_drained = send_clients_away(&hub.registry) == 0;
+        is_drained &=
+            timeout_at(end, hub.plane.node.backend().queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
+        is_drained &= timeout_at(end, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
+        for session in hub.registry.all() {
+            let state = session.lock();
+            let Some(replica) = &state.replica else { continue };
+            let is_at_rest = replica.messages.is_idle();
+            let must_hand_over = replica.ownership.is_leader() && (!is_restarting || state.will.is_some());
+            is_drained &= !must_hand_over && is_at_rest && replica.is_placed(hub.replication.view_number());
+        }
+        if is_drained || Instant::now() >= end {
+            return is_drained;
+        }
+        sleep(2 * REPLICA_TICK).await;
+    }
+    false
+}
+
+/// Waits until each node has answered or left the view. A dead node stays in the view for 0.8 s, with its copies.
+async fn check_view(hub: &Hub) {
+    let answers = Rows::lock(hub).and_then(|rows| rows.barrier([]));
+    if let Some(answers) = answers {
+        // Nodes never refuse a notice.
+        let _ = answers.wait().await;
+    }
+}
+
+/// Returns the first objection against a stop of the local node.
+pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
+    // Both questions can wait for a disk that hangs.
+    let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.backend().queues_at_risk()).await;
+    let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
+    // On a thin link, the question waits behind all messages.
+    let is_answered = timeout(MOVE_PATIENCE, check_view(hub)).await.is_ok();
+    let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
+    let are_sessions_copied = hub.replication.is_in_step();
+    let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
+    let are_logs_placed = hub.plane.node.backend().are_logs_placed();
+    let findings = Findings { are_logs_placed, are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
+    findings.objection(&hub.replication.view(), &peers)
+}
+
+pub(crate) fn is_command_line(identity: &Identity, session_expiry_s: u32) -> bool {
+    session_expiry_s == 0 && identity.client_id.starts_with(COMMAND_LINE_PREFIX)
+}
+
+/// Ends the connections of all devices with 0x9C, "Use another server". Returns the number of those that are still open,
+/// apart from clients that wait for the answer to a command: that may be the command to drain.
+pub(crate) fn send_clients_away(registry: &Registry) -> usize {
+    let mut open = 0;
+    for session in registry.all() {
+        let mut state = session.lock();
+        let is_device =
+            state.attachment.identity().is_some_and(|identity| !is_command_line(identity, state.lifetime.expiry_s()));
+        let awaits_answer = state.attachment.connected().is_some_and(|connected| connected.awaits_answer);
+        if !is_device || awaits_answer && state.lifetime.expiry_s() == 0 {
+            continue;
+        }
+        open += 1;
+        if state.attachment.close_reason().is_none() {
+            state.attachment.force_close(ReasonCode::USE_ANOTHER_SERVER);
+            state.attachment.wake();
+        }
+    }
+    open
+}

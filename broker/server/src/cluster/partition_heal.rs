@@ -1,0 +1,129 @@
+//! End of a network partition: withdraws the wills of clients that were connected all the time, and writes a report.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use primer::internal::cluster::{
+    Cluster,
+    session::absences::{Absences, Heal},
+};
+use serde_json::json;
+
+use crate::{
+    commands::cluster,
+    limits::HEALS_KEPT_MAX,
+    publication::{Publication, qos_of},
+    publish::{
+        batch::Batch,
+        pipeline::{self, Via},
+        retained_in_cluster,
+    },
+    session::hub::{Hub, Plane},
+    stats::Stats,
+};
+
+/// Counters of the node at one moment.
+#[derive(Debug, Clone)]
+pub(super) struct Counters {
+    all: [(&'static str, u64); 8],
+    merged_by_queue: BTreeMap<Arc<str>, u64>,
+}
+
+impl Counters {
+    fn now(plane: &Plane, stats: &Stats) -> Self {
+        let queues = plane.node.backend().queue_copies();
+        Self { all: stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
+    }
+}
+
+pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Cluster, now_ms: u64) {
+    if absences.handle_tick(now_ms, &hub.replication.view(), Counters::now(&hub.plane, &hub.stats)) {
+        hub.replication.conflicts.lock().clear();
+    }
+    if hub.replication.membership().is_healing(now_ms) {
+        return; // wills may still be on their way to subscribers
+    }
+    withdraw_wills(hub, cluster);
+    let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
+    if let Some(heal) = absences.take_heal(now_ms, is_complete) {
+        report(hub, cluster, &heal, is_complete);
+    }
+}
+
+/// Publishes the retained messages again that the wills of connected clients have replaced.
+fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
+    let replaced = hub.replication.retained_wills.lock().take_replaced();
+    for (topic, before) in replaced {
+        let Some((present, _)) = cluster.retained(&topic) else { continue };
+        if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
+            continue; // a later publish, which stays
+        }
+        let mut batch = Batch::of_task(hub);
+        let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
+        let stamp = cluster.next_retained_stamp(&topic);
+        let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
+        batch.finish(hub);
+        if is_refused {
+            // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
+            let _ = cluster.retain(&before, stamp);
+            retained_in_cluster::store_later(&hub.plane, &hub.replication, &topic);
+        }
+        hub.stats.counters.wills_withdrawn.add(1);
+    }
+}
+
+fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool) {
+    let Heal { returned, until_ms, duration_ms, counters: before } = heal;
+    let peers = cluster.peers();
+    let side = |has_returned: bool| -> Vec<String> {
+        let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
+        its.map(|peer| peer.member.name.clone()).collect()
+    };
+    let clock = &hub.plane.clock;
+    let after = Counters::now(&hub.plane, &hub.stats);
+    let merged = after.merged_by_queue.iter();
+    let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
+    // In the order of `of_cluster`.
+    let [
+        short,
+        all_merged,
+        queues_adopted,
+        sessions_moved,
+        sessions_adopted,
+        wills_adopted,
+        wills_withdrawn,
+        conflicts,
+    ] = std::array::from_fn(|at| after.all[at].1 - before.all[at].1);
+    let report = cluster::Heal {
+        node: None,
+        id: clock.unix_ms().saturating_sub(clock.now_ms() - until_ms),
+        this_side: side(false),
+        other_side: side(true),
+        duration_ms: *duration_ms,
+        is_complete,
+        under_replicated: short,
+        merged: all_merged,
+        merged_by_queue: merged.filter(|(_, count)| *count > 0).collect(),
+        queues_adopted,
+        sessions_adopted,
+        sessions_moved,
+        wills_adopted,
+        wills_withdrawn,
+        conflicts,
+        changed_on_both_sides: std::mem::take(&mut *hub.replication.conflicts.lock()),
+    };
+    // Readers of `$SYS` may have no right to the topics.
+    let mut public = json!(report);
+    public.as_object_mut().and_then(|all| all.remove("changed_on_both_sides"));
+    tracing::info!("Merged with {}: {public}", report.other_side.join(", "));
+    let topic = |id: u64| format!("$SYS/broker/cluster/heal/{id}");
+    let mut batch = Batch::of_task(hub);
+    pipeline::publish_text(hub, &mut batch, &topic(report.id), public.to_string().as_bytes(), true);
+    let mut heals = hub.replication.heals.lock();
+    heals.push_back(report);
+    if heals.len() > HEALS_KEPT_MAX
+        && let Some(oldest) = heals.pop_front()
+    {
+        pipeline::publish_text(hub, &mut batch, &topic(oldest.id), &[], true);
+    }
+    batch.finish(hub);
+}

@@ -1,0 +1,255 @@
+//! Reconciliation of the sessions of a node with the rows of the cluster. Each function reads the present row, so that
+//! late and repeated calls do no harm. [`ownership`] makes the decisions.
+
+use std::sync::Arc;
+
+use primer::internal::cluster::{
+    NodeId, Stamp,
+    session::{
+        MessageIdSet, claim,
+        ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict, subscription_row},
+        wire::SessionRow,
+    },
+};
+use primer_mqtt::session::SESSION_NEVER_EXPIRES;
+
+use super::client_ids;
+use crate::{
+    lifecycle::end,
+    limits::SWEEP_PAUSE_MS,
+    replication::{exchanges, replicas, rows::Rows},
+    schema::{self, subscription_key},
+    session::{SessionState, SharedSession, authorization, hub::Hub, will::Will},
+    subscription::stored,
+    timers::Timer,
+};
+
+/// Carries out rows that other nodes have changed.
+pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
+    let (subscriptions, sessions): (Vec<&Box<str>>, _) = keys.iter().partition(|key| key.contains('\0'));
+    for key in sessions.into_iter().chain(subscriptions) {
+        let Some(rows) = Rows::lock(hub) else { return };
+        match key.split_once('\0') {
+            Some((client_id, whole)) => {
+                hub.registry.get(client_id).iter().for_each(|one| subscription(&rows, one, whole));
+            }
+            None => session(&rows, key),
+        }
+    }
+}
+
+/// Makes the sessions of a starting or joining node known. Rows of the cluster win over sessions from before.
+pub(crate) fn begin(rows: &Rows<'_>) {
+    let hub = rows.hub;
+    let first = claim::of(rows.cluster.first_stamp());
+    for one in hub.registry.all() {
+        let mut state = one.lock();
+        if state.replica.is_none() && state.lifetime.expiry_s() > 0 {
+            replicas::replicate(&hub.plane, &mut state, None, MessageIdSet::default(), |_| None);
+        }
+        state.claim = Some(Box::new(rows.session(&one.client_id).map_or(first, |(_, stamp)| claim::of(stamp))));
+        if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
+            rows.write(&one.client_id, Some(&row), first);
+        }
+        if state.will.is_some() && !state.is_connected() {
+            // After a quick restart, the client has as much time to return as after the loss of the node.
+            let due_ms = state.will.due_ms().max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
+            state.will.schedule(&hub.timers, &one.client_id, due_ms);
+        }
+        state.announce_all(hub);
+        drop(state);
+        session(rows, &one.client_id);
+        subscriptions(rows, &one);
+    }
+    rows.cluster.session_keys("").iter().filter(|key| !key.contains('\0')).for_each(|key| session(rows, key));
+}
+
+/// Carries out the row of a session.
+pub(crate) fn session(rows: &Rows<'_>, client_id: &str) {
+    let hub = rows.hub;
+    let is_partial = rows.cluster.is_partial();
+    let (row, stamp) = rows.session(client_id).unzip();
+    let row = row.flatten();
+    if let Some(row) = row.as_ref().filter(|row| row.leader != rows.own.0) {
+        match hub.replication.view().get(NodeId(row.leader)) {
+            None => {
+                let now_ms = hub.plane.clock.now_ms();
+                let lost_at_ms = hub.replication.lost_at_ms(now_ms, NodeId(row.leader));
+                hub.replication.sweep_at(lost_at_ms.max(now_ms + SWEEP_PAUSE_MS));
+            }
+            Some(leader) if leader.is_draining => hub.replication.sweep_at(0),
+            Some(_) => {}
+        }
+    }
+    if let Some(local) = hub.registry.get(client_id) {
+        let mut state = local.lock();
+        if state.is_connected() {
+            return stamp.into_iter().for_each(|stamp| while_connected(rows, &local, &mut state, row.as_ref(), stamp));
+        }
+        if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
+            return hub.replication.defer(client_id);
+        }
+        if state.replica.as_ref().is_some_and(|replica| !ownership::continues(row.as_ref(), replica.note.epoch)) {
+            drop(state);
+            if !end::discard(hub, &local) {
+                return hub.replication.defer(client_id);
+            }
+        }
+    }
+    // After a start on an older disk, other nodes tell of connections that have ended with the last process.
+    if let Some((row, stamp)) = row.as_ref().zip(stamp)
+        && row.leader == rows.own.0
+        && row.is_connected
+        && !rows.keeps_will(client_id, stamp)
+    {
+        hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
+    }
+    if let Some((row, stamp)) = row.filter(|row| row.is_persistent).zip(stamp) {
+        follow(rows, &hub.registry.get_or_create(&hub.settings.queue_bounds(), &client_id.into()), &row, stamp);
+    }
+}
+
+/// Carries out a row while the client is connected to the local node.
+fn while_connected(
+    rows: &Rows<'_>,
+    session: &SharedSession,
+    state: &mut SessionState,
+    row: Option<&SessionRow>,
+    stamp: Stamp,
+) {
+    let hub = rows.hub;
+    // A connection without a claim is about to make one.
+    let Some(claim) = state.claim.as_deref().copied() else { return };
+    let client_id = &*session.client_id;
+    let is_waking = rows.cluster.membership().is_waking(hub.plane.clock.now_ms());
+    let connection =
+        LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
+    match connection.judge(row, stamp) {
+        Verdict::Keep => {}
+        Verdict::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
+        Verdict::Yield => {
+            replicas::yield_to_later(hub, state);
+            if let Some((replica, row)) = state.replica.as_mut().zip(row) {
+                replica.ownership.handle_yield(NodeId(row.leader));
+                replica.forget_placement(); // also if the session returns before the next message
+            }
+            hub.replication.defer(client_id);
+        }
+        Verdict::Replace => rows.write(client_id, rows.row_of(state).as_deref(), claim),
+        Verdict::CancelWill => {
+            state.cancel_will(&hub.replication);
+            hub.replication.defer(client_id);
+        }
+        Verdict::Wait => hub.replication.defer(client_id),
+        Verdict::TakeBack => {
+            if row.is_none() {
+                // The other node has ended the session, and has deleted its subscriptions too.
+                for whole in state.subscriptions.filters().all() {
+                    hub.replication.defer(&subscription_key(client_id, &whole));
+                }
+            }
+            // A session without a will that ends with its connection needs no row.
+            let Some(row) = rows.row_of(state) else { return };
+            rows.revise(client_id, Some(&row), stamp);
+            state.replica.iter_mut().for_each(|replica| replica.forget_placement()); // the successor had other holders
+            replicas::place(hub, state);
+        }
+    }
+}
+
+/// Makes a session without a connection equal to its row.
+fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
+    let hub = rows.hub;
+    let mut guard = session.lock();
+    let state = &mut *guard;
+    if !state.is_free() || state.has_ended() {
+        return hub.replication.defer(&session.client_id);
+    }
+    exchanges::offer_orphans(&hub.replication, state); // the connection may have ended after the last report
+    let is_new = state.replica.is_none();
+    if is_new {
+        replicas::replicate(&hub.plane, state, None, MessageIdSet::default(), |_| None);
+        state.lifetime.establish();
+    }
+    let Some(replica) = &mut state.replica else { return };
+    let known_claim = state.claim.as_deref().copied().filter(|_| !is_new);
+    let followed = replica.ownership.handle_row(hub.plane.clock.now_ms(), row, stamp, known_claim);
+    if followed == Followed::Known {
+        return;
+    }
+    let has_new_epoch = std::mem::replace(&mut replica.note.epoch, row.epoch) != row.epoch;
+    state.claim = Some(Box::new(claim::of(stamp)));
+    // Such a will is from a disk that has missed the DISCONNECT, or the publication of the will.
+    let has_stale_will = state.will.is_some() && row.will.is_none() && !row.is_connected;
+    if followed == Followed::NewTerms || has_stale_will {
+        take_terms(hub, session, state, row);
+    }
+    replicas::store_note(state);
+    replicas::place(hub, state);
+    state.count_dropped(hub); // also notifies the store
+    state.account(&hub.plane);
+    drop(guard);
+    if is_new || has_new_epoch {
+        subscriptions(rows, session);
+    }
+}
+
+/// Takes over expiry, identity and will. Only the leader has a will and timers.
+fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row: &SessionRow) {
+    let Some(replica) = &state.replica else { return };
+    let is_leader = replica.ownership.is_leader();
+    let now_ms = hub.plane.clock.now_ms();
+    let absent_ms = replica.ownership.absent_ms(now_ms);
+    state.lifetime.set_expiry_s(row.expiry_s);
+    state.will.set(row.will.as_deref().filter(|_| is_leader).and_then(Will::from_stored).map(Box::new));
+    if let Some(identity) = schema::read_identity(&row.identity) {
+        authorization::restore_reader(hub, state, identity);
+    }
+    let after = |seconds: u32| (now_ms + u64::from(seconds) * 1000).saturating_sub(absent_ms.unwrap_or(0));
+    state.lifetime.set_ends_at_ms(u64::MAX);
+    if is_leader && row.expiry_s != SESSION_NEVER_EXPIRES {
+        state.lifetime.set_ends_at_ms(after(row.expiry_s));
+        hub.timers.arm(state.lifetime.ends_at_ms(), Timer::SessionEnd(Arc::clone(&session.client_id)));
+    }
+    if let Some(will) = state.will.get() {
+        let due_ms = after(will.delay_s.min(row.expiry_s));
+        state.will.schedule(&hub.timers, &session.client_id, due_ms);
+    }
+    state.store_terms(&hub.plane, absent_ms);
+}
+
+/// Carries out the rows of all subscriptions of a session.
+pub(crate) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
+    let prefix = subscription_key(&session.client_id, "");
+    let mut all = session.lock().subscriptions.filters().all();
+    all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
+    all.sort_unstable();
+    all.dedup();
+    all.iter().for_each(|whole| subscription(rows, session, whole));
+}
+
+/// Carries out the row of a subscription.
+fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
+    let Some(epoch) = session.lock().replica.as_ref().map(|replica| replica.note.epoch) else { return };
+    let session_row = rows.session(&session.client_id).and_then(|(row, _)| row);
+    if !ownership::continues(session_row.as_ref(), epoch) {
+        return; // the replica is about to be discarded
+    }
+    let hub = rows.hub;
+    let key = subscription_key(&session.client_id, whole);
+    let row = rows.cluster.session_row(&key);
+    let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
+    let own = stored::get(&hub.plane, session, whole);
+    match ownership::merge_subscription(epoch, own.as_deref(), row) {
+        SubscriptionStep::Keep => {}
+        SubscriptionStep::Set(wanted) => stored::set(hub, session, whole, Some(wanted)),
+        SubscriptionStep::Remove => stored::set(hub, session, whole, None),
+        SubscriptionStep::Restore(own) => {
+            let stamp = match row {
+                Some((_, stamp)) => claim::revise(stamp, rows.own),
+                None => claim::of(rows.cluster.first_stamp()),
+            };
+            rows.write(&key, Some(&subscription_row(epoch, own)), stamp);
+        }
+    }
+}

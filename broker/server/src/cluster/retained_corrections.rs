@@ -1,0 +1,48 @@
+//! Repetition of a retained message for the subscribers that a merge has left with another value.
+//! [`LastValues`](primer::internal::cluster::last_values::LastValues) knows them.
+
+use primer::internal::cluster::{Cluster, QUIET_MS, last_values::Recipient};
+
+use crate::{
+    limits::SWEEP_SLICE,
+    publication::{Burst, Publication},
+    publish::{batch::Batch, fanout, retained_in_cluster},
+    session::{hub::Hub, registry::Registry, replication_state::hash},
+};
+
+/// Sends the corrections that are due.
+pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
+    // A backlog may bring the value by itself. After it, other nodes need a moment to withdraw wills.
+    if cluster.has_backlog() || hub.replication.membership().is_healing(now_ms.saturating_sub(QUIET_MS)) {
+        return;
+    }
+    let last_values = &hub.replication.last_values;
+    let due = last_values.lock().take_due(now_ms, SWEEP_SLICE);
+    for (recipient, topic, value) in due {
+        let Some((message, qos)) = retained_in_cluster::of_cluster(cluster, &topic) else { continue };
+        if hash(message.payload()) == value || message.is_expired(now_ms) {
+            continue;
+        }
+        if has_more_to_come(&hub.registry, &recipient) {
+            last_values.lock().add(now_ms, recipient, &topic, value);
+            continue;
+        }
+        let mut batch = Batch::of_task(hub);
+        let publication = Publication::of_message(&message, qos, true, now_ms);
+        fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |one| {
+            retained_in_cluster::is_among(&recipient, one, qos)
+        });
+        batch.finish(hub);
+        // A newer publish may have overtaken the correction on another thread.
+        hub.replication.after_retained(&hub.plane.node, now_ms, &[recipient], &topic, message.payload());
+    }
+}
+
+/// Returns true for a session at this node whose queue may still bring the retained value.
+fn has_more_to_come(registry: &Registry, recipient: &Recipient) -> bool {
+    let Recipient::Session(client_id) = recipient else { return false };
+    let Some(session) = registry.get(client_id) else { return false };
+    let state = session.lock();
+    let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_leader()) else { return false };
+    !state.is_connected() || state.active.queue.has_ready() || replica.messages.is_catching_up()
+}

@@ -1,0 +1,131 @@
+//! Task that keeps the time of the replicated sessions: sends their reports, and looks for lost leaders.
+
+use std::sync::Arc;
+
+use primer::internal::cluster::{
+    Cluster,
+    session::{absences::Absences, packet_ids, pending_work::UnderReplicationAlarm},
+};
+use primer_core::commit::Refused;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{partition_heal, reconcile, reports, retained_corrections, take_over};
+use crate::{
+    limits::{IDLE_TICK, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
+    replication::rows::Rows,
+    session::{hub::Hub, replication_state::Replication},
+    will::in_cluster,
+};
+
+/// Makes the node's sessions known to its cluster, if there is one, and starts the task.
+pub(crate) fn start(hub: &Arc<Hub>) {
+    let Some(rows) = Rows::lock(hub) else { return };
+    reconcile::begin(&rows);
+    update_packet_ids(&hub.replication, rows.cluster); // before the first client
+    let hub = Arc::clone(hub);
+    let cluster = rows.cluster.clone();
+    primer::internal::system::spawn(async move {
+        cluster.ready().await; // other nodes may have taken over since the last process
+        while let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
+            && error.is_panic()
+        {
+            tracing::error!(%error, "the replication of sessions ended and is started again");
+            hub.replication.sweep_at(0); // the panic may have ended a sweep
+            sleep(IDLE_TICK).await;
+        }
+        answer_awaiting(&hub.replication, usize::MAX, Err(Refused::TooFewCopies));
+    });
+}
+
+async fn run(hub: Arc<Hub>, cluster: Cluster) {
+    let replication = &hub.replication;
+    let mut absences = Absences::default();
+    let mut last_failed = None;
+    let mut alarm = UnderReplicationAlarm::default();
+    while !cluster.has_ended() {
+        let now_ms = hub.plane.clock.now_ms();
+        update_packet_ids(&hub.replication, &cluster);
+        let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
+        if std::mem::replace(&mut last_failed, failed) != failed {
+            hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub.plane, &hub.replication));
+        }
+        in_cluster::release_confirmed(&hub);
+        let deferred = replication.agenda.lock().take_deferred();
+        reconcile::changed(&hub, &deferred);
+        let awaiting = replication.agenda.lock().awaiting();
+        let view = replication.view_number();
+        if replication.agenda.lock().take_sweep(now_ms, view) {
+            sweep(&hub, &cluster).await;
+        }
+        let begun = Instant::now();
+        let is_in_step = poll_busy(&hub).await;
+        replication.set_in_step(view, is_in_step);
+        if !replication.expects_copies() {
+            hub.plane.node.backend().set_frontend_under_replicated(false);
+        }
+        if awaiting > 0 && has_all_copies(&hub.replication) {
+            answer_awaiting(&hub.replication, awaiting, Ok(()));
+        }
+        check_copies(&hub, &mut alarm, now_ms);
+        partition_heal::tick(&hub, &mut absences, &cluster, now_ms);
+        retained_corrections::send_due(&hub, &cluster, now_ms);
+        sleep(begun.elapsed().clamp(REPLICA_TICK, IDLE_TICK)).await; // many busy replicas leave time for clients
+        let has_busy_replicas = replication.agenda.lock().is_busy();
+        if !has_busy_replicas && replication.kept_wills.lock().is_empty() {
+            // New work and the end of the pause both lead to the next tick.
+            let _ = timeout(IDLE_TICK, replication.has_work.notified()).await;
+        }
+    }
+}
+
+fn update_packet_ids(replication: &Replication, cluster: &Cluster) {
+    let brokers = cluster.brokers();
+    *replication.packet_ids.write() = packet_ids::own_range(cluster.node(), &brokers);
+}
+
+fn has_all_copies(replication: &Replication) -> bool {
+    replication.view().has_enough_nodes() && replication.is_in_step()
+}
+
+/// Answers the first publishers that wait for copies.
+fn answer_awaiting(replication: &Replication, count: usize, answer: Result<(), Refused>) {
+    let first = replication.agenda.lock().take_awaiting(count);
+    first.iter().for_each(|copied| copied.confirm(answer));
+}
+
+/// Lets the busy replicas act. Returns true if all are in step.
+async fn poll_busy(hub: &Arc<Hub>) -> bool {
+    let busy = hub.replication.agenda.lock().take_busy();
+    let mut is_in_step = true;
+    for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
+        let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
+            if let Some(replica) = &mut session.lock().replica {
+                replica.begin_turn();
+                is_in_step &= replica.messages.is_in_step();
+            }
+        });
+        reports::poll(hub, sessions);
+        tokio::task::yield_now().await;
+    }
+    is_in_step
+}
+
+async fn sweep(hub: &Hub, cluster: &Cluster) {
+    for keys in cluster.session_keys("").chunks(SWEEP_SLICE) {
+        for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
+            Rows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Logs the beginning and the end of a lack of copies.
+fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
+    let backend = hub.plane.node.backend();
+    let short = hub.stats.counters.short.get() + backend.queue_copies().short;
+    match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_step()) {
+        Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
+        Some(false) => tracing::info!("All messages have their copies again"),
+        None => {}
+    }
+}

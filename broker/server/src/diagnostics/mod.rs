@@ -1,0 +1,142 @@
+//! Records for operators, which connections write as things happen: incidents, the audit trail, traces and samples.
+//!
+//! [`model`] has the answers of `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
+
+pub(crate) mod audit;
+pub(crate) mod incidents;
+pub mod model;
+pub(crate) mod packets;
+pub(crate) mod topics;
+pub(crate) mod trace;
+
+use std::{collections::BTreeMap, net::IpAddr, sync::OnceLock};
+
+use parking_lot::Mutex;
+use primer::{
+    Node,
+    internal::{cluster::NodeId, frontend::Clock, journal::Report},
+};
+
+use self::{
+    audit::Audit,
+    incidents::{Event, Incidents},
+    model::{AuditEntry, AuditKind, Kind, cut},
+    topics::RecentTopics,
+    trace::Watch,
+};
+use crate::access::{Identity, without_secret};
+
+/// Records of one node.
+pub(crate) struct Diagnostics {
+    node: Node,
+    clock: Clock,
+    /// Name of the node while it is in no cluster.
+    lone_name: String,
+    pub(crate) incidents: Incidents,
+    pub(crate) audit: Audit,
+    pub(crate) watch: Watch,
+    pub(crate) topics: RecentTopics,
+    /// Expiry of each listener's certificate, in seconds since 1970.
+    pub(crate) certificates: Mutex<BTreeMap<String, i64>>,
+    report: OnceLock<Report>,
+}
+
+impl Diagnostics {
+    pub(crate) fn new(node: Node, clock: Clock, lone_name: String) -> Self {
+        Self {
+            node,
+            clock,
+            lone_name,
+            incidents: Incidents::default(),
+            audit: Audit::default(),
+            watch: Watch::default(),
+            topics: RecentTopics::default(),
+            certificates: Mutex::default(),
+            report: OnceLock::new(),
+        }
+    }
+
+    /// Returns the name of this node in topics. Nodes of a cluster have the names of their machines by default.
+    pub(crate) fn node_name(&self) -> String {
+        match self.node.cluster() {
+            Some(cluster) => cluster.name().replace(['/', '+', '#'], "_"),
+            None => self.lone_name.clone(),
+        }
+    }
+
+    /// Records an incident.
+    #[cold]
+    pub(crate) fn note(&self, event: &Event<'_>) {
+        let now_ms = self.clock.now_ms();
+        self.incidents.note(now_ms, || self.clock.unix_ms(), event);
+        self.watch.tell_event(now_ms, event);
+        if let Some(identity) = event.identity.filter(|_| event.is_denial()) {
+            let what = format!("{} {}", event.detail, cut(event.topic));
+            // An attempt to give commands must not pass for a repetition of a harmless refusal.
+            let reason = if event.topic.starts_with("$CONTROL") { cut(event.topic) } else { event.reason };
+            self.audit_as(AuditKind::Refusal, identity, reason, what.trim_end());
+        }
+    }
+
+    /// Records a change in the log, in the audit trail, and as an incident.
+    pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
+        tracing::info!(
+            "Change by {:?} from {}: {}",
+            cut(by.username.as_ref().unwrap_or(&by.client_id)),
+            by.peer,
+            cut(what).escape_debug()
+        );
+        self.note(&Event::of(Kind::Change, by, reason, &what));
+        self.audit(AuditKind::Change, by, what);
+    }
+
+    /// Adds an entry to the audit trail. The next sweep makes it durable.
+    pub(crate) fn audit(&self, kind: AuditKind, by: &Identity, what: &str) {
+        self.audit_as(kind, by, cut(what), what);
+    }
+
+    /// Adds an entry about another node, which has connected to the cluster port.
+    pub(crate) fn audit_node(&self, kind: AuditKind, node: NodeId, from: IpAddr, what: &str) {
+        let entry = AuditEntry {
+            unix_ms: self.clock.unix_ms(),
+            kind,
+            node: cut(&self.node_name()).to_owned(),
+            user: None,
+            client: node.to_string(),
+            from: from.to_canonical(),
+            what: format!("node {node} {what}"),
+            count: 1,
+        };
+        // A stranger can have a new identifier at each attempt.
+        let reason = if kind == AuditKind::Refusal { what.to_owned() } else { entry.what.clone() };
+        self.audit.note(&self.node, &reason, entry);
+    }
+
+    /// Returns the result of opening the store.
+    pub(crate) fn report(&self) -> Option<&Report> {
+        self.report.get()
+    }
+
+    pub(crate) fn set_report(&self, report: Report) {
+        // Only the first call has an effect.
+        let _ = self.report.set(report);
+    }
+
+    fn audit_as(&self, kind: AuditKind, by: &Identity, reason: &str, what: &str) {
+        // Only a refusal shows a name that is not proven, which may be a secret in the wrong field.
+        let user = if kind == AuditKind::Refusal { by.username.as_deref().map(without_secret) } else { by.proven() };
+        let user = user.or(by.is_operator.then_some("(operator)"));
+        let rest = if cut(what).len() < what.len() { "…" } else { "" };
+        let entry = AuditEntry {
+            unix_ms: self.clock.unix_ms(),
+            kind,
+            node: cut(&self.node_name()).to_owned(),
+            user: user.map(|name| cut(name).to_owned()),
+            client: cut(&by.client_id).to_owned(),
+            from: by.peer.ip().to_canonical(),
+            what: format!("{}{rest}", cut(what)),
+            count: 1,
+        };
+        self.audit.note(&self.node, reason, entry);
+    }
+}

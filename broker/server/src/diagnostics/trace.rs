@@ -1,0 +1,337 @@
+//! Samples of publishes, and traces of clients. Both run only for some seconds after an operator's last request.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU8, Ordering::Relaxed},
+    },
+};
+
+use parking_lot::{Mutex, RwLock};
+use primer_core::address::Address;
+use primer_mqtt::{
+    codec::{
+        Role, Rules,
+        packet::{Packet, PacketId, QoS},
+    },
+    session::Step,
+};
+
+use super::{
+    incidents::Event,
+    model::{Kind, cut},
+    packets,
+};
+use crate::{
+    limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS},
+    stats::traffic::Answer,
+};
+
+const SAMPLING: u8 = 1;
+const TRACING: u8 = 2;
+
+#[derive(Debug, Default)]
+pub(crate) struct Watch {
+    modes: AtomicU8,
+    /// Number of steps until the next sample.
+    gap: AtomicI64,
+    sampler: Mutex<Sampler>,
+    traces: RwLock<BTreeMap<u64, Trace>>,
+}
+
+/// Publish that stands for `weight` publishes.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(crate) at_ms: u64,
+    pub(crate) client: String,
+    pub(crate) topic: String,
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) bytes: u64,
+    pub(crate) weight: u64,
+    /// Beginning of the payload.
+    pub(crate) head: Box<[u8]>,
+    pub(crate) answer: Option<Answer>,
+}
+
+#[derive(Debug, Default)]
+struct Sampler {
+    samples: VecDeque<Arc<Sample>>,
+    since_ms: u64,
+    until_ms: u64,
+    one_in: u64,
+    /// Beginning of the present second, with the numbers of samples and of publishes since then.
+    second: (u64, u64, u64),
+}
+
+#[derive(Debug)]
+struct Trace {
+    client: String,
+    /// Topic whose messages are followed to the client; `None` for all packets of the client.
+    topic: Option<String>,
+    lines: Mutex<Lines>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Lines {
+    /// Lines with the time of the node's clock.
+    pub(crate) all: Vec<(u64, String)>,
+    pub(crate) left_out: u64,
+    /// True once a message of the followed topic was published or sent.
+    pub(crate) has_met: bool,
+    until_ms: u64,
+    /// Present second, with its number of lines.
+    second: (u64, usize),
+    /// Packet identifiers and topic alias of the followed messages.
+    in_flight: BTreeSet<PacketId>,
+    alias: Option<u16>,
+}
+
+impl Watch {
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.modes.load(Relaxed) != 0
+    }
+
+    #[inline]
+    pub(crate) fn is_tracing(&self) -> bool {
+        self.modes.load(Relaxed) & TRACING != 0
+    }
+
+    /// Looks at the input of a client, as bytes and as the steps that the bytes have caused.
+    /// Returns the last sampled step with an acknowledgement, and the place for the answer.
+    #[inline(never)]
+    pub(crate) fn read(
+        &self,
+        now_ms: u64,
+        client: &str,
+        bytes: &[u8],
+        rules: &Rules,
+        steps: &[Step<'_>],
+    ) -> Option<(usize, Answer)> {
+        let mut last = None;
+        if self.is_tracing() {
+            self.trace_publishes(now_ms, client, steps);
+            self.trace(now_ms, client, bytes, rules);
+        }
+        let count = steps.len() as i64;
+        if self.modes.load(Relaxed) & SAMPLING != 0
+            && let gap = self.gap.fetch_sub(count, Relaxed)
+            && (0..count).contains(&gap)
+        {
+            // Other threads find the gap below 0 meanwhile. Their share of samples comes from this read.
+            let mut sampler = self.sampler.lock();
+            let mut at = gap;
+            loop {
+                let index = (at % count) as usize;
+                let answer = matches!(steps[index], Step::Publish { token: Some(_), .. }).then(Answer::default);
+                let next = sampler.take(now_ms, client, &steps[index], answer.clone());
+                last = answer.map(|answer| (index, answer)).or(last);
+                at += next;
+                if self.gap.fetch_add(next, Relaxed) + next >= 0 {
+                    break;
+                }
+            }
+        }
+        last
+    }
+
+    /// Adds packets to the traces of a client. The role in `rules` is that of the receiver.
+    #[cold]
+    pub(crate) fn trace(&self, now_ms: u64, client: &str, bytes: &[u8], rules: &Rules) {
+        let way = if rules.role == Role::Server { "from" } else { "to  " };
+        for trace in self.traces.read().values().filter(|trace| trace.client == client) {
+            let mut lines = trace.lines.lock();
+            for packet in packets::all(bytes, rules) {
+                if trace.topic.as_ref().is_none_or(|topic| lines.follows(topic, &packet, rules.role)) {
+                    lines.add(now_ms, || format!("{way} {}", packets::line(&packet)));
+                }
+            }
+        }
+    }
+
+    /// Adds a line to the traces of a client, and to the traces that follow a topic.
+    pub(crate) fn tell(&self, now_ms: u64, client: &str, topic: &str, line: impl Fn() -> String) {
+        if self.is_tracing() {
+            let is_its = |trace: &&Trace| trace.client == client || trace.topic.as_deref() == Some(topic);
+            self.traces.read().values().filter(is_its).for_each(|trace| trace.lines.lock().add(now_ms, &line));
+        }
+    }
+
+    pub(crate) fn tell_event(&self, now_ms: u64, event: &Event<'_>) {
+        let what = match event.kind {
+            Kind::Drop => "dropped",
+            Kind::Refusal => "refused",
+            Kind::Ending => "disconnected",
+            Kind::Change => "command",
+        };
+        self.tell(now_ms, event.client, event.topic, || {
+            format!("     {what} ({}): {}", cut(event.client), event.detail)
+        });
+    }
+
+    /// Begins or prolongs the sampling. Returns the samples, and the time that the samples cover.
+    pub(crate) fn samples(&self, now_ms: u64) -> (Vec<Arc<Sample>>, u64) {
+        self.prolong(now_ms);
+        let sampler = self.sampler.lock();
+        (sampler.samples.iter().cloned().collect(), now_ms.saturating_sub(sampler.since_ms).clamp(1, SAMPLE_WINDOW_MS))
+    }
+
+    /// Begins or prolongs the sampling.
+    pub(crate) fn prolong(&self, now_ms: u64) {
+        let mut sampler = self.sampler.lock();
+        if self.modes.fetch_or(SAMPLING, Relaxed) & SAMPLING == 0 {
+            *sampler = Sampler { since_ms: now_ms, second: (now_ms, 0, 0), ..Sampler::default() };
+        }
+        sampler.until_ms = now_ms + WATCH_LEASE_MS;
+        sampler.forget_old(now_ms);
+        if sampler.samples.back().is_none_or(|last| now_ms >= last.at_ms + 500) {
+            // After a flood, the next sample of a slow publisher would be hours away.
+            sampler.one_in = 1;
+            self.gap.fetch_min(0, Relaxed);
+        }
+    }
+
+    /// Begins or prolongs a trace, and takes its lines. Returns `None` if there are too many traces.
+    pub(crate) fn take_lines(&self, now_ms: u64, number: u64, client: &str, topic: Option<&str>) -> Option<Lines> {
+        self.end_leases(now_ms);
+        let mut traces = self.traces.write();
+        if traces.len() >= TRACES_MAX && !traces.contains_key(&number) {
+            return None;
+        }
+        self.modes.fetch_or(TRACING, Relaxed);
+        let new = || Trace { client: client.to_owned(), topic: topic.map(str::to_owned), lines: Mutex::default() };
+        let lines = traces.entry(number).or_insert_with(new).lines.get_mut();
+        lines.until_ms = now_ms + WATCH_LEASE_MS;
+        Some(Lines {
+            all: std::mem::take(&mut lines.all),
+            left_out: std::mem::take(&mut lines.left_out),
+            has_met: lines.has_met,
+            ..Lines::default()
+        })
+    }
+
+    /// Ends the sampling and the traces without a recent request.
+    pub(crate) fn end_leases(&self, now_ms: u64) {
+        let mut traces = self.traces.write();
+        let mut sampler = self.sampler.lock();
+        traces.retain(|_, trace| now_ms < trace.lines.get_mut().until_ms);
+        if traces.is_empty() {
+            self.modes.fetch_and(!TRACING, Relaxed);
+        }
+        if now_ms >= sampler.until_ms {
+            self.modes.fetch_and(!SAMPLING, Relaxed);
+            sampler.samples = VecDeque::new();
+        }
+    }
+
+    fn trace_publishes(&self, now_ms: u64, client: &str, steps: &[Step<'_>]) {
+        for (trace, topic) in self.traces.read().values().filter_map(|trace| Some((trace, trace.topic.as_deref()?))) {
+            for step in steps {
+                if let Step::Publish { incoming, .. } = step
+                    && *incoming.topic == *topic
+                {
+                    let mut lines = trace.lines.lock();
+                    let qos = incoming.qos as u8;
+                    lines.has_met = true;
+                    lines.add(now_ms, || {
+                        format!(
+                            "     published by {}, QoS {qos}, {}",
+                            cut(client),
+                            packets::payload(topic, incoming.payload)
+                        )
+                    });
+                }
+            }
+        }
+    }
+}
+
+impl Sampler {
+    /// Takes a sample. Returns the distance to the next sample, which is random, so that no period of a device matches.
+    fn take(&mut self, now_ms: u64, client: &str, step: &Step<'_>, answer: Option<Answer>) -> i64 {
+        let weight = self.one_in.max(1);
+        self.forget_old(now_ms);
+        if let Step::Publish { incoming, .. } = step
+            && !Address::of(&incoming.topic).needs_connection()
+        {
+            let [client, topic] = [client, &incoming.topic].map(|text| cut(text).to_owned());
+            self.samples.push_back(Arc::new(Sample {
+                at_ms: now_ms,
+                client,
+                topic,
+                qos: incoming.qos,
+                retain: incoming.retain,
+                bytes: incoming.payload.len() as u64,
+                head: incoming.payload.get(..SHOWN_BYTES_MAX).unwrap_or(incoming.payload).into(),
+                answer,
+                weight,
+            }));
+        }
+        let begun_ms = self.second.0;
+        let samples = self.second.1 + 1;
+        let publishes = self.second.2 + weight;
+        self.second = (begun_ms, samples, publishes);
+        if let elapsed_ms @ 1_000.. = now_ms.saturating_sub(begun_ms) {
+            self.one_in = (publishes * 1_000).div_ceil(elapsed_ms * SAMPLES_A_SECOND);
+            self.second = (now_ms, 0, 0);
+        } else if samples > SAMPLES_A_SECOND && samples.is_multiple_of(SAMPLES_A_SECOND / 4) {
+            self.one_in = 2 * weight;
+        }
+        1 + (primer::internal::system::random() % (2 * self.one_in.max(1) - 1)) as i64
+    }
+
+    fn forget_old(&mut self, now_ms: u64) {
+        while self.samples.pop_front_if(|first| first.at_ms + SAMPLE_WINDOW_MS <= now_ms).is_some() {}
+    }
+}
+
+impl Lines {
+    fn add(&mut self, now_ms: u64, line: impl FnOnce() -> String) {
+        self.second =
+            if now_ms / 1_000 > self.second.0 { (now_ms / 1_000, 1) } else { (self.second.0, self.second.1 + 1) };
+        if self.second.1.max(self.all.len() + 1) > TRACE_LINES_MAX {
+            self.left_out += 1;
+        } else {
+            self.all.push((now_ms, line()));
+        }
+    }
+
+    /// Returns true for a message of the topic to the client, and for the client's answer.
+    fn follows(&mut self, topic: &str, packet: &Packet<'_>, receiver: Role) -> bool {
+        match (packet, receiver) {
+            (Packet::Publish(publish), Role::Client) => {
+                let has_alias = publish.topic_alias == self.alias;
+                let is_it = publish.topic == topic || publish.topic.is_empty() && has_alias;
+                if is_it || has_alias {
+                    self.alias = publish.topic_alias.filter(|_| is_it);
+                }
+                self.in_flight.extend(publish.packet_id.filter(|_| is_it));
+                self.has_met |= is_it;
+                is_it
+            }
+            (Packet::PubAck(ack) | Packet::PubRec(ack), Role::Server) => self.in_flight.remove(&ack.packet_id),
+            _ => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn traces_are_bounded_and_everything_ends_without_a_viewer() {
+        let watch = Watch::default();
+        assert_eq!((0..99).filter_map(|number| watch.take_lines(0, number, "c", None)).count(), TRACES_MAX);
+        (0..3_000).for_each(|now_ms| watch.tell(now_ms, "c", "", String::new));
+        let lines = watch.take_lines(3_000, 0, "c", None).unwrap();
+        assert_eq!((lines.all.len(), lines.left_out), (TRACE_LINES_MAX, 2_000));
+        watch.samples(4_000);
+        watch.end_leases(3_000 + WATCH_LEASE_MS);
+        assert!(watch.is_on() && !watch.is_tracing());
+        watch.end_leases(4_000 + WATCH_LEASE_MS);
+        assert!(!watch.is_on());
+    }
+}

@@ -1,0 +1,56 @@
+//! Recovery after failed commits: restores retained messages, and publishes wills and handed-on messages again.
+
+use crate::{
+    publish::{batch::Batch, pipeline::may_publish, retained_in_cluster, share_handover},
+    session::{hub::Hub, uncommitted::Moved},
+    will::{due, handover},
+};
+
+/// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.
+pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
+    let Some(journal) = hub.plane.journal() else { return };
+    let may_publish = may_publish(&hub.plane);
+    let mut again = Vec::new();
+    let mut restored = Vec::new();
+    let mut refused = Vec::new();
+    let mut moves = hub.uncommitted.lock();
+    for id in moves.decided(journal) {
+        let Some((is_durable, moved)) = moves.take(id) else { continue };
+        match moved {
+            Moved::Retained(replaced) if is_durable => replaced.let_go(journal, &mut batch.draft),
+            Moved::Retained(replaced) => {
+                if let Some(replaced) = moves.inherit(replaced) {
+                    restored.extend(replaced.put_back(&hub.plane, journal, &mut batch.draft));
+                }
+            }
+            Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),
+            _ if is_durable => {}
+            Moved::Remembered(undo) => undo.run(),
+            moved if may_publish => again.push((false, moved)),
+            Moved::Will(due) if due.will.is_some() => refused.push(due),
+            moved => moves.postpone(id, moved),
+        }
+    }
+    drop(moves);
+    for due in refused {
+        due::postpone(due, hub, batch);
+    }
+    restored.iter().for_each(|topic| retained_in_cluster::store_later(&hub.plane, &hub.replication, topic));
+    for (is_durable, moved) in again {
+        go_on(moved, hub, batch, is_durable);
+    }
+    // After a cut, the wills may be those of clients on the other side, whose nodes are about to say that they live.
+    if !hub.replication.membership().is_healing(batch.now_ms) {
+        handover::hand_over(hub, batch);
+        due::publish_waiting_wills(hub, batch);
+    }
+}
+
+fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
+    match moved {
+        Moved::Retained(_) | Moved::Remembered(_) => {}
+        Moved::Will(due) => due::publish_again(due, hub, batch),
+        Moved::Shared(handed_on) => share_handover::hand_on_again(hub, batch, handed_on),
+        Moved::Leftover(rest) => share_handover::go_on(rest, hub, is_durable),
+    }
+}

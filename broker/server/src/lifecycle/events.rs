@@ -1,0 +1,235 @@
+//! Events of clients, in the log and on `$SYS/brokers/NODE/clients/CLIENTID/...` in EMQX's format.
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use primer_mqtt::{ReasonCode, session::Terms};
+use serde::Serialize;
+
+use crate::{
+    access::{Identity, is_assigned},
+    access_control::AccessControl,
+    device_service::Departure,
+    diagnostics::{
+        Diagnostics,
+        incidents::{Event, TAKEN_OVER},
+        model::{Kind, cut},
+    },
+    publish::{batch::Batch, pipeline},
+    replication::event_order,
+    session::{
+        SharedSession,
+        disconnect_reason::{Ending, Farewell},
+        hub::Hub,
+        state::attachment::Connected,
+    },
+    settings::Settings,
+    shutdown::Shutdown,
+    stats::Stats,
+};
+
+/// Reason for a connection that has ended without a DISCONNECT.
+pub(crate) const CLOSED: &str = "tcp_closed";
+
+/// Payload of `connected`, with the field names of EMQX.
+#[derive(Serialize)]
+struct ConnectedEvent<'a> {
+    clean_start: bool,
+    clientid: &'a str,
+    connected_at: u64,
+    expiry_interval: u32,
+    ipaddress: IpAddr,
+    keepalive: u16,
+    proto_ver: u8,
+    ts: u64,
+    username: Option<&'a str>,
+}
+
+/// Payload of `disconnected`, with the field names of EMQX.
+#[derive(Serialize)]
+struct DisconnectedEvent<'a> {
+    clientid: &'a str,
+    disconnected_at: u64,
+    ipaddress: IpAddr,
+    reason: &'a str,
+    ts: u64,
+    username: Option<&'a str>,
+}
+
+/// Reports that a client has its session.
+pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
+    if let Some(service) = hub.access.devices.service() {
+        let totals = session.lock().traffic.totals();
+        service.handle_connect(identity, terms.version.level(), totals);
+    }
+    let Identity { client_id, username, peer, .. } = identity;
+    hub.diagnostics.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
+        let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
+        let level = version.level();
+        let user = cut(username.as_deref().unwrap_or_default());
+        format!(
+            "from CONNECT {peer}, protocol {level}, user {user:?}, clean start {clean_start}, keep alive \
+             {keep_alive_s} s, session expiry {session_expiry_s} s"
+        )
+    });
+    if hub.stats.arrivals.count(&**client_id) {
+        tracing::info!(
+            "New client connected from {peer} as {} (p{}, c{}, k{}{}).",
+            client_id.escape_debug(), // an identifier must not forge a line of the log
+            terms.version.level(),
+            u8::from(terms.clean_start),
+            terms.keep_alive_s,
+            username.as_ref().map(|name| format!(", u'{}'", name.escape_debug())).unwrap_or_default(),
+        );
+    }
+    publish_connected(hub, session);
+}
+
+/// Publishes `connected` again if the client is connected here, because another node has published `disconnected` for
+/// an earlier connection since. Observers go by the last event.
+pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
+    let _order_guard = hub.replication.event_order.lock();
+    let Some(session) = hub.registry.get(client_id) else { return };
+    let is_announced_and_open = |one: &Connected| one.is_announced && one.close.is_none();
+    let must_repeat = session.lock().attachment.connected().is_some_and(is_announced_and_open);
+    if must_repeat {
+        publish_connected(hub, &session);
+    }
+}
+
+fn publish_connected(hub: &Hub, session: &SharedSession) {
+    let mut state = session.lock();
+    let session_expiry_s = state.lifetime.expiry_s();
+    let Some(mut visit) = state.visit else { return };
+    let Some(connection) = state.attachment.connected_mut() else { return };
+    let identity = Arc::clone(&connection.identity);
+    if !connection.is_announced {
+        connection.is_announced = true;
+        // The session may have been opened before another node ended the client's previous connection.
+        visit.connected_at_ms = hub.plane.clock.unix_ms();
+        state.visit = Some(visit);
+    }
+    drop(state);
+    let payload = ConnectedEvent {
+        clean_start: visit.clean_start,
+        clientid: &identity.client_id,
+        connected_at: visit.connected_at_ms,
+        expiry_interval: session_expiry_s,
+        ipaddress: identity.peer.ip(),
+        keepalive: visit.keep_alive_s,
+        proto_ver: visit.level,
+        ts: hub.plane.clock.unix_ms(),
+        username: identity.username.as_deref(),
+    };
+    publish(hub, &identity.client_id, "connected", &payload);
+}
+
+/// Reports the end of a client's connection.
+pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &Ending) {
+    let Identity { client_id, username, peer, .. } = identity;
+    if !hub.stats.arrivals.is_quiet(&**client_id) {
+        tracing::info!("Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
+    }
+    let reason = match &ending.tell {
+        None if ending.farewell == Farewell::Clean => "normal",
+        None => CLOSED,
+        Some((ReasonCode::SESSION_TAKEN_OVER, _)) => TAKEN_OVER,
+        Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",
+        Some((reason, _)) => reason.name(),
+    };
+    hub.stats.counters.disconnects.add(reason);
+    departed(&hub.access, &hub.shutdown, session, identity, reason);
+    // Nobody asks for a client without a name that has said goodbye, as each command does.
+    if reason != "normal" || !is_assigned(client_id) {
+        hub.diagnostics.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
+    }
+    let ts = hub.plane.clock.unix_ms();
+    let event = DisconnectedEvent {
+        clientid: client_id,
+        disconnected_at: ts,
+        ipaddress: peer.ip(),
+        reason,
+        ts,
+        username: username.as_deref(),
+    };
+    let is_watched = is_watched_in_cluster(hub, client_id);
+    let order_guard = is_watched.then(|| hub.replication.event_order.lock());
+    publish(hub, client_id, "disconnected", &event);
+    drop(order_guard);
+    if is_watched {
+        event_order::tell_successor(hub, client_id);
+    }
+}
+
+/// Tells the device service about the end of a connection.
+pub(crate) fn departed(
+    access: &AccessControl,
+    shutdown: &Shutdown,
+    session: &SharedSession,
+    identity: &Identity,
+    reason: &str,
+) {
+    let Some(service) = access.devices.service() else { return };
+    let (totals, close) = {
+        let state = session.lock();
+        (state.traffic.totals(), state.attachment.close_reason())
+    };
+    // A client that moves may close its old socket before the broker does.
+    let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
+    let is_sent_away =
+        [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|one| one.name() == reason);
+    let is_interruption = is_moving || is_sent_away || shutdown.is_stopping() && reason != "normal";
+    service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
+}
+
+/// Logs a connection that has ended without a session, in mosquitto's format, for which fail2ban searches. A peer that
+/// has sent nothing, such as the probe of a load balancer, does not count as denied.
+pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &dyn fmt::Display) {
+    if !has_spoken {
+        tracing::debug!("A connection from {peer} ended before it said anything");
+    } else if stats.turned_away.count(&peer.ip()) {
+        tracing::info!("Client connection from {peer} denied: {why}");
+    }
+}
+
+/// Logs, for the last minute, how many connections of each client and address have no line in the log.
+pub(crate) fn tell_repeats(stats: &Stats, now_ms: u64) {
+    for (client_id, more) in stats.arrivals.end_minute(now_ms) {
+        let client_id = client_id.escape_debug();
+        tracing::warn!(
+            "Client {client_id} connected {more} more times in a minute: do two devices have this identifier?"
+        );
+    }
+    for (address, more) in stats.turned_away.end_minute(now_ms) {
+        tracing::warn!("Client connections from {address} denied: {more} more in a minute");
+    }
+}
+
+/// Returns true if the client can have had a connection at another node, and anybody subscribes to its events.
+pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
+    let Some(cluster) = hub.plane.node.cluster().filter(|_| !is_assigned(client_id)) else { return false };
+    let topic = topic_of(&hub.settings, &hub.diagnostics, client_id, "connected");
+    topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.has_subscribers(&topic))
+}
+
+/// Returns the topic of an event; `None` if there are no events about this client.
+fn topic_of(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
+    if settings.options().sys_interval.is_zero() {
+        return None;
+    }
+    // A client identifier may contain characters that a topic may not.
+    let client_id = client_id.replace('+', "%2B").replace('#', "%23");
+    let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", diagnostics.node_name());
+    primer_core::topic::check_topic(&topic).is_ok().then_some(topic)
+}
+
+fn publish(hub: &Hub, client_id: &str, what: &str, event: &impl Serialize) {
+    let Some(topic) = topic_of(&hub.settings, &hub.diagnostics, client_id, what) else { return };
+    let payload = serde_json::to_vec(event).expect("texts and numbers have a JSON form");
+    let mut batch = Batch::begin(hub);
+    pipeline::publish_text(hub, &mut batch, &topic, &payload, false);
+    batch.finish(hub);
+}

@@ -1,0 +1,6 @@
+//! Life of a session: its opening for a connection, its expiry and end, and the events that announce connections.
+
+pub(crate) mod arrival_order;
+pub(crate) mod end;
+pub(crate) mod events;
+pub(crate) mod opening;

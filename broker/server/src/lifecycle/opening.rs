@@ -1,0 +1,453 @@
+//! Opening of a session for a connection.
+//!
+//! The terms arrive negotiated: `primer_mqtt::session` has capped the session expiry at `session_expiry_max_s`.
+//!
+//! A session has one connection at a time. A new connection requests the end of the current one, and waits until the
+//! session is released, so that all changes to a session happen one after another. If several connections wait, the
+//! newest gets the session at once. An older connection gets the session first only if its client has sent more than a
+//! CONNECT, so that these packets are handled.
+//!
+//! A connection is newer than another if its CONNECT arrived after the other's CONNACK was sent. Among simultaneous
+//! connections, the last accepted is the newest, because the order in which their bytes arrived is not reliable.
+
+use std::{sync::Arc, task::Poll, time::Duration};
+
+use primer::internal::{
+    cluster::Confirmation,
+    frontend::Journal,
+    journal::{Change, CommitId, Draft, QueueId},
+};
+use primer_core::{
+    backlog::Backlog,
+    commit::{Committed, Notifier, Outcome},
+};
+use primer_mqtt::{
+    ReasonCode,
+    session::{Greeting, Opening, ServerOptions, Session, Terms},
+};
+
+use super::{arrival_order::Arrival, end};
+use crate::{
+    access::Identity,
+    replication::replicas,
+    schema,
+    session::{
+        SessionState, SharedSession, authorization, consume,
+        delivery::Queued,
+        hub::{Hub, Plane},
+        registry::Registry,
+        shared::SessionGuard,
+        state::{active::Active, attachment::Attachment, durable::Durable},
+        will::Will,
+    },
+    stats::traffic::Visit,
+    timers::{Timer, keep_alive::KeepAliveCheck},
+};
+
+/// Time limit for a connection to release a session that another connection has requested.
+const LET_GO: Duration = Duration::from_secs(5);
+
+/// Reason why a connection did not get its session.
+#[derive(Debug)]
+pub(crate) enum NotOpened {
+    /// A newer connection of the client has the session. The packets accept the client and then report the take-over,
+    /// as if the connection had held the session for a moment.
+    Overtaken(Vec<u8>),
+    /// Reason code for the client, and a text for the client and the log.
+    Refused(ReasonCode, &'static str),
+}
+
+const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "the disk did not take the session");
+
+pub(crate) const ANOTHERS: NotOpened = NotOpened::Refused(
+    ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+    "another user has a session with this client identifier",
+);
+
+const STOPPING: NotOpened = NotOpened::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping");
+
+const HELD: NotOpened =
+    NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "another connection did not let go of the session in time");
+
+/// Connection that requests a session.
+pub(crate) struct Entering<'e> {
+    pub(crate) hub: &'e Hub,
+    pub(crate) identity: &'e Arc<Identity>,
+    pub(crate) terms: &'e Terms,
+    /// Limits that the CONNACK announces.
+    pub(crate) limits: &'e ServerOptions,
+    pub(crate) will: Option<&'e Will>,
+    pub(crate) greeting: Greeting<'e>,
+    /// Number of unanswered messages that the client wants from each queue, if it has named one.
+    pub(crate) prefetch: Option<u32>,
+    /// Arrival of the connection and of its CONNECT.
+    pub(crate) arrival: &'e Arrival,
+    /// True if the client has sent more than the CONNECT.
+    pub(crate) has_more: bool,
+}
+
+/// Waits until the runtime has looked at the sockets, and the tasks that are ready have had a turn.
+async fn let_others_run() {
+    tokio::task::yield_now().await;
+    // The runtime can end that wait early, ahead of the others. A task that wakes itself goes behind them.
+    let mut has_yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Outcome of one attempt to open a session.
+enum Attempt {
+    Opened,
+    /// The session has ended or is about to, and the next one has to be looked up.
+    Again,
+    /// Another connection has the session for now.
+    Held,
+    /// The session belongs to another user.
+    Anothers,
+    Overtaken(Vec<u8>),
+    /// The session can be opened once this commit is durable.
+    Stored(CommitId),
+    /// The earlier session is gone once this commit is durable. A new session can then be opened.
+    Ended(CommitId),
+}
+
+/// Place among the connections that wait for a session, until dropped.
+struct Claim<'c> {
+    session: &'c SharedSession,
+    accepted: u64,
+}
+
+impl<'c> Claim<'c> {
+    fn new(session: &'c SharedSession, accepted: u64) -> Self {
+        session.lock().connections.add_waiting(accepted);
+        session.changed.notify_waiters(); // older connections give up
+        Self { session, accepted }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.session.lock().connections.remove_waiting(self.accepted);
+        self.session.changed.notify_waiters();
+    }
+}
+
+/// Reservation of a session while a connection waits for the store. If the connection gives up, others may
+/// open the session.
+struct Reserved<'c> {
+    hub: &'c Hub,
+    session: &'c Arc<SharedSession>,
+    is_kept: bool,
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        if self.is_kept {
+            return;
+        }
+        let mut state = self.session.lock();
+        state.attachment = Attachment::Free;
+        let is_nobodys = !state.is_established() && state.connections.waiting_len() <= 1;
+        state.store_terms(&self.hub.plane, Some(0)); // in place of those of this connection
+        drop(state);
+        if is_nobodys {
+            // No acknowledgement depends on the confirmation.
+            let _ = end::end_session(self.hub, self.session);
+        }
+        self.session.changed.notify_waiters();
+    }
+}
+
+impl Entering<'_> {
+    /// Opens the session and writes the CONNACK into its buffer.
+    ///
+    /// # Errors
+    /// A newer connection of the client has or requests the session, the earlier one did not release it in time, the
+    /// session belongs to another user, the store did not accept the session, or the broker is stopping.
+    pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, NotOpened> {
+        let deadline = tokio::time::Instant::now() + LET_GO;
+        loop {
+            let session = self.hub.registry.get_or_create(&self.hub.settings.queue_bounds(), &self.identity.client_id);
+            if self.open_this(&session, deadline).await? {
+                return Ok(session);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns false if the session has ended before it could be opened.
+    async fn open_this(&self, session: &Arc<SharedSession>, deadline: tokio::time::Instant) -> Result<bool, NotOpened> {
+        if authorization::is_anothers(self.hub, &session.lock(), self.identity) {
+            return Err(ANOTHERS); // before connections that wait are affected
+        }
+        let _claim = Claim::new(session, self.arrival.accepted);
+        let_others_run().await; // lets simultaneous connections add their claims
+        loop {
+            if self.hub.shutdown.is_stopping() {
+                return Err(STOPPING);
+            }
+            let changed = session.changed.notified();
+            tokio::pin!(changed);
+            changed.as_mut().enable(); // no change is missed from here on
+            match self.try_open(session) {
+                Attempt::Opened => return Ok(true),
+                Attempt::Again => return Ok(false),
+                Attempt::Anothers => return Err(ANOTHERS),
+                Attempt::Overtaken(farewell) => return Err(NotOpened::Overtaken(farewell)),
+                Attempt::Held => {
+                    if tokio::time::timeout_at(deadline, changed).await.is_err() {
+                        return Err(HELD);
+                    }
+                }
+                Attempt::Stored(commit) => {
+                    // The session is reserved for this connection in the meantime.
+                    let mut reserved = Reserved { hub: self.hub, session, is_kept: false };
+                    let is_durable = self.is_durable(commit).await;
+                    let state = session.lock();
+                    if state.has_ended() {
+                        return Ok(false); // an operator has ended the session meanwhile
+                    }
+                    // An existing session is opened even if the disk has failed, because its messages can
+                    // still be read.
+                    let is_read = state.is_established() && self.is_read_only();
+                    if !is_durable && !is_read {
+                        drop(state);
+                        return Err(NOT_STORED);
+                    }
+                    if self.is_overtaken(&state) {
+                        let farewell = self.greet_and_leave(&state);
+                        drop(state);
+                        return Err(NotOpened::Overtaken(farewell));
+                    }
+                    if self.is_after_others(&state) {
+                        continue; // drops the reservation
+                    }
+                    self.attach(session, state);
+                    reserved.is_kept = true;
+                    return Ok(true);
+                }
+                // Until this commit is durable, a restarted broker would find the old session.
+                Attempt::Ended(commit) => {
+                    let is_gone = self.is_durable(commit).await || self.is_read_only();
+                    return if is_gone { Ok(false) } else { Err(NOT_STORED) };
+                }
+            }
+        }
+    }
+
+    async fn is_durable(&self, commit: CommitId) -> bool {
+        match self.hub.plane.journal() {
+            Some(journal) => journal.store().ended(commit).await,
+            None => true,
+        }
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.hub.plane.journal().is_some_and(Journal::is_read_only)
+    }
+
+    /// Returns true if a newer connection has the session, or requests the session while this connection has no other
+    /// packets to handle.
+    fn is_overtaken(&self, state: &SessionState) -> bool {
+        let accepted = self.arrival.accepted;
+        let is_last = !state.connections.has_later_waiting(accepted);
+        let is_before_holder = state.connections.is_opened_by_newer(accepted, self.arrival.last());
+        is_before_holder || !(is_last || self.has_more)
+    }
+
+    /// Returns the packets for a connection that loses its session at once. The will is not published, because the
+    /// client is connected.
+    fn greet_and_leave(&self, state: &SessionState) -> Vec<u8> {
+        let Self { hub, terms, greeting, .. } = *self;
+        let mut machine = Session::default();
+        let mut packets = Vec::new();
+        let is_present = state.is_established() && !terms.clean_start;
+        machine.accept(commit_opening(is_present, &state.active.queue), terms, self.limits, greeting, &mut packets);
+        machine.disconnect(ReasonCode::SESSION_TAKEN_OVER, None, &mut packets);
+        hub.stats.counters.totals.taken_over.add(1);
+        packets
+    }
+
+    /// Returns true if an earlier connection is still waiting, because its client has sent more than a CONNECT.
+    fn is_after_others(&self, state: &SessionState) -> bool {
+        state.connections.has_earlier_waiting(self.arrival.accepted)
+    }
+
+    fn try_open(&self, session: &Arc<SharedSession>) -> Attempt {
+        let Self { hub, terms, will, .. } = *self;
+        let now_ms = hub.plane.clock.now_ms();
+        let mut guard = session.lock();
+        let state = &mut *guard;
+        if state.has_ended() {
+            return Attempt::Again;
+        }
+        if authorization::is_anothers(hub, state, self.identity) {
+            return Attempt::Anothers;
+        }
+        if self.is_overtaken(state) {
+            return Attempt::Overtaken(self.greet_and_leave(state));
+        }
+        if self.is_after_others(state) {
+            return Attempt::Held;
+        }
+        if state.is_connected() {
+            state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
+            state.attachment.wake();
+            return Attempt::Held;
+        }
+        if !state.is_free() {
+            return Attempt::Held;
+        }
+        if state.is_established()
+            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_planted(&hub.access, self.identity))
+        {
+            drop(guard);
+            return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
+        }
+        if let Some(commit) = store_opening(&hub.plane, &hub.registry, session, state, self.identity, terms, will) {
+            state.attachment = Attachment::Reserved;
+            return Attempt::Stored(commit);
+        }
+        self.attach(session, guard);
+        Attempt::Opened
+    }
+
+    /// Starts the connection and gives it the session. `guard` has to be the lock under which the session was found
+    /// free. If the lock were released in between, two connections could get the session, and one of them would never
+    /// get its CONNACK.
+    fn attach(&self, session: &Arc<SharedSession>, mut guard: SessionGuard<'_>) {
+        let Self { hub, identity, terms, will, greeting, arrival, .. } = *self;
+        let now_ms = hub.plane.clock.now_ms();
+        let state = &mut *guard;
+        state.connections.begin(arrival.accepted, arrival.answered());
+        let proof = commit_opening(state.is_established(), &state.active.queue);
+        state.memory.join(&hub.parties, identity);
+        let is_another = state.rights.set_reader(identity);
+        state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
+        state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
+        authorization::check_subscriptions(hub, state, is_another);
+        let Active { machine, outbox, .. } = &mut *state.active;
+        if !machine.accept(proof, terms, self.limits, greeting, outbox) {
+            state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
+        }
+        state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
+        consume::begin(hub, state, self.prefetch);
+        state.pump(hub, now_ms);
+        session.set_online(true);
+        session.set_heard(now_ms);
+        session.note_room(state);
+        let connection = state.connections.current();
+        let silence_ms_max = state.attachment.silence_ms_max();
+        drop(guard);
+        if silence_ms_max > 0 {
+            let note = KeepAliveCheck { place: hub.registry.place(session), connection };
+            hub.timers.watch_keep_alive(hub.plane.clock.now_ms(), note, now_ms + u64::from(silence_ms_max));
+        }
+        // A timer that fires before this point finds a connection and does nothing.
+        hub.timers.disarm(&Timer::SessionEnd(Arc::clone(&session.client_id)));
+        hub.timers.disarm(&Timer::Will(Arc::clone(&session.client_id)));
+    }
+}
+
+/// Stores the changes that have to be durable before the session may be opened. Returns `None` if there is nothing to
+/// wait for: the store is up to date, or the session does not outlive the process.
+fn store_opening(
+    plane: &Plane,
+    registry: &Registry,
+    session: &Arc<SharedSession>,
+    state: &mut SessionState,
+    identity: &Identity,
+    terms: &Terms,
+    will: Option<&Will>,
+) -> Option<CommitId> {
+    let journal = plane.journal()?;
+    replicas::ensure_stored(plane, registry, state);
+    if state.durable.is_none() && terms.session_expiry_s == 0 {
+        state.will.set_queue(will.map(|will| keep_will(journal, identity, will)));
+        return None;
+    }
+    let mut is_new = false;
+    if state.durable.is_none() {
+        is_new = true;
+        state.durable = Some(Box::new(Durable::define(journal, session)));
+    }
+    let has_will = state.will.is_some();
+    let is_established = state.is_established();
+    let has_new_rights = state.rights.reader().is_some_and(|reader| !reader.has_grant_of(identity));
+    let durable = state.durable.as_mut()?;
+    let has_changed = is_new
+        || !is_established
+        || state.lifetime.expiry_s() != terms.session_expiry_s
+        || has_new_rights
+        || has_will
+        || will.is_some()
+        || durable.is_unsettled(journal);
+    durable.put(schema::EXPIRY.into(), terms.session_expiry_s.to_le_bytes().into());
+    durable.remove(schema::GONE_AT.into());
+    durable.put(schema::USER.into(), schema::identity(identity).into());
+    match will {
+        Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
+        // In a cluster, the store may still have a will that is published.
+        None if has_will || state.replica.is_some() => durable.remove(schema::WILL.into()),
+        None => {}
+    }
+    if has_changed {
+        return Some(durable.submit(journal));
+    }
+    durable.note(journal);
+    None
+}
+
+/// Stores the will of a session that ends with its connection, in case the process ends before the client disconnects.
+/// At QoS 0 nobody waits for the commit, because no publish of the client is durable before it.
+fn keep_will(journal: &Journal, identity: &Identity, will: &Will) -> QueueId {
+    let queue = journal.store().new_queue();
+    let mut draft = Draft::default();
+    draft.change(Change::Define { queue, name: schema::connection_name(&identity.client_id) });
+    draft.change(Change::Put { queue, key: schema::USER.into(), value: schema::identity(identity).into() });
+    draft.change(Change::Put { queue, key: schema::WILL.into(), value: will.to_stored() });
+    journal.store().note(draft);
+    queue
+}
+
+/// Makes the CONNACK wait until the will of a session that ends with its connection is durable, at QoS 1 and 2. A
+/// failed disk does not refuse the client. A hung disk does not delay the client while another node has the will.
+pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
+    let mut state = session.lock();
+    if !state.will.has_queue() || !state.will.get().is_some_and(Will::is_at_least_once) {
+        return;
+    }
+    let Some(commit) = hub.plane.journal().and_then(Journal::sync_unless_never) else { return };
+    let stored = Confirmation::of(1);
+    state.attachment.add_gate([Arc::clone(&stored)]);
+    let hub = Arc::clone(hub);
+    primer::internal::system::spawn(async move {
+        if let Some(journal) = hub.plane.journal() {
+            let has_other_nodes = hub.replication.view().others().next().is_some();
+            tokio::select! {
+                biased;
+                _ = journal.store().ended(commit) => {}
+                () = journal.hung(), if has_other_nodes => {}
+            }
+        }
+        stored.confirm(Ok(()));
+    });
+}
+
+/// Returns the proof required for CONNACK: the session's queue exists and accepts messages.
+fn commit_opening(session_present: bool, queue: &Backlog<Queued>) -> Committed<Opening> {
+    let mut notifier = Notifier::default();
+    let ack = notifier.open(Opening { session_present });
+    notifier.record(ack, Ok(queue.confirm()));
+    notifier.close(ack);
+    match notifier.release() {
+        Some(Outcome::Committed(proof)) => proof,
+        outcome => unreachable!("a closed acknowledgement with one acceptance is committed: {outcome:?}"),
+    }
+}

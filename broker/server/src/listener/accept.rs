@@ -1,0 +1,191 @@
+//! Listeners, which accept connections within the limits and start a task for each.
+
+use std::{sync::Arc, time::Duration};
+
+use primer_dial::deflate::{ACCEPTANCE, Inflating};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::{Acceptor, connect_packet::Refusal, handshake};
+use crate::{
+    connection::{Connection, admitted::Admitted, task::ConnectionTask},
+    lifecycle::events,
+    limits,
+    replication::event_order,
+    session::{authorization, hub::Hub},
+    transport::{
+        Tls,
+        origin::{Counted, Listener, Origin, Stream},
+        silent_peers::{Heard, Listened},
+    },
+};
+
+const DAY_S: u64 = 24 * 3600;
+
+/// Logs a warning if the listener's certificate expires soon.
+fn warn_of_end(listener: &Listener) {
+    let now = primer::internal::system::wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let days = listener.tls().map(|tls| (tls.expires_at_s() - now_s) / DAY_S.cast_signed());
+    if let Some(days) = days.filter(|days| (0..limits::CERTIFICATE_DAYS_WARNED).contains(days)) {
+        tracing::warn!(listener = listener.name(), "the certificate ends in {days} days");
+    }
+}
+
+/// Loads certificates that have changed on disk, for new connections. `present` returns the listeners.
+pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<Listener>>) {
+    let mut warn_at = Instant::now();
+    loop {
+        // The listeners are read under the lock, so that no listener returns that a reload has just removed.
+        hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|one| one.certificate_end()));
+        if Instant::now() >= warn_at {
+            warn_at += Duration::from_secs(DAY_S);
+            present().iter().for_each(|listener| warn_of_end(listener));
+        }
+        sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
+        for listener in present() {
+            let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
+            let outcome = primer::internal::system::spawn_blocking(move || tls.reload()).await;
+            match outcome {
+                Ok(Ok(true)) => {
+                    tracing::info!(listener = listener.name(), "serves new certificates");
+                    crate::blocking::run(true, || authorization::check_logins(&hub));
+                }
+                Ok(Ok(false)) => {}
+                Ok(Err(error)) => tracing::error!(
+                    listener = listener.name(),
+                    "the certificates have changed and cannot be used, so the ones before are served on: {error}"
+                ),
+                Err(error) => tracing::error!(%error, "the certificates were not read"),
+            }
+        }
+    }
+}
+
+/// Starts a connection. If the listener has a PROXY header, TLS or WebSocket, these layers come first.
+pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, origin: Origin)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let peer = origin.peer;
+    if origin.listener.is_plain() {
+        admit(acceptor, stream, origin);
+        return;
+    }
+    let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout; // for everything before the session
+    let Some(counted) = count(&acceptor.hub, &origin.listener) else { return };
+    let acceptor = Arc::clone(acceptor);
+    let heard = Heard::default();
+    let stream = Listened::new(stream, heard.clone());
+    primer::internal::system::spawn(async move {
+        let arrival = Arc::clone(&origin.arrival);
+        let entering = arrival.note_in(async {
+            tokio::select! {
+                biased;
+                entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
+                () = acceptor.hub.shutdown.begun() => Ok(Err("the broker is stopping".to_owned())),
+            }
+        });
+        match entering.await {
+            Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, counted, deadline),
+            Ok(Err(why)) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &why),
+            Err(_) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &"no CONNECT in time"),
+        }
+    });
+}
+
+/// Starts the task of a byte stream. At the connection limit, the stream is dropped unread.
+pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, origin: Origin)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    if let Some(counted) = count(&acceptor.hub, &origin.listener) {
+        let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout;
+        serve(Arc::clone(acceptor), stream, origin, counted, deadline);
+    }
+}
+
+/// Counts a connection. Returns `None` at the connection limit.
+pub(crate) fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted> {
+    hub.stats.counters.totals.accepted.add(1);
+    let counted = Counted::new(hub, listener);
+    if counted.is_none() {
+        hub.stats.counters.totals.shed.add(1); // the caller drops the stream, which closes it
+    }
+    counted
+}
+
+/// Starts the task that serves a byte stream from its CONNECT to its end.
+fn serve<S: Stream + 'static>(acceptor: Arc<Acceptor>, stream: S, origin: Origin, counted: Counted, deadline: Instant) {
+    let opening = Box::pin(open(acceptor, stream, origin, counted, deadline));
+    tokio::spawn(ConnectionTask::Opening(opening));
+}
+
+/// Opens the session of a byte stream. Returns `None` if the handshake fails, or if another task takes the connection.
+async fn open<S: Stream + 'static>(
+    acceptor: Arc<Acceptor>,
+    mut stream: S,
+    origin: Origin,
+    counted: Counted,
+    deadline: Instant,
+) -> Option<Connection<S>> {
+    let hub = &acceptor.hub;
+    let peer = origin.peer;
+    let mut first = Vec::with_capacity(512);
+    let has_spoken = tokio::select! {
+        biased;
+        read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
+        () = hub.shutdown.begun() => return None,
+    };
+    if !has_spoken {
+        events::turned_away(&hub.stats, peer, false, &"");
+        return None;
+    }
+    let shaken = tokio::select! {
+        biased;
+        shaken = timeout_at(deadline, handshake::shake(&acceptor, &mut stream, &origin, first)) => shaken,
+        () = hub.shutdown.begun() => return None,
+    };
+    let admitted = match shaken {
+        Ok(Ok(admitted)) => admitted,
+        Ok(Err(Refusal::Overtaken)) => {
+            tracing::debug!("A connection from {peer} lost its session to a newer one of its client at once");
+            return None;
+        }
+        Ok(Err(refusal)) => {
+            events::turned_away(&hub.stats, peer, true, &refusal);
+            return None;
+        }
+        Err(_) => {
+            events::turned_away(&hub.stats, peer, true, &"CONNECT was not complete in time");
+            return None;
+        }
+    };
+    if !admitted.offers_deflate {
+        return Some(begin(hub, stream, admitted, counted).await);
+    }
+    // The connection notices by itself if the stream has failed.
+    let _ = timeout_at(deadline, stream.write_all(&[ACCEPTANCE])).await;
+    let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
+    tokio::spawn(ConnectionTask::Open(begin(hub, stream, admitted, counted).await));
+    None
+}
+
+/// Creates the connection of an admitted client, and announces it.
+pub(crate) async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Connection<S> {
+    let identity = Arc::clone(&admitted.identity);
+    let terms = admitted.terms.clone();
+    let session = Arc::clone(&admitted.session);
+    // `connected` must not overtake the `disconnected` of a takeover. Without subscribers, no CONNACK waits for that.
+    if events::is_watched_in_cluster(hub, &identity.client_id) {
+        Box::pin(event_order::await_predecessor(&hub.plane, &hub.replication, &identity.client_id)).await;
+    }
+    let connection = Connection::new(Arc::clone(hub), stream, admitted, counted);
+    hub.stats.counters.totals.logins.add(1);
+    hub.stats.counters.totals.anonymous_logins.add(identity.proven().is_none().into());
+    hub.stats.counters.totals.packets_sent.add(1);
+    events::connected(hub, &session, &identity, &terms);
+    connection
+}

@@ -1,0 +1,187 @@
+//! Contents of a CONNECT, and the refusals that come before any login.
+
+use std::sync::Arc;
+
+use primer_core::address::SHADOW;
+use primer_mqtt::{
+    ReasonCode, Version, Violation,
+    codec::{
+        self, Decoded, Role, Rules,
+        packet::Packet,
+        properties::{Properties, Property},
+    },
+    session::{ServerOptions, Terms, refuse_connect},
+};
+
+use crate::{
+    access::{Credential, without_secret},
+    access_control::AccessControl,
+    diagnostics::{
+        incidents::{CONNECT_REFUSED, Event},
+        model::Kind,
+    },
+    limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX},
+    loops::{BrokerName, is_marked},
+    session::{hub::Hub, will::Will},
+    transport,
+};
+
+pub(super) const NO_IDENTIFIER: &str = "no client identifier can be made up";
+
+/// Reason why a connection gets no session. The client has been informed as far as its protocol allows.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("the connection was lost: {0}")]
+    Lost(#[from] std::io::Error),
+    #[error("the client closed the connection before CONNECT was complete")]
+    Closed,
+    #[error("{0}")]
+    Violation(Violation),
+    #[error("{0}")]
+    NotMqtt(&'static str),
+    #[error("refused: {0}: {1}")]
+    Refused(ReasonCode, &'static str),
+    #[error("others who are not let in yet take all the memory that there is for large packets")]
+    NoRoom,
+    #[error("the client has given up while this node was starting or frozen")]
+    Abandoned,
+    #[error("a newer connection of the client has the session")]
+    Overtaken,
+}
+
+/// Contents of a CONNECT packet, copied from the read buffer.
+pub(crate) struct Request {
+    pub(super) terms: Terms,
+    /// Limits of the connection, from one version of the options.
+    pub(crate) limits: ServerOptions,
+    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before any option was read for the client.
+    pub(super) reloads: u16,
+    pub(crate) client_id: Arc<str>,
+    pub(crate) username: Option<Arc<str>>,
+    pub(super) will: Option<Box<Will>>,
+    /// Data of the enhanced authentication.
+    pub(crate) data: Option<Vec<u8>>,
+    pub(crate) password: Option<Vec<u8>>,
+    /// Password or token, once the client is admitted.
+    pub(crate) credential: Credential,
+    /// Name of this broker, if the client is the bridge of another Primer.
+    pub(super) own_name: Option<BrokerName>,
+    /// True if the client offers to compress all further packets.
+    pub(super) offers_deflate: bool,
+    /// Number of unanswered messages that the client wants from each queue.
+    pub(super) prefetch: Option<u32>,
+}
+
+/// A refusal, with the bytes that report it to the client.
+pub(super) struct Answer {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) refusal: Refusal,
+}
+
+pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
+    let rules = Rules { role: Role::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
+    if let Some(hint) = transport::looks_like(buffer) {
+        return Err(Answer { bytes: Vec::new(), refusal: Refusal::NotMqtt(hint) });
+    }
+    let connect = match codec::decode(buffer, &rules) {
+        Ok(Decoded::Packet { packet: Packet::Connect(connect), .. }) => connect,
+        Ok(_) => {
+            let violation = Violation::protocol("MQTT-3.1.0-1", "the first packet is not CONNECT");
+            return Err(Answer { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
+        }
+        Err(violation) => {
+            return Err(Answer { bytes: answer_to(&violation, buffer), refusal: Refusal::Violation(violation) });
+        }
+    };
+    let refused = |reason, why| {
+        let detail = &format!("{reason}: {why}");
+        hub.diagnostics.note(&Event {
+            kind: Kind::Refusal,
+            client: without_secret(connect.client_id),
+            identity: None,
+            topic: "",
+            reason: CONNECT_REFUSED,
+            detail,
+            count: 1,
+        });
+        let mut bytes = Vec::new();
+        let told = connect.properties.request_problem_information().unwrap_or(true);
+        let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
+        refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
+        Answer { bytes, refusal: Refusal::Refused(reason, why) }
+    };
+    if hub.shutdown.is_stopping() {
+        return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping"));
+    }
+    // Existing sessions are admitted, because their queues may be what uses up the budget.
+    if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
+        return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
+    }
+    let reloads = hub.settings.reloads();
+    let limits = hub.settings.options().protocol.clone();
+    let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
+    let client_id = match connect.client_id {
+        "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
+        given => given.into(),
+    };
+    let prefetch = prefetch_of(connect.properties).map_err(|why| refused(ReasonCode::IMPLEMENTATION_SPECIFIC, why))?;
+    Ok(Request {
+        prefetch,
+        client_id,
+        username: connect.username.and_then(|given| user_name(&hub.access, given)).map(Into::into),
+        will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
+        data: connect.properties.authentication_data().map(<[u8]>::to_vec),
+        password: connect.password.map(<[u8]>::to_vec),
+        credential: Credential::default(),
+        own_name: is_marked(connect.properties).then(|| hub.loops.name(&hub.plane.node, hub.plane.clock.now_ms())),
+        offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
+        terms,
+        limits,
+        reloads,
+    })
+}
+
+/// Returns the name of the user. An empty one is none, as in mosquitto: many libraries send it for an unset option.
+///
+/// A broker with twins removes the metrics that AWS's SDKs append to the name.
+fn user_name<'n>(access: &AccessControl, given: &'n str) -> Option<&'n str> {
+    let with_metrics = given.split_once("?SDK=").filter(|_| access.devices.serves(SHADOW));
+    let name = with_metrics.map_or(given, |(name, _)| name);
+    Some(name).filter(|name| !name.is_empty())
+}
+
+/// Reads the user property `primer-prefetch` of a CONNECT.
+fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> {
+    let given = properties.iter().find_map(|property| match property {
+        Property::UserProperty("primer-prefetch", text) => Some(text.parse().ok().filter(|number| *number > 0)),
+        _ => None,
+    });
+    given.map(|number| number.ok_or("primer-prefetch is to be a number from 1")).transpose()
+}
+
+/// Returns the response to a CONNECT that cannot be decoded. Before MQTT 5.0 there is none [MQTT-3.1.4-1], except for
+/// an unknown protocol version [MQTT-3.1.2-2].
+fn answer_to(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    match codec::connect_level(buffer) {
+        Some(level) if violation.reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
+            let version = if level > 5 { Version::V5 } else { Version::V311 };
+            refuse_connect(version, violation.reason, "", u32::MAX, &mut bytes);
+        }
+        Some(5) => refuse_connect(Version::V5, violation.reason, violation.detail, u32::MAX, &mut bytes),
+        _ => {}
+    }
+    bytes
+}
+
+/// Returns a new client identifier that no other client has.
+pub(super) fn assigned_id() -> Result<Arc<str>, ReasonCode> {
+    let mut random = [0_u8; ASSIGNED_ID_BYTES];
+    // Without random bytes from the system, the identifier could be in use, and its session would be taken over.
+    primer::internal::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
+    let mut id = String::from("auto-");
+    for byte in random {
+        id.push_str(&format!("{byte:02x}"));
+    }
+    Ok(id.into())
+}

@@ -1,0 +1,63 @@
+//! Connections before they have a session: the listening sockets, the handshake, and the admission of a client.
+//!
+//! [`Acceptor`] is the state that listeners and handshakes share.
+
+pub(crate) mod accept;
+pub(crate) mod admission;
+pub(crate) mod bind;
+mod connect_packet;
+pub(crate) mod endpoint;
+pub(crate) mod handshake;
+pub mod readiness;
+pub(crate) mod set;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use primer::internal::frontend::Budget;
+
+use self::set::Listeners;
+use crate::{
+    auth::login_throttle::LoginThrottle, lifecycle::arrival_order::Order, limits::STRANGERS_SHARE, session::hub::Hub,
+    token_bucket::Bucket,
+};
+
+/// State that listeners and handshakes share. Connections with a session need only the [`Hub`].
+pub(crate) struct Acceptor {
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) listeners: Listeners,
+    /// Order in which connections and their CONNECT packets arrived.
+    pub(crate) order: Arc<Order>,
+    pub(crate) accept_rate: Mutex<Bucket>,
+    /// Memory for large packets of clients that are not authenticated yet.
+    pub(crate) strangers: Budget,
+    pub(crate) login_throttle: LoginThrottle,
+}
+
+impl Acceptor {
+    pub(crate) fn new(hub: Arc<Hub>) -> Self {
+        let accept_rate = Mutex::new(Bucket::new(hub.settings.options().connection_rate_max));
+        let strangers = Budget::new(hub.plane.budget.limit() / STRANGERS_SHARE);
+        Self {
+            hub,
+            listeners: Listeners::default(),
+            order: Arc::default(),
+            accept_rate,
+            strangers,
+            login_throttle: LoginThrottle::default(),
+        }
+    }
+
+    /// Applies new limits of the hub.
+    pub(crate) fn follow_options(&self) {
+        let hub = &self.hub;
+        *self.accept_rate.lock() = Bucket::new(hub.settings.options().connection_rate_max);
+        self.strangers.set_limit(hub.plane.budget.limit() / STRANGERS_SHARE);
+    }
+}
+
+impl std::fmt::Debug for Acceptor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Acceptor").finish_non_exhaustive()
+    }
+}

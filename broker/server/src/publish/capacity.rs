@@ -1,0 +1,48 @@
+//! A look at the destinations that reject when they are full, before any destination gets a publish.
+//!
+//! A device repeats a refused publish, so the other destinations would get it again and again. Nothing is reserved:
+//! a destination that fills after the look, or that is at another node, still refuses by itself.
+
+use primer::drops::reason_of;
+use primer_core::{backlog::OverflowPolicy, commit::Refused};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{batch::Batch, to_session};
+use crate::{
+    publication::{Burst, Publication},
+    session::hub::Hub,
+};
+
+/// Checks that the whole burst fits. The refusal of a single message is counted.
+pub(super) fn check(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>) -> Result<(), Refused> {
+    let refusals = u64::from(burst.len() == 1);
+    check_queues(hub, burst).inspect_err(|why| hub.plane.drops.add(reason_of(*why), refusals))?;
+    if batch.options.queue.overflow != OverflowPolicy::Reject || batch.options.overflow_to_dead_letters {
+        return Ok(());
+    }
+    let first = burst.first();
+    let mut subscriptions = Vec::new();
+    let routes = hub.plane.routes.read();
+    routes.matching(first.topic, |found| subscriptions.extend(found.direct()));
+    for (key, subscription) in subscriptions {
+        let is_own = subscription.options.no_local && first.from == Some(key);
+        if subscription.options.qos != QoS::AtMostOnce && !is_own {
+            let mut state = subscription.session.lock();
+            let room = to_session::check_room_for(hub, &mut state, batch.now_ms, burst);
+            room.inspect_err(|why| state.count_drops(hub, reason_of(*why), refusals))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_queues(hub: &Hub, burst: Burst<'_, '_>) -> Result<(), Refused> {
+    let Publication { topic, publisher, user, .. } = *burst.first();
+    let mut queues = hub.plane.node.backend().queues_of(topic).unwrap_or_default();
+    if hub.outlets.is_any() {
+        let outlets = hub.outlets.all();
+        let onward = outlets.iter().filter(|outlet| publisher != Some(&outlet.identity.client_id));
+        queues.extend(onward.filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
+    }
+    let lens = || (0..burst.len()).map(|index| burst.get(index).len());
+    queues.iter().try_for_each(|queue| queue.backend().check_room(user.map(|user| &**user), lens()))
+}

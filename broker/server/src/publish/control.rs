@@ -1,0 +1,223 @@
+//! Commands over MQTT: publishes to `$CONTROL/NAME/v1`, in the format of mosquitto's dynamic security plugin. The
+//! handlers belong to the node ([`Commands`]), so that other frontends reach the same commands.
+//!
+//! ```text
+//! {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
+//! {"responses":[{"command":"getQueue","correlationData":7,"data":{...}}, {"command":"...","error":"why"}, ...]}
+//! ```
+//! The answer goes to the client that has sent the request and to no other client, at QoS 0, whatever the client has
+//! subscribed to. Its topic is the response topic of the request, with the correlation data of the request (MQTT 5.0),
+//! or `$CONTROL/NAME/v1/response`. The broker sends the answer when all commands are done and their changes are
+//! durable; the acknowledgement of the publish confirms only that the request was accepted. The commands of a request
+//! are executed one after another and independently: a refused command changes nothing, and the next commands are still
+//! executed.
+//!
+//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Decider`]. Records of
+//! logs are shown only if the client may read their topics.
+
+use std::sync::Arc;
+
+use primer::internal::frontend::{self, Caller, Commands};
+use primer_core::{
+    address::{CONTROL, rule_topic},
+    commit::Refused,
+    properties::{Properties, Property, put},
+};
+use serde_json::{Value, json};
+
+use super::direct_messages::Direct;
+use crate::{
+    access::{Identity, QoS},
+    diagnostics::{Diagnostics, model::AuditKind},
+    limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
+    publication::Publication,
+    session::{
+        SharedSession,
+        hub::{Hub, Plane},
+    },
+};
+
+/// Maximum bytes of a PUBLISH beside topic, properties and payload: fixed header and lengths.
+const FRAME_BYTES_MAX: usize = 16;
+
+/// Fields of a command that name what it changes. None of them has a secret.
+const OBJECTS: [&str; 14] = [
+    "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "rights", "access", "topic",
+];
+
+/// Returns the handler that a topic names.
+fn handler(plane: &Plane, topic: &str) -> Option<Arc<dyn Commands>> {
+    plane.node.backend().commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
+}
+
+/// Accepts a request from an authorised client, and starts a task that executes the request.
+///
+/// # Errors
+/// Fails if the topic has no handler, or if the broker is stopping.
+pub(crate) fn take_in(
+    hub: &Hub,
+    session: &Arc<SharedSession>,
+    identity: &Identity,
+    publication: &Publication<'_>,
+) -> Result<(), Refused> {
+    let commands = handler(&hub.plane, publication.topic).ok_or(Refused::InvalidTopic)?;
+    let hub = hub.me().ok_or(Refused::Stopping)?;
+    let answering = Answering::new(&hub, session, publication);
+    let len = publication.payload.len();
+    let max = commands.request_bytes_max();
+    if len > max {
+        let why = format!("the request has {len} bytes, and may have {max}");
+        answering.send(&[frontend::refuse(&why)]);
+        return Ok(());
+    }
+    let Ok(permit) = Arc::clone(&hub.access.control_tasks).try_acquire_owned() else {
+        let why = format!("{CONTROL_TASKS_MAX} requests are being carried out: try again when they are done");
+        answering.send(&[frontend::refuse(&why)]);
+        return Ok(());
+    };
+    tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
+    let body = publication.payload.to_vec();
+    let identity = identity.clone();
+    let topic = publication.topic.to_owned();
+    let may_end_connection =
+        [crate::commands::access::TOPIC, crate::commands::cluster::TOPIC].contains(&publication.topic);
+    if may_end_connection {
+        answering.direct.set_awaits_answer(true);
+    }
+    primer::internal::system::spawn(async move {
+        let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
+        let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
+        if audit(&hub.diagnostics, &identity, &*commands, &body, &answers) {
+            hub.diagnostics.audit.save(&hub.plane.node).await;
+        }
+        if answering.direct.has_room().await {
+            answering.send(&answers);
+        }
+        if may_end_connection {
+            answering.direct.set_awaits_answer(false);
+        }
+        drop(permit);
+    });
+    Ok(())
+}
+
+/// Rights of the client that has sent a request.
+struct Rights {
+    hub: Arc<Hub>,
+    identity: Identity,
+    /// Topic of the request.
+    topic: String,
+}
+
+impl Caller for Rights {
+    fn may_read(&self, topic: &str) -> bool {
+        self.hub.access.decider.may_read(&self.identity, &rule_topic(topic))
+    }
+
+    fn user(&self) -> Option<&str> {
+        self.identity.proven()
+    }
+
+    fn is_authorized(&self) -> bool {
+        let Self { hub, identity, topic } = self;
+        hub.access.revocation(identity).is_none()
+            && !identity.is_expired(hub.plane.clock.unix_ms())
+            && hub.access.decider.may_publish(identity, topic, QoS::AtLeastOnce, false)
+    }
+}
+
+impl std::fmt::Debug for Rights {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.identity.fmt(f)
+    }
+}
+
+/// Records the commands of a request that change anything. Returns false if none has succeeded.
+fn audit(
+    diagnostics: &Diagnostics,
+    identity: &Identity,
+    commands: &dyn Commands,
+    body: &[u8],
+    answers: &[Value],
+) -> bool {
+    let is_audited = |answer: &Value| answer["command"].as_str().is_some_and(|name| commands.is_audited(name));
+    if !answers.iter().any(is_audited) {
+        return false;
+    }
+    let request: Value = serde_json::from_slice(body).unwrap_or_default();
+    let mut has_change = false;
+    for (index, answer) in answers.iter().enumerate().filter(|(_, answer)| is_audited(answer)) {
+        let asked = &request["commands"][index];
+        let command = answer["command"].as_str().unwrap_or_default();
+        let devices = asked["devices"].as_array().into_iter().flatten();
+        let objects = std::iter::once(asked).chain(devices).flat_map(|object| OBJECTS.map(|field| &object[field]));
+        let objects = objects.chain(asked["ids"].as_array().into_iter().flatten());
+        let mut what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
+        if command.starts_with("update") {
+            what = format!("{what} ({})", settings(asked).join(", "));
+        } else {
+            what.extend(switches(asked));
+        }
+        if answer.get("error").is_some() {
+            diagnostics.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
+        } else {
+            diagnostics.note_change(identity, command, &what);
+            has_change = true;
+        }
+    }
+    has_change
+}
+
+/// Returns the names of the fields that a command sets. Their values may be secrets.
+fn settings(command: &Value) -> Vec<&str> {
+    let fields =
+        command.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null() && **value != json!({}));
+    let is_setting = |name: &&str| !OBJECTS.contains(name) && !["command", "correlationData"].contains(name);
+    fields.map(|(name, _)| name.as_str()).filter(is_setting).collect()
+}
+
+/// Returns the fields of a command that are true or false, as in ` is_on=true`. No secret has such a value.
+fn switches(command: &Value) -> impl Iterator<Item = String> {
+    let fields = command.as_object().into_iter().flatten();
+    fields.filter_map(|(name, value)| Some(format!(" {name}={}", value.as_bool()?)))
+}
+
+/// Destination of the answer.
+struct Answering {
+    direct: Direct,
+    topic: String,
+    properties: Vec<u8>,
+}
+
+impl Answering {
+    fn new(hub: &Arc<Hub>, session: &Arc<SharedSession>, publication: &Publication<'_>) -> Self {
+        let asked = Properties::of(publication.forward);
+        let default_topic = || format!("{}/response", publication.topic);
+        let topic = asked.response_topic().map_or_else(default_topic, str::to_owned);
+        let mut properties = Vec::new();
+        let mut add = |property| {
+            // A property that came in a packet fits into a packet.
+            let _ = put(&mut properties, property);
+        };
+        add(Property::IsText(true));
+        add(Property::ContentType("application/json"));
+        if let Some(data) = asked.correlation_data() {
+            add(Property::CorrelationData(data));
+        }
+        Self { direct: Direct::to(hub, session), topic, properties }
+    }
+
+    fn send(&self, answers: &[Value]) {
+        let mut response = json!({"responses": answers}).to_string();
+        let len = self.topic.len() + self.properties.len() + response.len();
+        let max = self.direct.packet_bytes_max();
+        if len.saturating_add(FRAME_BYTES_MAX) > max {
+            let why = format!(
+                "it was carried out, and its answer of {len} bytes is more than your maximum packet size of {max} \
+                 takes: ask for less at a time"
+            );
+            response = json!({"responses": [frontend::refuse(&why)]}).to_string();
+        }
+        self.direct.send(&self.topic, &self.properties, response.as_bytes());
+    }
+}

@@ -1,0 +1,382 @@
+//! Messages for replicated sessions at the publisher's node, in the order of the steps:
+//!
+//! 1. [`address`], under the lock of each session: numbers the messages, chooses their holders, and holds the copy of
+//!    the local node. The fan-out collects the returned copies for the other holders.
+//! 2. [`send`], after the fan-out: sends each holder its copies in *bundles*, each with one frame and one answer.
+//!    [`holder`] has the steps at the other end.
+//! 3. [`settle`], when a holder has answered: releases the acknowledgement. If the holder falls silent or has no room,
+//!    the local node first [holds the message instead](stand_in), and offers it until the holders have it.
+//!
+//! [`primer::internal::cluster::session::admission`] makes the decisions.
+
+use std::{
+    ops::Range,
+    sync::Arc,
+    task::{Wake, Waker},
+};
+
+use primer::{
+    drops::{Reason, reason_of},
+    internal::{
+        cluster::{
+            Confirmation, NodeId, Receivers, UnderReplicated,
+            session::{
+                MessageId, Purpose, Report, Supply,
+                admission::NOT_HELD,
+                bundles::{self, Addressing, Bundles, Piece},
+                wire::{Addressee, Addressees, Notice, SessionReport},
+            },
+        },
+        journal::CommitId,
+    },
+};
+use primer_core::{
+    commit::{Durable as _, Refused},
+    message::Message,
+    row::Writer,
+};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{
+    batch::Batch,
+    holder::{self, Held},
+};
+use crate::{
+    access,
+    limits::BUNDLE_BYTES_MAX,
+    publication::Burst,
+    replication::replicas,
+    schema,
+    session::{
+        SessionState,
+        delivery::{Delivered, DeliveryOptions, Source},
+        hub::{Hub, Plane},
+    },
+};
+
+/// Delivers publications to a replicated session, and returns the copies for other nodes. Returns `None`, and does
+/// nothing, if the publications are for this node alone.
+#[cold]
+#[inline(never)]
+pub(crate) fn address(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    burst: Burst<'_, '_>,
+    which: impl Iterator<Item = usize>,
+    answer: &mut impl FnMut(usize, Delivered),
+) -> Option<Vec<Addressing>> {
+    let first = burst.first();
+    let is_leader = state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader());
+    let options = DeliveryOptions { qos: options.qos.min(first.qos), ..*options };
+    let queues_qos0 = batch.options.queue_qos0;
+    let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
+    let is_addressed = is_kept(first.qos) && options.source != Source::Direct && !access::is_of_one_node(first.topic);
+    // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
+    let is_foreign = options.source == Source::OtherNode;
+    let is_elsewhere = if is_addressed { is_foreign && options.share.is_none() } else { !is_leader };
+    if is_elsewhere {
+        which.for_each(|index| answer(index, Delivered::Gone));
+        return Some(Vec::new());
+    }
+    if !is_addressed || is_leader && !is_kept(options.qos) {
+        return None;
+    }
+    replicas::place(hub, state);
+    let mut note = Vec::new();
+    schema::note(&mut note, options.qos, options.retain, options.ids, options.share.map(|share| &**share));
+    schema::set_was_retained(&mut note, first.retain);
+    let (epoch, placement) = state.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
+    let addressee =
+        Addressee { client_id: state.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
+    let mut copies = Vec::new();
+    let mut bundles = Bundles::default();
+    for index in which {
+        if is_kept(options.qos) {
+            let delivered = number(hub, batch, state, burst, index, options, &mut bundles);
+            let is_under_replicated = state
+                .replica
+                .as_ref()
+                .is_some_and(|one| one.messages.holders().len() < batch.options.cluster.node.redundancy.copies);
+            if is_under_replicated
+                && !matches!(delivered, Delivered::Queued(Err(_)))
+                && first.qos != QoS::AtMostOnce
+                && batch.short(first.topic) == UnderReplicated::Wait
+            {
+                answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
+            }
+            answer(index, delivered);
+        } else if let Some(replica) = &state.replica {
+            if replica.ownership.is_connected() {
+                let node = replica.ownership.leader();
+                copies.push(Addressing { node, indexes: index..index + 1, addressee: addressee.clone() });
+            } else {
+                state.count_drops(hub, Reason::Offline, 1);
+            }
+            answer(index, Delivered::Live);
+        }
+    }
+    copies.extend(bundles.into_addressings(&addressee));
+    Some(copies)
+}
+
+/// Numbers a message, holds a copy if the local node is a holder, and adds it to the bundles of the other holders.
+fn number(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    burst: Burst<'_, '_>,
+    index: usize,
+    options: DeliveryOptions<'_>,
+    bundles: &mut Bundles,
+) -> Delivered {
+    let (Some(replica), Some(cluster)) = (&mut state.replica, hub.plane.node.cluster()) else {
+        return Delivered::Gone;
+    };
+    let own = cluster.node();
+    let short = batch.short(burst.first().topic);
+    let mut message = match replica.messages.address(&hub.replication.view(), short) {
+        Ok(message) => message,
+        Err(why) => {
+            state.count_drops(hub, Reason::TooFewCopies, 1);
+            return Delivered::Queued(Err(why));
+        }
+    };
+    let message_id = message.message_id;
+    let may_be_cut_off = || {
+        !replica.ownership.is_served_in(&hub.replication.view())
+            && hub.replication.membership().may_miss_clients(batch.now_ms)
+    };
+    let mut delivered = Delivered::Live;
+    if message.holders.contains(&own) {
+        // The own messages of a node have no backlog.
+        let supply = Supply::Published { is_merging: false };
+        let is_first = message.first == Some(own);
+        delivered = holder::hold(hub, batch, state, &Held { burst, index, options, message_id, supply, is_first });
+    } else if may_be_cut_off() {
+        // The next cut may leave this node with the client and without the holders. Its new messages would then
+        // overtake this one. The acknowledgement does not depend on the spare copy.
+        holder::hold(
+            hub,
+            batch,
+            state,
+            &Held { burst, index, options, message_id, supply: Supply::Spare, is_first: false },
+        );
+    }
+    if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut state.replica) {
+        if replica.messages.handle_own_refusal(own, &mut message) {
+            return delivered;
+        }
+        delivered = Delivered::Live;
+    }
+    hub.count_under_replicated(u64::from(message.counts_as_under_replicated()));
+    bundles.add(own, index, &message);
+    delivered
+}
+
+/// Sends the copies of a burst that [`address`] has returned for all of its sessions.
+#[cold]
+pub(crate) fn send(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    copies: Vec<Addressing>,
+    answer: &mut dyn FnMut(usize, Delivered),
+) {
+    let Some(hub) = hub.me() else { return };
+    for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(copies) {
+        // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
+        let may_refuse =
+            || all.iter().any(|one| one.is_first) || batch.short(burst.first().topic) == UnderReplicated::Reject;
+        let is_bundled = end - start > 1 && !may_refuse();
+        let mut index = start;
+        while index < end {
+            let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
+            let all = all.iter().map(|one| one.later(index - start)).collect();
+            let addressees = Addressees { all, is_repair: false, more_payloads };
+            let message = batch.own_message(burst, index);
+            let settled = send_bundle(&hub, batch, node, message, addressees);
+            if let Delivered::Elsewhere(number) = batch.elsewhere(Receivers::Awaited(settled)) {
+                (index..index + count).for_each(|index| answer(index, Delivered::Elsewhere(number)));
+            }
+            index += count;
+        }
+    }
+}
+
+/// Returns the number of publications in the bundle that begins with the first of `indexes`, and the further payloads.
+fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) {
+    let first = burst.get(indexes.start);
+    let mut payloads = Writer::default();
+    payloads.0.reserve(BUNDLE_BYTES_MAX.min((indexes.len() - 1) * first.len()));
+    let mut count = 1;
+    for next in indexes.skip(1).map(|index| burst.get(index)) {
+        let is_alike = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;
+        // Each message counts whole, because the receiver stores topic and properties with each.
+        if !is_alike || (count + 1) * first.len().max(next.len()) > BUNDLE_BYTES_MAX {
+            break;
+        }
+        payloads.bytes(next.payload);
+        count += 1;
+    }
+    (count, payloads.0)
+}
+
+/// Sends a message or a bundle. Returns the confirmation that their publishers wait for.
+fn send_bundle(
+    hub: &Arc<Hub>,
+    batch: &mut Batch<'_>,
+    node: NodeId,
+    message: Message,
+    addressees: Addressees,
+) -> Arc<Confirmation> {
+    let Some(cluster) = hub.plane.node.cluster() else { return Confirmation::of(0) };
+    let short = batch.short(message.topic());
+    let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
+    let hub = Arc::clone(hub);
+    let confirmation = Confirmation::of(1);
+    let settled = Arc::clone(&confirmation);
+    sent.then(move |answer| {
+        let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
+        settle(&hub, reaction, SentBundle { node, message, addressees, short }, settled);
+    });
+    confirmation
+}
+
+/// Message or bundle that a holder has to answer.
+struct SentBundle {
+    node: NodeId,
+    message: Message,
+    addressees: Addressees,
+    short: UnderReplicated,
+}
+
+/// Work of the publisher's node after the answer of a holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reaction {
+    /// Count the copy.
+    Confirm,
+    /// Refuse the publish, and end the message at the followers.
+    Withdraw(Refused),
+    /// Refuse the publish, because a copy is missing.
+    Reject,
+    /// Hold the message in place of the holder.
+    StandIn,
+}
+
+impl Reaction {
+    /// Returns the reaction to the answer of a holder; `answer` is `None` if the holder has fallen silent.
+    /// `needs_copy` is false for a message that is only passed on to a connected client.
+    ///
+    /// Only the first holder can refuse a message. Silence and [`NOT_HELD`] leave a copy missing. If a silent holder
+    /// has the message after all, the ID makes both copies one message.
+    fn to(answer: Option<Result<(), Refused>>, short: UnderReplicated, needs_copy: bool) -> Self {
+        match answer {
+            Some(Ok(())) => Self::Confirm,
+            Some(Err(why)) if why != NOT_HELD => Self::Withdraw(why),
+            _ if short == UnderReplicated::Reject && needs_copy => Self::Reject,
+            _ => Self::StandIn,
+        }
+    }
+}
+
+/// Answers the publishers of a bundle, after the holder has answered or has fallen silent.
+fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<Confirmation>) {
+    let SentBundle { node, message, addressees, short } = bundle;
+    if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
+        let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
+        hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
+    }
+    match reaction {
+        Reaction::Confirm => settled.confirm(Ok(())),
+        Reaction::Withdraw(why) => {
+            withdraw(&hub.plane, node, &addressees);
+            settled.confirm(Err(why));
+        }
+        Reaction::Reject => {
+            hub.plane.drops.add(Reason::TooFewCopies, 1);
+            settled.confirm(Err(Refused::TooFewCopies));
+        }
+        Reaction::StandIn => stand_in(hub, &message, addressees, short, settled),
+    }
+}
+
+/// Lets the first holder end a refused message at the followers, which have accepted it.
+fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
+    let report = |one: &Addressee| {
+        let held = MessageId { writer: one.writer, number: one.number }.into();
+        let report = Report { held, ..Report::empty(Purpose::Withdraw) };
+        SessionReport::new(&one.client_id, one.epoch, &report, None)
+    };
+    let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
+    if let Some(cluster) = plane.node.cluster() {
+        // No acknowledgement depends on the confirmation.
+        let _ = cluster.send_notice(node, Notice { reports, ..Notice::default() });
+    }
+}
+
+/// Holds a message in place of a holder, and answers the publisher once the message is stored.
+fn stand_in(
+    hub: &Arc<Hub>,
+    message: &Message,
+    mut addressees: Addressees,
+    short: UnderReplicated,
+    mut settled: Arc<Confirmation>,
+) {
+    addressees.all.retain(Addressee::needs_copy);
+    let mut batch = Batch::begin(hub);
+    let holding = holder::hold_all(hub, &mut batch, message, &addressees, Supply::Spare);
+    let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
+    batch.finish(hub);
+    if holding.awaits_copies(short) {
+        let stored = Confirmation::of(1);
+        let outer = settled;
+        let both = Confirmation::all([Arc::clone(&stored), hub.replication.await_copies()]).unwrap_or_default();
+        both.then(move |answer| outer.confirm(answer.unwrap_or(Ok(()))));
+        settled = stored;
+    } else {
+        hub.count_under_replicated(holding.missing_copies());
+    }
+    match (holding.refused, commit) {
+        (Some(why), _) => {
+            hub.plane.drops.add(reason_of(why), 1);
+            settled.confirm(Err(why));
+        }
+        (None, Some(commit)) => confirm_when_stored(hub, commit, settled),
+        (None, None) => settled.confirm(Ok(())),
+    }
+}
+
+/// Confirms with the outcome of a commit. Needs no runtime, because the host program may publish from any thread.
+fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmation>) {
+    struct Stored(Arc<Hub>, CommitId, Arc<Confirmation>);
+    impl Wake for Stored {
+        fn wake(self: Arc<Self>) {
+            let Self(hub, commit, settled) = &*self;
+            settled.confirm(
+                hub.plane.journal().and_then(|journal| journal.outcome(*commit)).unwrap_or(Err(Refused::DiskFailed)),
+            );
+        }
+    }
+    let waker = Waker::from(Arc::new(Stored(Arc::clone(hub), commit, settled)));
+    if !hub.plane.journal().is_some_and(|journal| journal.store().wake_when(commit, &waker)) {
+        waker.wake();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILED: Refused = Refused::DiskFailed;
+
+    #[test]
+    fn the_publishers_node_stands_in_unless_every_copy_is_required() {
+        for answer in [None, Some(Err(NOT_HELD))] {
+            assert_eq!(Reaction::to(answer, UnderReplicated::Wait, true), Reaction::StandIn);
+            assert_eq!(Reaction::to(answer, UnderReplicated::Reject, true), Reaction::Reject);
+        }
+        assert_eq!(Reaction::to(Some(Err(FAILED)), UnderReplicated::Accept, true), Reaction::Withdraw(FAILED));
+    }
+}

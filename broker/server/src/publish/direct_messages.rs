@@ -1,0 +1,111 @@
+//! Messages from the broker to a single client, independent of subscriptions: the messages of a browsed queue, and
+//! answers to commands. Sent with QoS 0, in order, and no faster than the client reads.
+
+use std::{sync::Arc, time::Duration};
+
+use primer_core::message::NEVER_MS;
+use primer_mqtt::codec::packet::QoS;
+
+use super::{batch::Batch, to_session};
+use crate::{
+    publication::{Burst, Provenance, Publication},
+    session::{
+        SharedSession,
+        delivery::{DeliveryOptions, Source},
+        hub::Hub,
+    },
+};
+
+/// Time that the broker waits for a client that does not read.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Client on its current connection. [`Self::has_room`] returns false once another connection has the session.
+#[derive(Debug, Clone)]
+pub(crate) struct Direct {
+    hub: Arc<Hub>,
+    session: Arc<SharedSession>,
+    connection: u32,
+}
+
+impl Direct {
+    pub(crate) fn to(hub: &Arc<Hub>, session: &Arc<SharedSession>) -> Self {
+        let connection = session.lock().connections.current();
+        Self { hub: Arc::clone(hub), session: Arc::clone(session), connection }
+    }
+
+    /// Waits until the client has read most of its output. Returns false if the client does not read, or is gone.
+    pub(crate) async fn has_room(&self) -> bool {
+        let end = tokio::time::Instant::now() + PATIENCE;
+        while tokio::time::Instant::now() < end {
+            match self.room() {
+                Some(true) => return true,
+                Some(false) => tokio::time::sleep(PAUSE).await,
+                None => return false,
+            }
+        }
+        false
+    }
+
+    /// Returns true if there is room for more output now; `None` if the client is gone.
+    fn room(&self) -> Option<bool> {
+        let state = self.session.lock();
+        let is_there = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
+        is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)
+    }
+
+    /// Says whether the connection has to stay open for the answer to a command that may end it. A connection whose end
+    /// is requested already cannot gain time with further commands.
+    pub(crate) fn set_awaits_answer(&self, awaits: bool) {
+        let mut state = self.session.lock();
+        let is_same = state.connections.current() == self.connection;
+        let Some(connected) = state.attachment.connected_mut().filter(|_| is_same) else { return };
+        connected.awaits_answer = awaits && connected.close.is_none();
+        state.attachment.wake();
+    }
+
+    /// Returns the length in bytes of the largest packet that the client accepts.
+    pub(crate) fn packet_bytes_max(&self) -> usize {
+        self.session.lock().active.machine.packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
+    }
+
+    pub(crate) fn send(&self, topic: &str, forward: &[u8], payload: &[u8]) {
+        let publication = Publication {
+            topic,
+            forward,
+            payload,
+            qos: QoS::AtMostOnce,
+            retain: false,
+            expires_at_ms: NEVER_MS,
+            expiry_s: None,
+            from: None,
+            publisher: None,
+            user: None,
+            shared_retain: false,
+            provenance: &Provenance::DIRECT,
+        };
+        let mut batch = Batch::begin(&self.hub);
+        batch.next_burst();
+        let options = DeliveryOptions {
+            qos: QoS::AtMostOnce,
+            retain: false,
+            ids: &[],
+            share: None,
+            source: Source::Direct,
+            shares_frames: false,
+            message_id: None,
+        };
+        // A direct message has no copies for other nodes.
+        let _ = to_session::deliver(
+            &self.hub,
+            &mut batch,
+            &self.session,
+            &options,
+            Burst::one(&publication),
+            0..1,
+            |_, _| (),
+        );
+        batch.finish(&self.hub);
+    }
+}

@@ -1,0 +1,335 @@
+//! Copies of messages at a holder of a replicated session, in the order of the steps:
+//!
+//! 1. [`receive`] decodes the sessions that the publisher's node has named.
+//! 2. [`hold_all`] unpacks the bundle, and locks each of these sessions.
+//! 3. [`hold`] adds one message to the queue of one session, and to the batch for the store.
+//!
+//! `cluster/arrivals.rs` then commits the batch and answers. The publisher's node enters at step 3 if it is a holder
+//! itself, and at step 2 if it stands in for one. [`primer::internal::cluster::session::admission`] makes the decisions.
+
+use std::sync::Arc;
+
+use primer::{
+    internal::{
+        cluster::{
+            last_values::Recipient,
+            session::{
+                MessageId, Supply,
+                admission::{Arrival, Holding, Intake, Storage},
+                wire::{Addressee, Addressees, Message as _},
+            },
+        },
+        journal::Whereabouts,
+    },
+    limits::COPIES_DISK_PERCENT,
+};
+use primer_core::{
+    backlog::{OverflowPolicy, Position},
+    commit::Refused,
+    message::Message,
+};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{batch::Batch, retained_in_cluster, to_session};
+use crate::{
+    limits::{BUNDLE_BYTES_MAX, READY_KEPT_MAX},
+    publication::{Burst, Publication},
+    replication::replicas,
+    schema::{self, Ids},
+    session::{
+        SessionState,
+        delivery::{self, Delivered, DeliveryOptions, Queued, Source},
+        hub::{Hub, Plane},
+        state::{durable::disk_health, loading::ids_of},
+    },
+    stats::Stats,
+};
+
+/// Holds a message of another node for the sessions that the node has named.
+pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
+    let Ok(addressees) = Addressees::decode(addressees) else {
+        return Holding { is_partial: true, ..Holding::default() };
+    };
+    let is_repair = addressees.is_repair;
+    let is_merging = hub.replication.membership().is_merging(batch.now_ms);
+    let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
+    let mut holding = hold_all(hub, batch, message, &addressees, supply);
+    holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
+    holding
+}
+
+/// Holds a message, or a bundle, for each addressed session.
+pub(super) fn hold_all(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    message: &Message,
+    addressees: &Addressees,
+    supply: Supply,
+) -> Holding {
+    let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
+    // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
+    let bytes_max = if was_retained { 0 } else { 2 * BUNDLE_BYTES_MAX };
+    let Some(more) = addressees.read_more_payloads(bytes_max) else {
+        return Holding { is_partial: true, ..Holding::default() };
+    };
+    let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
+    let further = more.into_iter().map(|payload| Publication { payload, ..first });
+    let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
+    let burst = Burst::new(&publications).expect("a bundle has a first message");
+    batch.next_burst();
+    let is_unqueued_value = was_retained && addressees.all.iter().any(|one| !one.needs_copy());
+    if is_unqueued_value {
+        hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
+    }
+    let mut intake = BundleIntake { hub, burst, supply, holding: Holding::default() };
+    addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
+    if is_unqueued_value {
+        retained_in_cluster::after_arrival(
+            &hub.plane,
+            &hub.replication,
+            batch.now_ms,
+            &[Recipient::Unqueued],
+            first.topic,
+            first.payload,
+        );
+    }
+    batch.store(&hub.plane, burst);
+    intake.holding
+}
+
+/// Bundle of messages at a holder, with the result so far.
+struct BundleIntake<'r> {
+    hub: &'r Hub,
+    burst: Burst<'r, 'r>,
+    supply: Supply,
+    holding: Holding,
+}
+
+impl BundleIntake<'_> {
+    /// Holds the messages for one session.
+    ///
+    /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
+    /// be the one that lacks the latest row, so the sender keeps the messages.
+    fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
+        let Self { hub, burst, supply, ref mut holding } = *self;
+        let stands_in = supply == Supply::Spare;
+        let topic = burst.first().topic;
+        let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
+            holding.is_partial |= one.needs_copy();
+            return;
+        };
+        if schema::has_many_ids(&one.note) {
+            note.ids = Ids::from_slice(&ids_of(&hub.plane, &session, topic));
+        }
+        let ids = note.ids.as_slice();
+        let share = note.share.as_ref();
+        let options = DeliveryOptions {
+            qos: note.qos,
+            retain: note.retain,
+            ids,
+            share,
+            source: Source::OtherNode,
+            shares_frames: false,
+            message_id: None,
+        };
+        let message_id_of =
+            |index: usize| MessageId { writer: one.writer, number: one.number.saturating_add(index as u64) };
+        // The sender may not know yet that the disk has failed, and will hold the message itself.
+        let may_decide = || stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
+        let is_first = one.is_first && may_decide();
+        let mut state = session.lock();
+        replicas::place(hub, &mut state);
+        let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
+            holding.is_partial |= one.needs_copy();
+            return;
+        };
+        holding.known +=
+            (0..burst.len()).filter(|index| replica.messages.has_seen(message_id_of(*index))).count() as u64;
+        if stands_in {
+            replica.messages.offer(batch.now_ms);
+        } else if one.needs_copy() && supply.is_new() {
+            replica.messages.check_placement(batch.now_ms, one.placement);
+        }
+        // A message for the last process of this node is stale, and must not be parked between new messages.
+        let is_stale = supply.is_new()
+            && one.placement != replica.messages.placement()
+            && hub.replication.membership().is_starting(batch.now_ms);
+        let supply = if is_stale { Supply::Stale } else { supply };
+        state.ensure_buffer();
+        if one.needs_copy() {
+            let needs_sync = is_first || hub.settings.options().cluster.syncs_copies(topic);
+            for index in 0..burst.len() {
+                let held = Held { burst, index, options, message_id: message_id_of(index), supply, is_first };
+                match hold(hub, batch, &mut state, &held) {
+                    Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
+                    Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
+                    Delivered::Stored => holding.awaits_store |= needs_sync,
+                    _ => {}
+                }
+            }
+        } else if state.rights.may_read(&hub.access, topic) {
+            to_session::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
+        }
+        state.schedule(&hub.replication);
+        session.note_room(&state);
+        state.touch(&hub.plane, &mut batch.wakers);
+    }
+}
+
+/// Message for the queue of one holder.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Held<'h> {
+    pub(super) burst: Burst<'h, 'h>,
+    pub(super) index: usize,
+    /// Options of the delivery, with the final QoS.
+    pub(super) options: DeliveryOptions<'h>,
+    pub(crate) message_id: MessageId,
+    pub(super) supply: Supply,
+    /// True if the local node decides about the message by the overflow policy. Other holders only need room.
+    pub(super) is_first: bool,
+}
+
+/// Adds a message to the queue, unless the message is held or done.
+pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
+    replicas::ensure_stored(&hub.plane, &hub.registry, state);
+    let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
+    let short = || hub.settings.options().cluster.short(held.burst.first().topic);
+    let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
+    let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
+        Storage::Disk => check_disk(&hub.plane, state, held),
+        Storage::Memory(_) => Ok(()),
+        Storage::Nowhere(why) => Err(why),
+    });
+    if let Some(replica) = &mut state.replica
+        && let Some(replaced) = replica.messages.replace_spare(arrival, room.is_ok())
+    {
+        state.remove_all(&[replaced]);
+    }
+    let Some(replica) = &mut state.replica else { return Delivered::Gone };
+    replica.expect_copy(&hub.replication, batch.now_ms, held.supply == Supply::Spare);
+    let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
+    let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
+    let delivered = match decision {
+        // A repetition is confirmed like the first copy, which may still be on its way to the disk.
+        Intake::Known => {
+            batch.await_earlier_drafts();
+            refusal.unwrap_or(if state.durable.is_some() { Delivered::Stored } else { Delivered::Live })
+        }
+        Intake::Miss(why) => Delivered::Queued(Err(why)),
+        Intake::Keep(position) => {
+            let is_stored = state.durable.is_some() && storage == Storage::Disk;
+            let delivered = hold_copy(&hub.plane, &hub.stats, batch, state, held, Position(position), is_stored);
+            refusal.unwrap_or(delivered)
+        }
+        Intake::ByPolicy(position) => hold_by_policy(hub, batch, state, held, Position(position)),
+    };
+    state.store_spares(&hub.plane);
+    if !arrival.decides() && state.is_connected() {
+        state.pump(hub, batch.now_ms);
+    }
+    state.schedule(&hub.replication);
+    delivered
+}
+
+/// Checks that a message fits without dropping another message. A follower has twice the room of the leader,
+/// because a follower hears late of acknowledgements.
+fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+    let Some(replica) = &state.replica else { return Ok(()) };
+    let is_follower = !replica.ownership.is_leader() && !held.is_first;
+    let bounds = state.active.queue.bounds();
+    let share = if is_follower { 2 } else { 1 };
+    let bytes = state.active.queue.bytes() + held.burst.get(held.index).len();
+    if state.active.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
+        return Err(Refused::QueueFull);
+    }
+    let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_make_way(plane);
+    if must_trim || state.memory.is_exhausted(&plane.budget) { Err(Refused::MemoryFull) } else { Ok(()) }
+}
+
+/// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
+/// known to be missing.
+fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+    let Some(journal) = plane.journal() else { return Ok(()) };
+    let is_awaited = held.is_first || state.is_connected() && !state.has_next();
+    if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
+        return Err(Refused::DiskLimit);
+    }
+    journal.admits()
+}
+
+/// Queues a message as a broker without a cluster does.
+fn hold_by_policy(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    held: &Held<'_>,
+    position: Position,
+) -> Delivered {
+    state.active.queue.skip_to(position);
+    let mut delivered = Delivered::Gone;
+    // Recorded first, because the message may be sent, and be done, at once.
+    if let Some(replica) = &mut state.replica {
+        replica.messages.insert(position.0, held.message_id);
+    }
+    let options = &DeliveryOptions { message_id: Some(held.message_id), ..held.options };
+    let which = std::iter::once(held.index);
+    to_session::enqueue(hub, batch, state, options, held.burst, which, &mut |_, answer| delivered = answer);
+    if let Some(replica) = state.replica.as_mut().filter(|_| state.active.queue.next_position() == position) {
+        match delivered {
+            Delivered::Queued(Err(_)) => replica.messages.remove(position.0),
+            _ => replica.messages.finish(position.0), // a dead letter
+        }
+    }
+    delivered
+}
+
+/// Queues a message for which there is room.
+fn hold_copy(
+    plane: &Plane,
+    stats: &Stats,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    held: &Held<'_>,
+    position: Position,
+    is_stored: bool,
+) -> Delivered {
+    let Some(replica) = &mut state.replica else { return Delivered::Gone };
+    let Held { burst, index, options, message_id, .. } = *held;
+    let publication = burst.get(index);
+    let ids = Ids::from_slice(options.ids);
+    let cost = delivery::cost(publication.len(), &ids);
+    let expires_at_ms = publication.expires_at_ms;
+    let qos = options.qos;
+    let retain = options.retain;
+    let share = options.share.map(Arc::clone);
+    let was_retained = publication.retain;
+    let mut item = Queued { qos, retain, was_retained, ids, share, cost, expires_at_ms, ..Queued::blank() };
+    if is_stored {
+        let ticket = batch.ticket(index);
+        ticket.add();
+        item.at = Whereabouts::With(ticket);
+    } else {
+        item.message = Some(batch.own_message(burst, index));
+    }
+    state.active.queue.insert(position, item);
+    assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
+    stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
+    if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
+        state.active.queue.chill();
+    }
+    let Some(durable) = state.durable.as_mut().filter(|_| is_stored) else {
+        return Delivered::Queued(Ok(state.active.queue.confirm()));
+    };
+    // The node with the connection reports the client's acknowledgement, which then spares the write here.
+    let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
+    if qos == QoS::AtLeastOnce
+        && is_connected_elsewhere
+        && let Some(journal) = plane.journal()
+    {
+        let wait = journal.store().delivery_wait();
+        durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
+    }
+    let options = DeliveryOptions { message_id: Some(message_id), ..options };
+    batch.destination(index, durable.queue, position.0, &options, was_retained);
+    Delivered::Stored
+}

@@ -1,0 +1,159 @@
+//! Handover of the stored messages of an ended session. Messages of share groups go to other members, except for QoS 2
+//! [MQTT-4.8.2-5]. All others are dropped and counted.
+//!
+//! The session's queue is deleted after the last message was handed on. If the process ends earlier, the next process
+//! finds the session again, and ends it again.
+
+use primer::{
+    drops::Reason,
+    internal::journal::{Change, Draft, Loaded, LoadedMessage, Move, QueueId, Whereabouts, want},
+};
+use primer_core::backlog::Stub;
+use primer_mqtt::codec::packet::QoS;
+
+use super::{batch::Batch, share_groups};
+use crate::{
+    publication::{Burst, Publication},
+    schema,
+    session::{
+        StoredRest,
+        delivery::{Delivered, Queued},
+        hub::{Hub, Plane},
+        uncommitted::{HandedOn, Handover, Moved},
+    },
+};
+
+/// Ends the stored part of a session. Once the draft is durable, the session does not come back. Returns the messages
+/// that have to be handed on then. If there is a will, [`Due`](crate::session::will::Due) deletes the queue when
+/// the will is durable.
+pub(crate) fn end(
+    plane: &Plane,
+    draft: &mut Draft,
+    StoredRest { mut durable, stubs, is_shared, has_will }: StoredRest,
+) -> Option<Handover> {
+    let queue = durable.queue;
+    if is_shared && !stubs.is_empty() {
+        durable.move_changes(draft);
+        mark_ended(draft, queue);
+        return Some(Handover { queue, taken: Vec::new(), rest: stubs, undeliverable: 0 });
+    }
+    plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
+    durable.move_changes(draft);
+    if !has_will {
+        draft.change(Change::Drop(queue));
+    }
+    None
+}
+
+/// Marks a stored session as expired, for a process that finds it before its queue is deleted.
+pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
+    draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
+    draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: 0_u64.to_le_bytes().into() });
+}
+
+fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
+    let message = schema::loaded_message(&hub.plane.clock, stub, loaded);
+    let (Some(note), Some(message)) = (schema::read_note(&loaded.note), message) else { return false };
+    let Some(share) = note.share.filter(|_| note.qos != QoS::ExactlyOnce) else { return false };
+    if message.is_expired(batch.now_ms) {
+        return false;
+    }
+    hand_on(&HandedOn { message, qos: note.qos, retain: note.retain, share }, hub, batch)
+}
+
+/// Hands on stored messages in a batch that is going to be refused, for tests.
+#[cfg(test)]
+pub(crate) fn hand_on_in(hub: &Hub, batch: Batch<'_>, mut rest: Handover, loaded: Vec<Loaded>) {
+    assert!(rest.take_next());
+    hand_on_loaded(rest, hub, batch, loaded);
+}
+
+/// Hands on the messages that an ended session had in memory.
+pub(crate) fn hand_on_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Queued>) {
+    let mut undeliverable = 0;
+    let mut handed_on = Vec::new();
+    for item in left {
+        match (item.share, item.message) {
+            (Some(share), Some(message)) if item.qos != QoS::ExactlyOnce => {
+                handed_on.push(HandedOn { message, qos: item.qos, retain: item.retain, share });
+            }
+            _ => undeliverable += 1,
+        }
+    }
+    hub.plane.drops.add(Reason::SessionEnded, undeliverable);
+    hand_on_all(hub, batch, handed_on);
+}
+
+/// Hands on messages again after their commit has failed, to the current members.
+pub(crate) fn hand_on_again(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<HandedOn>) {
+    tracing::warn!(messages = handed_on.len(), "messages of an ended session are handed on again");
+    hand_on_all(hub, batch, handed_on);
+}
+
+fn hand_on_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<HandedOn>) {
+    let mut undeliverable = 0;
+    handed_on.retain(|one| {
+        let len = batch.draft.len();
+        undeliverable += u64::from(!hand_on(one, hub, batch));
+        batch.draft.len() > len // the store may still refuse the message
+    });
+    hub.plane.drops.add(Reason::SessionEnded, undeliverable);
+    if !handed_on.is_empty() {
+        batch.moves(&hub.uncommitted, Moved::Shared(handed_on));
+    }
+}
+
+/// Hands on the next few stored messages, oldest first, once the previous ones are durable. If the previous ones
+/// have failed, hands them on again.
+pub(crate) fn go_on(mut handover: Handover, hub: &Hub, is_durable: bool) {
+    if is_durable {
+        hub.plane.drops.add(Reason::SessionEnded, std::mem::take(&mut handover.undeliverable));
+        handover.taken.clear();
+    } else if !handover.taken.is_empty() {
+        tracing::warn!(messages = handover.taken.len(), "messages of an ended session are handed on again");
+        handover.taken.drain(..).for_each(|stub| handover.rest.insert(stub));
+        handover.undeliverable = 0;
+    }
+    load_next(handover, hub);
+}
+
+/// Loads the next few messages as soon as the links to other nodes have room.
+fn load_next(mut handover: Handover, hub: &Hub) {
+    if let Some((room, hub)) = hub.replication.await_links().zip(hub.me()) {
+        return room.then(move |_| load_next(handover, &hub));
+    }
+    if !handover.take_next() {
+        return;
+    }
+    hub.replication.charge_links(handover.taken.iter().map(|stub| stub.cost as usize).sum());
+    let wants = handover.taken.iter().map(|stub| want(handover.queue, stub)).collect();
+    let (Some(taker), Some(journal)) = (hub.me(), hub.plane.journal()) else { return };
+    journal.store().load(wants, move |loaded| {
+        if loaded.iter().any(|one| one.is_unreadable) {
+            return go_on(handover, &taker, false); // once more: the store has paused before it gave up
+        }
+        hand_on_loaded(handover, &taker, Batch::begin(&taker), loaded);
+    });
+}
+
+fn hand_on_loaded(mut handover: Handover, hub: &Hub, mut batch: Batch<'_>, loaded: Vec<Loaded>) {
+    for (stub, loaded) in handover.taken.iter().zip(loaded) {
+        let message = loaded.message;
+        let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it));
+        handover.undeliverable += u64::from(!is_handed_on);
+        let at = Whereabouts::Nowhere;
+        let queue = handover.queue;
+        let position = stub.position.0;
+        batch.draft.when_durable(Move::Gone { queue, position, at });
+    }
+    if handover.rest.is_empty() {
+        batch.draft.when_durable(Move::Drop(handover.queue));
+    }
+    batch.moves(&hub.uncommitted, Moved::Leftover(handover));
+    batch.finish(hub); // the new copies and the removals are one commit
+}
+
+fn hand_on(one: &HandedOn, hub: &Hub, batch: &mut Batch<'_>) -> bool {
+    let publication = Publication::of_message(&one.message, one.qos, one.retain, batch.now_ms);
+    !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &one.share), Delivered::Gone)
+}

@@ -1,0 +1,109 @@
+//! Publishing into logs: `$log/NAME`, and logs that are bound to the topic. The publish is acknowledged once all
+//! replicas have the record, or the outbox has it.
+
+use std::sync::Arc;
+
+use primer::{
+    Message,
+    drops::reason_of,
+    internal::{
+        cluster::Receivers,
+        log::{Appender, Origin},
+    },
+};
+use primer_core::{commit::Refused, message::Parts};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{ack_collector::AckCollector, batch::Batch};
+use crate::{
+    publication::Burst,
+    session::{delivery::Delivered, hub::Plane},
+};
+
+/// Gives a burst to the logs of its topic.
+#[inline(never)]
+pub(crate) fn give_to_logs(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
+    let appenders = plane.node.backend().appenders_of(burst.first().topic).unwrap_or_else(|why| {
+        plane.drops.add(reason_of(why), burst.len() as u64);
+        (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
+        Vec::new()
+    });
+    for (appender, index) in appenders.iter().flat_map(|appender| (0..burst.len()).map(move |index| (appender, index)))
+    {
+        let one = burst.get(index);
+        let parts = one.parts();
+        let origin = Origin {
+            publisher: one.publisher.map(|client| &**client),
+            user: one.user.map(|user| &**user),
+            key: None,
+            hops: one.provenance.hops,
+        };
+        let delivered = if batch.has_publisher() || collector.is_awaited() {
+            append(plane, batch, appender, &parts, origin, one.qos)
+        } else {
+            append_through_outbox(plane, batch, appender, &parts, origin, one.qos)
+        };
+        collector.count(index, delivered);
+    }
+}
+
+/// Gives a message that a rule has created to `$log/NAME`. `qos` is that of the original publish.
+pub(crate) fn append_product(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    address: &str,
+    message: &Message,
+    qos: QoS,
+) -> Result<Delivered, Refused> {
+    match (plane.node.backend().appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
+        (Ok([appender]), Ok(built)) => Ok(append(plane, batch, appender, &built.parts(), message.origin(), qos)),
+        (_, Ok(_)) => Err(Refused::NoSuchLog),
+        (_, Err(_)) => Err(Refused::InvalidTopic),
+    }
+}
+
+fn append(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    appender: &Arc<Appender>,
+    parts: &Parts<'_>,
+    origin: Origin<'_>,
+    qos: QoS,
+) -> Delivered {
+    let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);
+    match appender.append(&plane.node, parts, origin, patience) {
+        Err(why) => Delivered::Queued(Err(why)),
+        Ok(appending) => {
+            if appending.is_congested {
+                batch.pause_until(Arc::clone(&appending.confirmation));
+            }
+            if qos == QoS::AtMostOnce {
+                Delivered::Live
+            } else {
+                batch.elsewhere(Receivers::Awaited(appending.confirmation))
+            }
+        }
+    }
+}
+
+/// Appends a will or a delayed message, which leaves its old place in the commit of the batch.
+fn append_through_outbox(
+    plane: &Plane,
+    batch: &mut Batch<'_>,
+    appender: &Arc<Appender>,
+    parts: &Parts<'_>,
+    origin: Origin<'_>,
+    qos: QoS,
+) -> Delivered {
+    let node = &plane.node;
+    if let Err(why) = appender.append_with(node, parts, origin, &mut batch.draft) {
+        return Delivered::Queued(Err(why)); // a will is then published again
+    }
+    let forwarded = (qos != QoS::AtMostOnce).then(|| appender.when_forwarded(node)).flatten();
+    batch.elsewhere(forwarded.map_or(Receivers::None, Receivers::Awaited))
+}

@@ -1,0 +1,179 @@
+//! Retained messages as a destination of a publish.
+
+use std::sync::Arc;
+
+use primer::{
+    drops::reason_of,
+    internal::{
+        cluster::{Receivers, Stamp},
+        frontend::RetainedMessage,
+        journal::StoredMessage,
+    },
+};
+use primer_core::{
+    address::{DEVICE, SYS},
+    commit::Refused,
+};
+use primer_mqtt::codec::packet::QoS;
+
+use super::{
+    ack_collector::AckCollector,
+    batch::Batch,
+    retained_in_cluster::{self, Retention},
+};
+use crate::{
+    access,
+    limits::SHOWN_BYTES_MAX,
+    publication::{Burst, Publication, RetainedChange},
+    schema,
+    session::{
+        delivery::Delivered,
+        hub::{Hub, Plane},
+        uncommitted::{Moved, Replaced},
+        user_budget::kept_messages::{Keeper, Pool},
+    },
+};
+
+/// What the answer of the retained store means for the other destinations.
+pub(crate) enum RetainedOutcome {
+    /// They get the message.
+    Done,
+    /// They get nothing, because the publisher is refused for lack of room.
+    NoRoom,
+    /// The cluster does not retain the message, and stays at an older value or deletion.
+    OlderStays,
+}
+
+/// Gives a retained publication to the retained store, and to those of the other nodes.
+pub(crate) fn give_to_retained(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+    change: RetainedChange,
+) -> RetainedOutcome {
+    let publication = burst.first();
+    if publication.topic.starts_with(DEVICE) && hub.access.devices.serves(DEVICE) {
+        return RetainedOutcome::Done; // the registry has the presence of devices
+    }
+    let is_sys = access::is_sys(publication.topic);
+    let cluster = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic));
+    let Retention { kept, has_row, confirmation } = match cluster {
+        Some(cluster) => retained_in_cluster::retain(hub, cluster, batch, publication, change),
+        None => {
+            let kept = keep(hub, batch, publication, Keeping { is_vital: is_sys, stamp: None });
+            Retention { kept, has_row: false, confirmation: None }
+        }
+    };
+    let lacks_room =
+        matches!(kept, Delivered::Queued(Err(Refused::MemoryFull | Refused::StoreFull | Refused::DiskLimit)));
+    let is_refused = !has_row && matches!(kept, Delivered::Queued(Err(_)));
+    collector.store(kept);
+    if let Some(confirmation) = confirmation {
+        collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
+    }
+    if is_refused && lacks_room && collector.is_awaited() {
+        RetainedOutcome::NoRoom
+    } else if is_refused && cluster.is_some_and(|cluster| cluster.retained(publication.topic).is_some()) {
+        RetainedOutcome::OlderStays
+    } else {
+        RetainedOutcome::Done
+    }
+}
+
+/// Terms for a new retained message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Keeping {
+    /// True if the message is kept even when the memory budget is spent.
+    pub(crate) is_vital: bool,
+    /// Time of the publish in a cluster.
+    pub(crate) stamp: Option<Stamp>,
+}
+
+/// Updates the retained message of a topic. The store has the retained messages in an internal queue of the node.
+pub(crate) fn keep(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, keeping: Keeping) -> Delivered {
+    answer(&hub.plane, try_to_keep(hub, batch, publication, keeping))
+}
+
+/// Counts a refusal. Returns the answer for the publisher.
+pub(crate) fn answer(plane: &Plane, kept: Result<Delivered, Refused>) -> Delivered {
+    kept.unwrap_or_else(|why| {
+        plane.drops.add(reason_of(why), 1);
+        Delivered::Queued(Err(why))
+    })
+}
+
+/// Updates the retained message of a topic, and does not count a refusal.
+///
+/// # Errors
+/// The store or the memory is full, or the disk has too much to do. The previous message stays.
+pub(crate) fn try_to_keep(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    Keeping { is_vital, stamp }: Keeping,
+) -> Result<Delivered, Refused> {
+    let message = batch.message(publication);
+    // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
+    let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
+    let is_stored = journal.is_some() && !publication.payload.is_empty();
+    let keeper = Keeper::of(&hub.parties, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
+    let cost = RetainedMessage::cost_of(&message);
+    let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(&hub.plane, &hub.parties, cost)) {
+        Some(Ok(pool)) => pool,
+        Some(Err(why)) if hub.plane.retained.grows_by(&message) => return Err(why),
+        Some(Err(_)) | None => Pool::Share,
+    };
+    let mut kept = None;
+    if let Some(journal) = journal.filter(|_| is_stored) {
+        let grows = hub.plane.retained.grows_by(&message);
+        if grows { journal.admits_kept(&hub.plane.budget) } else { journal.admits() }?;
+        let position = journal.retained.next();
+        let ticket = batch.ticket(0);
+        kept = Some(StoredMessage::with(position, &ticket));
+    }
+    let position = kept.as_ref().map(|kept| kept.position);
+    let qos = publication.qos;
+    let publisher = publication.publisher.filter(|id| id.len() <= SHOWN_BYTES_MAX);
+    let clock = &hub.plane.clock;
+    let unix_s =
+        (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
+    let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
+    let new = RetainedMessage {
+        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(&hub.parties, pool, cost))),
+        message,
+        qos: qos as u8,
+        kept,
+        stamp: stamp.map(Box::new),
+        publisher: publisher.cloned(),
+        unix_s,
+    };
+    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == Pool::Reserve)?;
+    if published.has_deadline {
+        hub.timers.wake_housekeeper();
+    }
+    let Some(journal) = journal else { return Ok(Delivered::Queued(Ok(published.accepted))) };
+    if let Some(position) = position {
+        let note = schema::with_origin(schema::retained_note(qos, stamp), unix_s, publisher.map(|id| &**id));
+        batch.own_destination(0, journal.retained.id, position, &note);
+    }
+    let before = published.replaced;
+    let was_kept = before.as_ref().and_then(|before| before.kept.clone());
+    let has_changed = position.is_some() || was_kept.is_some();
+    if let Some(was_kept) = was_kept {
+        batch.draft.when_durable(was_kept.moves(journal.retained.id));
+    }
+    if let Some(moving) = moving.as_mut().filter(|_| has_changed) {
+        let topic = publication.topic.into();
+        let replaced = Replaced { topic, position, before, inherits: false };
+        batch.moved.push(moving.add(Moved::Retained(replaced)));
+    }
+    // The topic may have been cleared a moment ago at QoS 0, without a sync. In a cluster, the deletion is a row that
+    // has to outlive a restart, because another node may have a message.
+    let may_be_unsaved = stamp.is_some() || journal.takes_writes().is_ok();
+    let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && may_be_unsaved;
+    if awaits_earlier {
+        batch.await_earlier_drafts();
+    }
+    Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
+}

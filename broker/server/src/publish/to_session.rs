@@ -1,0 +1,317 @@
+//! Delivery to a session: QoS 0 messages go into the connection's buffer, QoS 1 and 2 messages into the queue.
+
+use std::sync::Arc;
+
+use primer::{
+    drops::Reason,
+    internal::{
+        cluster::session::bundles::Addressing,
+        journal::{Store, Whereabouts},
+    },
+};
+use primer_core::{
+    backlog::{Bounds, OverflowPolicy},
+    commit::Refused,
+};
+use primer_mqtt::{
+    ReasonCode,
+    codec::packet::QoS,
+    session::{Delivery, Sent},
+};
+
+use super::{batch::Batch, copies, to_queue::dead_letter};
+use crate::{
+    limits::{PUMP_BYTES_MAX, READY_KEPT_MAX},
+    publication::{Burst, Publication},
+    schema::Ids,
+    session::{
+        SessionState, SharedSession,
+        delivery::{self, Delivered, DeliveryOptions, Queued, Source},
+        hub::{Hub, Plane},
+    },
+};
+
+/// Delivers publications of a burst to a session, into the connection's buffer or the queue. `which` selects the
+/// publications in ascending order. Calls `answer` with the result for each of them.
+///
+/// For a replicated session, returns the copies that the caller has to [send](copies::send) to other nodes.
+#[must_use]
+pub(crate) fn deliver(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    session: &SharedSession,
+    options: &DeliveryOptions<'_>,
+    burst: Burst<'_, '_>,
+    which: impl ExactSizeIterator<Item = usize> + Clone,
+    mut answer: impl FnMut(usize, Delivered),
+) -> Option<Vec<Addressing>> {
+    let mut guard = session.lock();
+    guard.stay_awake();
+    let state = &mut *guard;
+    let is_subscriber = match options.source {
+        Source::Direct => !state.has_ended(),
+        Source::ThisNode | Source::OtherNode => state.takes(&hub.access, burst.first().topic),
+    };
+    if !is_subscriber {
+        drop(guard);
+        which.for_each(|index| answer(index, Delivered::Gone)); // as if the client had not subscribed
+        return None;
+    }
+    state.ensure_buffer();
+    let mut copies = None;
+    if state.replica.is_some() {
+        copies = copies::address(hub, batch, state, options, burst, which.clone(), &mut answer);
+    }
+    if copies.is_none() {
+        let qos = options.qos.min(burst.first().qos);
+        // While QoS 0 messages are queued, new ones wait behind the queued ones.
+        let waits = batch.options.queue_qos0 && (!state.is_connected() || state.active.queue.has_ready());
+        if qos == QoS::AtMostOnce && !waits {
+            send_now(hub, batch, state, options, burst, which.clone());
+            which.for_each(|index| answer(index, Delivered::Live));
+        } else {
+            enqueue(hub, batch, state, &DeliveryOptions { qos, ..*options }, burst, which, &mut answer);
+        }
+    }
+    session.note_room(state);
+    state.touch(&hub.plane, &mut batch.wakers);
+    copies
+}
+
+/// Writes QoS 0 messages into the connection's buffer, or drops them without a connection.
+pub(crate) fn send_now(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    burst: Burst<'_, '_>,
+    which: impl ExactSizeIterator<Item = usize>,
+) {
+    if !state.is_connected() {
+        // Figures and events of the broker itself do not count as lost messages.
+        if !burst.first().topic.starts_with("$SYS/") {
+            state.note_drops(hub, Reason::Offline, which.len() as u64, burst.first().topic);
+        }
+        return;
+    }
+    state.traffic.sent = state.traffic.sent.wrapping_add(which.len() as u32);
+    let all = which.len() == burst.len();
+    if all && options.shares_frames && options.ids.is_empty() && options.retain == burst.first().shared_retain {
+        let frame_bytes_max = batch.frames.frame_bytes_max(burst);
+        if let Some(version) = state.active.machine.takes_plain(frame_bytes_max)
+            && has_room_for(&hub.plane, batch, state, frame_bytes_max * burst.len())
+        {
+            state.active.outbox.extend_from_slice(batch.frames.frames(version, burst));
+            let payload_bytes = batch.frames.payload_bytes();
+            batch.count_sent(burst.len(), payload_bytes);
+            return;
+        }
+    }
+    for index in which {
+        send_one_now(hub, batch, state, options, burst.get(index));
+    }
+}
+
+/// Returns true if the limits allow `bytes` more without a check of each message.
+fn has_room_for(plane: &Plane, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
+    let bytes = state.backlog() + bytes;
+    bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&plane.budget))
+}
+
+fn send_one_now(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    publication: &Publication<'_>,
+) {
+    if state.backlog() > PUMP_BYTES_MAX && state.memory.is_exhausted(&hub.plane.budget) {
+        drop_unsent(hub, state, Reason::MemoryFull, publication);
+        return;
+    }
+    if state.backlog() > batch.options.outbox_bytes_max {
+        drop_unsent(hub, state, Reason::SlowConsumer, publication);
+        if batch.options.disconnect_slow_consumers && state.attachment.close_reason().is_none() {
+            state.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
+            hub.stats.counters.totals.slow_closed.add(1);
+        }
+        return;
+    }
+    let delivery = Delivery {
+        topic: publication.topic,
+        forward: publication.forward,
+        payload: publication.payload,
+        expiry_s: publication.expiry_s,
+        qos: QoS::AtMostOnce,
+        retain: options.retain,
+        subscription_ids: options.ids,
+    };
+    match state.active.send_at_most_once(&delivery) {
+        Sent::Written => batch.count_sent(1, publication.payload.len()),
+        Sent::TooLarge => drop_unsent(hub, state, Reason::TooLarge, publication),
+        Sent::Offline => drop_unsent(hub, state, Reason::Offline, publication),
+    }
+}
+
+#[cold]
+fn drop_unsent(hub: &Hub, state: &mut SessionState, reason: Reason, publication: &Publication<'_>) {
+    state.traffic.sent = state.traffic.sent.wrapping_sub(1);
+    state.note_drops(hub, reason, 1, publication.topic);
+}
+
+/// Queues QoS 1 and 2 messages, and sends them immediately as far as the client's window allows.
+pub(crate) fn enqueue(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    burst: Burst<'_, '_>,
+    which: impl ExactSizeIterator<Item = usize> + Clone,
+    answer: &mut impl FnMut(usize, Delivered),
+) {
+    let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
+    let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
+    let goes_at_all = credit > 0 && room > 0;
+    // Messages that are sent immediately take no memory for long.
+    let is_greedy = !goes_at_all && state.memory.membership().is_greedy(&hub.plane.budget);
+    let keeps_dead = batch.options.overflow_to_dead_letters;
+    let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
+    if state.must_make_way(&hub.plane) {
+        make_way(state, which.clone().map(|index| burst.get(index).len()).sum());
+        state.account(&hub.plane);
+    }
+    let is_at_its_end = state.memory.membership().is_at_its_end(&hub.plane.budget, burst.first().len());
+    if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
+        state.count_drops(hub, Reason::MemoryFull, which.len() as u64);
+        which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
+        return;
+    }
+    // Messages that are sent immediately share the memory of their read. Waiting messages must not pin that memory.
+    for index in which {
+        let goes_at_once = credit > 0 && room > 0;
+        let ids = Ids::from_slice(options.ids);
+        let share = options.share.cloned();
+        let publication = burst.get(index);
+        credit = credit.saturating_sub(1);
+        room = room.saturating_sub(publication.len());
+        if goes_at_all && is_full(state, delivery::cost(publication.len(), &ids) as usize) {
+            state.pump(hub, batch.now_ms); // messages that can be sent now are not trimmed
+        }
+        let cost = delivery::cost(publication.len(), &ids) as usize;
+        if keeps_dead && (is_greedy || !state.active.queue.fits(batch.now_ms, cost)) {
+            let dead = dead_letter(&hub.plane, batch, burst, index, &state.client_id);
+            if let Err(why) = &dead {
+                state.count_drops(hub, primer::drops::reason_of(*why), 1);
+            }
+            answer(index, dead.unwrap_or_else(|why| Delivered::Queued(Err(why))));
+            continue;
+        }
+        let answered = if state.durable.is_none() {
+            let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
+            let mut item = Queued::new(message, options.qos, options.retain, ids, share);
+            item.was_retained = publication.retain;
+            Delivered::Queued(state.active.queue.push(batch.now_ms, item))
+        } else {
+            let message = goes_at_once.then(|| batch.message(publication));
+            let item = Queued { message, qos: options.qos, retain: options.retain, ids, share, ..Queued::blank() };
+            store(hub, batch, state, options, publication, index, item)
+        };
+        answer(index, answered);
+    }
+    if goes_at_all {
+        state.pump(hub, batch.now_ms);
+    } else {
+        if state.active.queue.ready_len() > READY_KEPT_MAX || !state.is_connected() {
+            state.active.queue.chill();
+        }
+        state.count_dropped(hub);
+    }
+}
+
+/// Checks that a session that rejects when it is full has room for a burst.
+pub(crate) fn check_room_for(
+    hub: &Hub,
+    state: &mut SessionState,
+    now_ms: u64,
+    burst: Burst<'_, '_>,
+) -> Result<(), Refused> {
+    // The copy of a session whose client is at another node hears late of acknowledgements.
+    let is_away = state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_connected());
+    let Bounds { messages_max, overflow, .. } = **state.active.queue.bounds();
+    let decides = overflow == OverflowPolicy::Reject && (is_away || state.is_served_here());
+    if !decides || !state.takes(&hub.access, burst.first().topic) {
+        return Ok(());
+    }
+    let cost = burst.iter().map(|one| delivery::cost(one.len(), &Ids::None) as usize).sum();
+    let fits = state.active.queue.fits(now_ms, cost) && state.active.queue.len() + burst.len() <= messages_max;
+    state.count_dropped(hub);
+    if !fits {
+        return Err(Refused::QueueFull);
+    }
+    if state.active.queue.has_ready() && state.memory.is_exhausted(&hub.plane.budget) {
+        Err(Refused::MemoryFull)
+    } else {
+        Ok(())
+    }
+}
+
+/// Drops the oldest messages, as at the high watermark of the queue. A queue in memory frees at least `bytes` if it
+/// can, so that large messages in place of small ones do not make it grow.
+fn make_way(state: &mut SessionState, bytes: usize) {
+    let goal = state.active.queue.memory().saturating_sub(bytes);
+    while state.active.queue.thin_out() > 0 {
+        if state.durable.is_some() || state.active.queue.memory() <= goal {
+            break;
+        }
+    }
+}
+
+/// Adds a publication to the queue of a persistent session, in the store as well. `item` has the content only
+/// if the message is sent immediately.
+fn store(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    options: &DeliveryOptions<'_>,
+    publication: &Publication<'_>,
+    index: usize,
+    mut item: Queued,
+) -> Delivered {
+    let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) else { return Delivered::Gone };
+    if let Err(why) = journal.admits() {
+        state.count_drops(hub, primer::drops::reason_of(why), 1);
+        return Delivered::Queued(Err(why));
+    }
+    let ticket = batch.ticket(index);
+    ticket.add();
+    item.at = Whereabouts::With(Arc::clone(&ticket));
+    item.cost = delivery::cost(publication.len(), &item.ids);
+    item.was_retained = publication.retain;
+    item.expires_at_ms = publication.expires_at_ms;
+    let goes_at_once = item.message.is_some();
+    let qos = item.qos;
+    match state.active.queue.push(batch.now_ms, item) {
+        // The store gives the proof, and not the queue.
+        Ok(_) => {
+            let position = state.active.queue.last_position().0;
+            // At QoS 2, the delivery itself waits for the store.
+            if goes_at_once && qos != QoS::ExactlyOnce {
+                let wait = batch.options.data.as_ref().map(|data| data.store.delivery_wait).unwrap_or_default();
+                durable.promptness.on_arrival(batch.now_ms, wait, position, &ticket);
+            }
+            batch.destination(index, durable.queue, position, &DeliveryOptions { qos, ..*options }, publication.retain);
+            Delivered::Stored
+        }
+        Err(why) => {
+            // The message is not submitted yet, so that no change has to record the release.
+            let _ = Store::release(&ticket);
+            Delivered::Queued(Err(why))
+        }
+    }
+}
+
+/// Returns true if the queue has to make room for a message of `cost` bytes.
+fn is_full(state: &SessionState, cost: usize) -> bool {
+    let Bounds { messages_max, bytes_max, .. } = **state.active.queue.bounds();
+    state.active.queue.len() >= messages_max || state.active.queue.bytes() + cost > bytes_max
+}

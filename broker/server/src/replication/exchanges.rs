@@ -1,0 +1,215 @@
+//! Open exchanges of a replicated session (MQTT 5.0, 4.3), which follow the client from node to node.
+//! [`primer::internal::cluster::session::in_flight`] makes the decisions.
+//!
+//! No packet of a QoS 2 exchange reaches the client before the followers know the exchange. A follower that takes over
+//! would otherwise deliver a message twice, or give a new message a packet identifier that the client takes for an old
+//! one.
+//!
+//! *Orphans* are PUBRELs that a client is owed although its present leader has not received the PUBREC.
+
+use primer::internal::{
+    cluster::session::{
+        MessageId,
+        in_flight::Learned,
+        wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
+    },
+    journal::Change,
+};
+use primer_core::backlog::Position;
+use primer_mqtt::codec::packet::{PacketId, QoS};
+
+use crate::{
+    limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},
+    schema::{self, INBOUND, OUTBOUND, by_packet_id},
+    session::{
+        SessionState,
+        hub::Plane,
+        replication_state::Replication,
+        state::replica::{SessionReplica, packet_id},
+    },
+};
+
+/// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
+pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
+    let orphans = orphans(state);
+    let last_packet_id = state.active.machine.last_packet_id().into();
+    let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
+    let clock = &plane.clock;
+    let replica = state.replica.as_mut()?;
+    replica.exchanges.report(replica.note.served_ms, clock.to_steady_ms(clock.now_ms()).unwrap_or(0), open)
+}
+
+/// Returns the exchanges that are open at this node. Publishes at QoS 1 are included only with `is_whole`.
+pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
+    let Some(SessionReplica { messages, exchanges, .. }) = state.replica.as_deref_mut() else {
+        return Exchanges::default();
+    };
+    exchanges.forget_done(messages);
+    let wanted = state.active.machine.unacknowledged().filter(|(_, qos, _)| is_whole || *qos == QoS::ExactlyOnce);
+    let sent = wanted.filter_map(|(packet_id, qos, position)| {
+        let MessageId { writer, number } = messages.message_id_at(position.0)?;
+        Some(SentPublish {
+            packet_id: packet_id.get().into(),
+            writer,
+            number,
+            is_exactly_once: qos == QoS::ExactlyOnce,
+        })
+    });
+    let sent = sent.chain(exchanges.resumed().filter(|one| is_whole || one.is_exactly_once).cloned()).collect();
+    let released = state.active.machine.released().into_iter().map(|packet_id| packet_id.get().into()).collect();
+    let received = state
+        .active
+        .machine
+        .received()
+        .map(|(id, fingerprint)| ReceivedPublish { packet_id: id.get().into(), fingerprint });
+    Exchanges { sent, released, received: received.collect(), ..Exchanges::default() }
+}
+
+/// Keeps the exchanges of another node if they are the latest. Returns true if those that they replace have left
+/// orphans.
+pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut SessionState, new: Exchanges) -> bool {
+    let Some(replica) = &mut state.replica else { return false };
+    let before = replica.exchanges.left_behind();
+    let membership = replication.membership();
+    if membership.lacks_brokers() && membership.is_healing(plane.clock.now_ms()) {
+        replica.exchanges.doubt_former_leader();
+    }
+    match (replica.exchanges.learn(replica.note.served_ms, new), &mut state.durable) {
+        (Learned::Own(told), _) => recover_exchanges(plane, state, &told),
+        (Learned::Store(later), Some(durable)) => {
+            durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());
+            durable.sync_soon();
+        }
+        _ => {}
+    }
+    state.replica.as_ref().is_some_and(|replica| replica.exchanges.left_behind() > before)
+}
+
+/// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
+/// because the client may hold some from a node that has lost its disk.
+pub(crate) fn adopt(plane: &Plane, replication: &Replication, state: &mut SessionState) {
+    let own_orphans = orphans(state);
+    if let Some(later) = state.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
+        replace(state, &later);
+    }
+    // The term counts, because a node on an old image has the same knowledge as in its last process.
+    let view = replication.view();
+    let term = view.get(view.own).map_or(0, |own| own.term);
+    let stride = PACKET_ID_STRIDE + ((view.own.0 ^ term) % PACKET_ID_SPREAD) as u16;
+    let machine = &mut state.active.machine;
+    machine.set_last_packet_id(machine.last_packet_id().wrapping_add(stride));
+    release_done(plane, state, &[]);
+    take_orphans(plane, state, own_orphans);
+}
+
+fn replace(state: &mut SessionState, later: &Exchanges) {
+    clear(state);
+    state.active.machine.set_last_packet_id(later.last_packet_id as u16);
+    let mut entries = Vec::new();
+    for (packet_id, order) in later.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
+        state.active.machine.restore_released(packet_id, order);
+        entries.push((by_packet_id(OUTBOUND, packet_id), order.to_le_bytes().into()));
+    }
+    for (id, fingerprint) in later.received.iter().filter_map(|one| Some((packet_id(one.packet_id)?, one.fingerprint)))
+    {
+        state.active.machine.restore_received(id, fingerprint);
+        entries.push((by_packet_id(INBOUND, id), fingerprint.into_iter().flat_map(u32::to_le_bytes).collect()));
+    }
+    if let Some(durable) = &mut state.durable {
+        entries.into_iter().for_each(|(key, value)| durable.put(key, value));
+    }
+}
+
+fn clear(state: &mut SessionState) {
+    let leased = state.active.queue.unlease_all();
+    state.replica.iter_mut().for_each(|replica| replica.messages.handle_all_unsent());
+    if let Some(durable) = &mut state.durable {
+        let queue = durable.queue;
+        leased
+            .into_iter()
+            .for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0, ticket: None }));
+        state.active.machine.released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
+        state.active.machine.received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
+    }
+    state.active.machine.clear();
+}
+
+/// Returns the open packet identifiers of a former leader. Forgets the exchanges once a later leader has settled
+/// them.
+pub(crate) fn orphans(state: &mut SessionState) -> Vec<u32> {
+    let is_former = state.replica.as_ref().is_some_and(|one| !one.ownership.is_leader() || one.exchanges.has_later());
+    if !is_former || state.is_connected() {
+        return Vec::new();
+    }
+    let open = list_open(state, false);
+    let unsettled = state.replica.as_mut().and_then(|replica| replica.exchanges.check_orphans(&open));
+    if unsettled.is_none() {
+        clear(state);
+    }
+    unsettled.unwrap_or_default()
+}
+
+/// Schedules a report to the leader if the local node has orphans.
+pub(crate) fn offer_orphans(replication: &Replication, state: &mut SessionState) {
+    if !orphans(state).is_empty() {
+        state.replica.iter_mut().for_each(|replica| replica.messages.offer(0));
+        state.schedule(replication);
+    }
+}
+
+/// Settles the orphans of a former leader, after the end of a move. Does nothing unless the client was here last.
+pub(crate) fn take_orphans(plane: &Plane, state: &mut SessionState, orphans: Vec<u32>) {
+    let Some(replica) = &mut state.replica else { return };
+    replica.exchanges.add_orphans(orphans);
+    if replica.ownership.moving().is_none() {
+        let owed = replica.exchanges.settle_orphans(replica.ownership.is_leader());
+        let ids = free_among(state, owed);
+        release(plane, state, &ids);
+    }
+}
+
+/// Continues the exchanges whose messages are done at another node. `removed` has their positions, ascending.
+pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u64]) {
+    let Some(replica) = &mut state.replica else { return };
+    let owed = replica.exchanges.take_done(&replica.messages);
+    let mut ids = free_among(state, owed);
+    if !removed.is_empty() {
+        let sent = state.active.machine.unacknowledged().filter(|(_, qos, _)| *qos == QoS::ExactlyOnce);
+        ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
+    }
+    release(plane, state, &ids);
+}
+
+/// Takes up the exchanges that an earlier process of this node has told a follower, and that its disk lacks. The
+/// disk may be an older image. After a crash, this repeats at most some PUBREL packets.
+fn recover_exchanges(plane: &Plane, state: &mut SessionState, told: &Exchanges) {
+    let open = list_open(state, false);
+    let Some(replica) = &mut state.replica else { return };
+    replica.exchanges.recover(&open, told);
+    let ids = free_among(state, told.released.iter().copied());
+    release(plane, state, &ids);
+    release_done(plane, state, &[]);
+}
+
+/// Returns the packet identifiers that no local exchange uses.
+fn free_among(state: &SessionState, numbers: impl IntoIterator<Item = u32>) -> Vec<PacketId> {
+    numbers.into_iter().filter_map(packet_id).filter(|id| state.active.machine.is_free(*id)).collect()
+}
+
+/// Sends PUBRELs once the store and the followers know of them.
+fn release(plane: &Plane, state: &mut SessionState, ids: &[PacketId]) {
+    let Some(replica) = state.replica.as_mut().filter(|_| !ids.is_empty()) else { return };
+    replica.exchanges.handle_exactly_once();
+    let mut packets = Vec::new();
+    for id in ids {
+        state.active.machine.send_release(*id, &mut packets);
+        if let Some(durable) = &mut state.durable {
+            durable.put(by_packet_id(OUTBOUND, *id), state.active.machine.last_pubrec().to_le_bytes().into());
+        }
+    }
+    match state.durable {
+        Some(_) => state.hold_packets(plane, packets),
+        None => state.active.outbox.extend(packets),
+    }
+    state.attachment.wake();
+}

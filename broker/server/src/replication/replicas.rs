@@ -1,0 +1,273 @@
+//! Upkeep of a replicated session: keeps its queue and its store in line with its replica.
+//!
+//! A node that holds no copy of a session has a *stub*: it only numbers the messages of its publishers, and sends them
+//! to the holders. The node stores the session only once it has something to store. A former holder [retires](retire),
+//! and is then like a node that has never held the session.
+
+use std::sync::Arc;
+
+use primer::{
+    internal::{
+        cluster::{
+            Confirmation, NodeId,
+            session::{
+                MessageId, MessageIdSet, Purpose, Replica, Report,
+                admission::DiskHealth,
+                claim, new_writer,
+                ownership::{Moving, Ownership},
+                wire::{Notice, SessionReport},
+            },
+        },
+        journal::Change,
+    },
+    limits::COPIES_DISK_PERCENT,
+};
+use primer_core::{
+    address::SHARE,
+    backlog::{Left, OverflowPolicy, Position},
+};
+use primer_mqtt::{ReasonCode, session::Session};
+
+use super::exchanges;
+use crate::{
+    limits::{EXPIRY_GRACE_MS, SCATTERED_RUNS_MIN},
+    schema::{self, ReplicaNote},
+    session::{
+        SessionState,
+        delivery::Queued,
+        hub::{Hub, Plane},
+        registry::Registry,
+        replication_state::Replication,
+        state::{
+            durable::{Durable, disk_health},
+            replica::{SessionReplica, store_done},
+        },
+    },
+};
+
+/// Makes the session a replica whose leader is the local node. `message_id_of` returns the stored message ID of a
+/// position.
+pub(crate) fn replicate(
+    plane: &Plane,
+    state: &mut SessionState,
+    note: Option<ReplicaNote>,
+    mut done: MessageIdSet,
+    message_id_of: impl Fn(u64) -> Option<MessageId>,
+) {
+    let Some(cluster) = plane.node.cluster() else { return };
+    let writer = || new_writer(cluster.stamp().unix_ms, cluster.node(), primer::internal::system::random());
+    let is_new = note.is_none();
+    let note = note.unwrap_or_else(|| ReplicaNote {
+        epoch: 0,
+        served_ms: u64::from(state.is_established()),
+        first_writer: writer(),
+    });
+    let first = |position: u64| MessageId { writer: note.first_writer, number: position + 1 };
+    if is_new && !state.active.queue.is_empty() {
+        // Other nodes would search for the messages that were delivered before.
+        done.insert_run(first(0), state.active.queue.next_position().0);
+        state.active.queue.positions().for_each(|position| done.remove(first(position.0)));
+        if let Some(durable) = &mut state.durable {
+            store_done(durable, note.first_writer, &done, true);
+        }
+    }
+    let mut replica = SessionReplica::new(Replica::new(writer(), done), note, Ownership::new(cluster.node()));
+    let message_id = |position: u64| message_id_of(position).unwrap_or(first(position));
+    let is_leased = |position: &Position| {
+        matches!(state.active.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })))
+    };
+    let own = state.active.queue.positions().filter(|position| !is_leased(position)).map(|position| position.0);
+    let known: Vec<u64> = own.filter(|position| !replica.messages.insert(*position, message_id(*position))).collect();
+    state.active.queue.leased().for_each(|(position, _)| replica.messages.handle_sent(position.0));
+    state.replica = Some(Box::new(replica));
+    state.active.queue.report_all(true);
+    state.remove_all(&known);
+    store_note(state);
+}
+
+/// Gives a replica its place in the store, unless it has one. Until then, a start finds the session in its rows.
+pub(crate) fn ensure_stored(plane: &Plane, registry: &Registry, state: &mut SessionState) {
+    let Some(replica) = state.replica.as_ref().filter(|_| state.durable.is_none()) else { return };
+    let (Some(journal), Some(cluster)) = (plane.journal(), plane.node.cluster()) else { return };
+    let Some(session) = registry.get(&state.client_id) else { return };
+    let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
+    let mut durable = Durable::define(journal, &session);
+    for whole in state.subscriptions.filters().all() {
+        let row = cluster.session_row(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
+        if let Some(subscription) = row.as_ref().and_then(|row| row.get(size_of::<u64>()..)) {
+            durable.put(schema::filter_key(&whole), subscription.into());
+        }
+    }
+    state.durable = Some(Box::new(durable));
+    store_note(state);
+    state.store_terms(plane, absent_ms);
+}
+
+/// Chooses the holders anew if the view or the leader has changed.
+pub(crate) fn place(hub: &Hub, state: &mut SessionState) {
+    let Some(replica) = &mut state.replica else { return };
+    if !replica.place(&hub.settings, &hub.replication, &state.client_id) {
+        return;
+    }
+    // A node that starts, or is cut off, is the holder of all sessions for a moment. That is not worth a write.
+    let membership = hub.replication.membership();
+    let is_for_a_moment = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
+    if replica.ownership.is_leader() || replica.is_holder() && !is_for_a_moment {
+        ensure_stored(&hub.plane, &hub.registry, state);
+    }
+    exchanges::offer_orphans(&hub.replication, state);
+    state.schedule(&hub.replication);
+}
+
+/// Adds the epoch and the claim of the last connection to the changes for the store.
+pub(crate) fn store_note(state: &mut SessionState) {
+    if let (Some(durable), Some(replica)) = (&mut state.durable, &state.replica) {
+        durable.put(schema::REPLICA.into(), replica.note.to_bytes());
+    }
+}
+
+/// Merges the report of another node.
+pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &Report) {
+    place(hub, state);
+    if report.done.runs().len() > SCATTERED_RUNS_MIN {
+        // Expired messages leave in one pass, and not one by one from the middle of the queue.
+        state.active.queue.expire(hub.plane.clock.now_ms());
+        state.count_dropped(hub);
+    }
+    let Some(replica) = &mut state.replica else { return };
+    let view = hub.replication.view();
+    replica.exchanges.forget_done(&replica.messages);
+    let mut removed = replica.messages.handle_report(&view, from, report);
+    if let Some(durable) = &mut state.durable {
+        removed.iter().for_each(|position| durable.promptness.on_finished(*position, || hub.plane.clock.now_ms()));
+    }
+    state.remove_all(&removed);
+    removed.sort_unstable();
+    exchanges::release_done(&hub.plane, state, &removed);
+}
+
+/// Lets the replica act. Returns the reports for other nodes.
+pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionReport)> {
+    place(hub, state);
+    let can_hold_nothing = state.is_free() && disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
+    let Some(replica) = state.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
+        return Vec::new();
+    };
+    let was_catching_up = replica.messages.is_catching_up();
+    let mut reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+    let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
+    if can_hold_nothing {
+        replica.messages.cancel_fetch(&mut reports);
+    }
+    // Messages that came and went without a write do not justify one now.
+    let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_gone());
+    replica.store_done(state.durable.as_deref_mut(), must_write);
+    replica.store_gaps(state.durable.as_deref_mut());
+    // Share groups promise no order (MQTT 5.0, 4.6), so their jobs do not wait for the return of a silent node.
+    let has_filter = |is_shared| state.subscriptions.filters().any(|filter| filter.starts_with(SHARE) == is_shared);
+    if has_caught_up && has_filter(true) && !has_filter(false) {
+        replica.messages.stop_waiting();
+    }
+    if has_caught_up || replica.messages.held_back() > 0 {
+        // A connection that is about to sleep looks at its output, and not at the queue.
+        state.pump(hub, hub.plane.clock.now_ms());
+        state.attachment.wake();
+    }
+    state.store_spares(&hub.plane);
+    state.count_dropped(hub); // also notifies the store
+    state.account(&hub.plane);
+    reports.into_iter().map(|(node, report)| (node, encode(&hub.plane, state, &report))).collect()
+}
+
+/// Returns a report with the name and the exchanges of the session.
+pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &Report) -> SessionReport {
+    let open = exchanges::report(plane, state, matches!(report.purpose, Purpose::Answer(_) | Purpose::Offer));
+    SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |one| one.note.epoch), report, open)
+}
+
+/// Returns the confirmation that the present output has to wait for.
+#[inline]
+pub(crate) fn take_gate(hub: &Hub, state: &mut SessionState) -> Option<Arc<Confirmation>> {
+    if state.replica.is_some() {
+        tell_exchanges(hub, state);
+    }
+    state.attachment.connected_mut()?.gate.take()
+}
+
+/// Sends changed exchanges at QoS 2 to the followers.
+#[cold]
+fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
+    if state.replica.as_ref().is_none_or(|one| !one.exchanges.is_telling())
+        && state.active.machine.received().next().is_none()
+    {
+        return;
+    }
+    place(hub, state);
+    let open = exchanges::list_open(state, false);
+    let (Some(replica), Some(cluster)) = (&mut state.replica, hub.plane.node.cluster()) else { return };
+    if !replica.exchanges.note_told(open) {
+        return;
+    }
+    for (node, report) in replica.messages.progress(&hub.replication.view()) {
+        let reports = vec![encode(&hub.plane, state, &report)];
+        state.attachment.add_gate([cluster.send_notice(node, Notice { reports, ..Notice::default() })]);
+    }
+}
+
+/// Makes a former holder a stub, in [two calls](SessionReplica::retire).
+///
+/// While a member is away, the node keeps everything: that member may hold messages that only this node knows to be
+/// done, and the node may have to stand in again.
+pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut SessionState) {
+    let is_whole = || plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
+    if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
+        return;
+    }
+    let Some(replica) = &mut state.replica else { return };
+    if !replica.retire() {
+        return state.schedule(replication);
+    }
+    state.active.machine = Session::default();
+    if let Some((mut durable, journal)) = state.durable.take().zip(plane.journal()) {
+        durable.change(Change::Drop(durable.queue));
+        durable.note(journal);
+    }
+    state.account(plane);
+}
+
+/// Ends the connection, because the client has connected to another node. After a partition that may be long ago,
+/// and the will would declare a connected client dead.
+pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
+    let is_new = state.attachment.close_reason() != Some(ReasonCode::SESSION_TAKEN_OVER);
+    state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
+    let now_ms = hub.plane.clock.now_ms();
+    hub.replication.note_yield(now_ms);
+    if hub.replication.membership().is_healing(now_ms) {
+        state.cancel_will(&hub.replication);
+        if is_new {
+            hub.stats.counters.conflicts.add(1);
+            hub.replication.note_conflict(serde_json::json!({"client": &*state.client_id, "kept": "other side"}));
+        }
+    }
+    state.attachment.wake();
+}
+
+/// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
+/// That client would miss the messages that this side has acknowledged.
+pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &SessionState, now_ms: u64) -> bool {
+    let Some(replica) = &state.replica else { return false };
+    let membership = replication.membership();
+    let is_adopted = state.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
+    let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
+    // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
+    let is_in_the_way = || {
+        let bounds = state.active.queue.bounds();
+        let is_half_full =
+            state.active.queue.len() > bounds.messages_max / 2 || state.active.queue.bytes() > bounds.bytes_max / 2;
+        is_half_full && bounds.overflow == OverflowPolicy::Reject
+            || state.memory.is_exhausted(&plane.budget)
+            || plane.journal().is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT))
+            || state.subscriptions.filters().any(|filter| filter.starts_with(SHARE))
+    };
+    is_in_doubt && now_ms < state.lifetime.ends_at_ms().saturating_add(EXPIRY_GRACE_MS) && !is_in_the_way()
+}

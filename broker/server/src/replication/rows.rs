@@ -1,0 +1,199 @@
+//! Rows about sessions, in the replicated table.
+//!
+//! ```text
+//! client identifier               `SessionRow`
+//! client identifier, 0, filter    u64 epoch (little-endian), subscription as in `schema`
+//! ```
+//!
+//! Lock order: the rows, the routing table, a session.
+
+use std::sync::Arc;
+
+use parking_lot::ReentrantMutexGuard;
+use primer::internal::cluster::{
+    Cluster, Confirmation, NodeId, Stamp,
+    session::{
+        claim,
+        ownership::{self, subscription_row},
+        wire::{Message as _, Notice, SessionRow, UrgentRow},
+    },
+};
+
+use crate::{
+    schema::{self, subscription_key},
+    session::{SessionState, SharedSession, hub::Hub},
+};
+
+/// Locked rows.
+pub(crate) struct Rows<'h> {
+    pub(crate) hub: &'h Hub,
+    pub(crate) cluster: &'h Cluster,
+    pub(crate) own: NodeId,
+    _order: ReentrantMutexGuard<'h, ()>,
+}
+
+impl<'h> Rows<'h> {
+    /// Locks the rows; `None` without a cluster.
+    pub(crate) fn lock(hub: &'h Hub) -> Option<Self> {
+        let cluster = hub.plane.node.cluster().filter(|cluster| hub.replication.is_on() && !cluster.has_ended())?;
+        Some(Self { hub, cluster, own: cluster.node(), _order: hub.replication.order.lock() })
+    }
+
+    /// Returns the row of a session with its stamp; `None` in place of the row after the end of the session.
+    pub(crate) fn session(&self, client_id: &str) -> Option<(Option<SessionRow>, Stamp)> {
+        let (value, stamp) = self.cluster.session_row(client_id)?;
+        Some((value.and_then(|value| SessionRow::decode(&*value).ok()), stamp))
+    }
+
+    /// Returns true if a client with a row is connected to another node.
+    pub(crate) fn is_connected_elsewhere(&self, client_id: &str) -> bool {
+        let Some((Some(row), stamp)) = self.session(client_id) else { return false };
+        row.is_connected && row.leader != self.own.0 && !self.keeps_will(client_id, stamp)
+    }
+
+    /// Returns true if the local node is publishing the will of a row, and revises the row once that is confirmed.
+    pub(crate) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
+        self.hub.replication.kept_wills.lock().contains(client_id, stamp)
+            || self.hub.waiting_wills.has_row(client_id, stamp)
+    }
+
+    pub(crate) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        self.cluster.put_session_row(key, value, stamp);
+    }
+
+    /// Changes or deletes a row without a new claim. `read` is the stamp on which the caller has decided. A claim of
+    /// another node can arrive at any moment, even under this lock, and must win.
+    pub(crate) fn revise(&self, key: &str, value: Option<&[u8]>, read: Stamp) {
+        self.write(key, value, claim::revise(read, self.own));
+    }
+
+    /// Returns the encoded row of a session whose leader is this node; `None` if other nodes need not know the session.
+    pub(crate) fn row_of(&self, state: &SessionState) -> Option<Vec<u8>> {
+        let now_ms = self.hub.plane.clock.now_ms();
+        let row = || SessionRow {
+            leader: self.own.0,
+            epoch: state.replica.as_ref().map_or(0, |replica| replica.note.epoch),
+            is_persistent: state.replica.is_some(),
+            is_connected: state.is_connected(),
+            absent_ms: state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms)).unwrap_or(0),
+            expiry_s: state.lifetime.expiry_s(),
+            identity: state.rights.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
+            will: state.will.get().map(|will| will.to_stored().into()),
+        };
+        (state.replica.is_some() || state.will.is_some()).then(|| row().encode_to_vec())
+    }
+
+    /// Returns the stamp if the row belongs to the last connection known here, and names this node as the leader.
+    ///
+    /// Only the leader of the present claim may report the end of a connection or a session. A former leader would
+    /// otherwise revise the row of a later connection, and its revision would win.
+    fn own_stamp(&self, session: &SharedSession) -> Option<Stamp> {
+        let (row, stamp) = self.session(&session.client_id)?;
+        let is_own = row.is_some_and(|row| row.leader == self.own.0)
+            && session.lock().claim.as_deref() == Some(&claim::of(stamp));
+        if !is_own {
+            self.hub.replication.defer(&session.client_id);
+        }
+        is_own.then_some(stamp)
+    }
+
+    /// Tells all nodes that the connection has ended, or that the will is gone.
+    pub(crate) fn update(&self, session: &SharedSession) {
+        self.share_positions(session);
+        if let Some(stamp) = self.own_stamp(session).filter(|stamp| !self.keeps_will(&session.client_id, *stamp)) {
+            let state = session.lock();
+            if !state.has_ended() {
+                self.revise(&session.client_id, self.row_of(&state).as_deref(), stamp);
+            }
+        }
+    }
+
+    /// Tells all nodes about the positions of a session in logs.
+    pub(crate) fn share_positions(&self, session: &SharedSession) {
+        let mut state = session.lock();
+        let (Some(epoch), Some(consuming)) =
+            (state.replica.as_ref().map(|replica| replica.note.epoch), &mut state.consuming)
+        else {
+            return;
+        };
+        let keys: Vec<_> = consuming
+            .take_moved()
+            .into_iter()
+            .map(|(whole, value)| (subscription_key(&session.client_id, &whole), value))
+            .collect();
+        drop(state);
+        for (key, value) in keys {
+            if self
+                .cluster
+                .session_row(&key)
+                .and_then(|(known, _)| known)
+                .is_some_and(|known| known.starts_with(&epoch.to_le_bytes()))
+            {
+                self.write(&key, Some(&subscription_row(epoch, &value)), self.cluster.next_claim(&key));
+                // No acknowledgement depends on the confirmation.
+                let _ = self.barrier([key]);
+            }
+        }
+    }
+
+    /// Tells all nodes that a session has ended.
+    ///
+    /// The deletions are revisions. A concurrent CONNECT or SUBSCRIBE with a later claim beats them, and `reconcile`
+    /// can tell them from an UNSUBSCRIBE, which is a claim.
+    pub(crate) fn end(&self, session: &SharedSession) {
+        let client_id = &*session.client_id;
+        let Some(stamp) = self.own_stamp(session) else { return };
+        if !self.keeps_will(client_id, stamp) {
+            self.revise(client_id, None, stamp);
+        } else if let Some((Some(row), _)) = self.session(client_id)
+            && row.is_persistent
+        {
+            // Only the will is left, as of a session that ends with its connection.
+            let will_only = SessionRow { is_persistent: false, is_connected: true, ..row };
+            self.revise(client_id, Some(&will_only.encode_to_vec()), stamp);
+        }
+        for key in self.cluster.session_keys(&subscription_key(client_id, "")) {
+            self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
+        }
+    }
+
+    /// Tells all nodes about changed subscriptions of a replicated session, each with its stored value; `None` after an
+    /// UNSUBSCRIBE. Returns the confirmation that the client waits for.
+    pub(crate) fn subscribe<'f>(
+        &self,
+        session: &SharedSession,
+        changes: impl Iterator<Item = (&'f str, Option<Box<[u8]>>)>,
+    ) -> Option<Arc<Confirmation>> {
+        let epoch = session.lock().replica.as_ref()?.note.epoch;
+        let mut keys = Vec::new();
+        for (whole, value) in changes {
+            let key = subscription_key(&session.client_id, whole);
+            let value = value.map(|value| subscription_row(epoch, &value));
+            if self.must_record(&key, value.as_deref()) {
+                self.write(&key, value.as_deref(), self.cluster.next_claim(&key));
+            }
+            keys.push(key);
+        }
+        self.barrier(keys)
+    }
+
+    /// Returns true if a SUBSCRIBE or an UNSUBSCRIBE needs a row.
+    fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
+        let row = self.cluster.session_row(key);
+        let row = row.as_ref().map(|(known, stamp)| (known.as_deref(), *stamp));
+        ownership::must_record(self.cluster.stamp(), value, row, || self.cluster.is_whole())
+    }
+
+    /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all
+    /// earlier routes and messages of the local node.
+    pub(crate) fn barrier(&self, keys: impl IntoIterator<Item = String>) -> Option<Arc<Confirmation>> {
+        let urgent = |key: String| {
+            let (value, stamp) = self.cluster.session_row(&key)?;
+            Some(UrgentRow { key, stamp: stamp.to_bytes().into(), value: value.map(Vec::from) })
+        };
+        let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };
+        let view = self.hub.replication.view();
+        let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
+        Confirmation::all(answers.chain(self.cluster.routes_known()))
+    }
+}

@@ -1,0 +1,166 @@
+//! Retained messages for new subscriptions, looked up in steps and under the client's flow control.
+//!
+//! A look-up waits in its session and continues when the connection has room. A wildcard over 100,000 topics therefore
+//! neither stalls the broker nor is cut off. A session has at most one look-up per filter.
+
+use std::sync::Arc;
+
+use primer::{
+    drops::Reason,
+    internal::{
+        cluster::session::MessageId,
+        frontend::{RetainedMessage, RetainedPage},
+        journal::{Destinations, Draft, Ticket, Whereabouts},
+    },
+};
+use primer_mqtt::{
+    codec::packet::QoS,
+    session::{Delivery, Sent},
+};
+
+use crate::{
+    limits::{PUMP_BYTES_MAX, REPLAY_STEPS_MAX},
+    schema::{self, Ids},
+    session::{
+        SessionState, SharedSession,
+        delivery::Queued,
+        hub::{Hub, Plane},
+        state::retained_lookups::Replay,
+    },
+};
+
+/// Continues the session's look-ups for one turn.
+///
+/// The retained store is locked for reading while messages enter the session. Publishers change the store before they
+/// deliver, so that a retained message never arrives after a newer message of its topic.
+pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
+    let mut steps = REPLAY_STEPS_MAX;
+    while steps > 0 {
+        let Some((turn, mut replay)) = take_replay(&mut session.lock()) else { return };
+        let now_ms = hub.plane.clock.now_ms();
+        let after = replay.after.take();
+        let take = |kept: &RetainedMessage| {
+            let mut state = session.lock();
+            // Queued messages go first, and the look-up continues after them.
+            has_room(&state) && take_retained(hub, &mut state, kept, &replay, now_ms)
+        };
+        let page = match replay.is_at_service {
+            true => hub.access.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
+            false => hub.plane.retained.look_up(&replay.filter, after.as_deref(), &mut steps, now_ms, take),
+        };
+        match page {
+            RetainedPage::More(after) => replay.after = Some(after),
+            RetainedPage::End if !replay.is_at_service && replay.filter.starts_with('$') => replay.is_at_service = true,
+            RetainedPage::End => continue,
+        }
+        session.lock().active.replays.put_back(turn, replay);
+    }
+}
+
+/// Returns true if a look-up can continue now.
+pub(crate) fn can_advance(state: &SessionState) -> bool {
+    !state.active.replays.is_empty() && has_room(state)
+}
+
+fn take_replay(state: &mut SessionState) -> Option<(u64, Replay)> {
+    if can_advance(state) { state.active.replays.take_first() } else { None }
+}
+
+/// Delivers a retained message to the session. Returns false if the connection has ended, and the message has to be
+/// offered again.
+fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, replay: &Replay, now_ms: u64) -> bool {
+    if !state.rights.may_read(&hub.access, kept.message.topic()) {
+        return true; // skipped
+    }
+    hub.replication.note_replay(kept.message.topic());
+    let published = match kept.qos {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        _ => QoS::ExactlyOnce,
+    };
+    let qos = replay.qos.min(published);
+    let ids = replay.id.map_or(Ids::None, Ids::One);
+    if qos != QoS::AtMostOnce {
+        if !push_retained(&hub.plane, state, kept, qos, ids, now_ms) {
+            state.count_dropped(hub);
+            return true; // counted; the message exceeds the bounds of the queue, or those in flight fill it
+        }
+        state.account(&hub.plane); // the pump stops at the share of the user
+        state.pump(hub, now_ms);
+        return true;
+    }
+    let delivery = Delivery {
+        topic: kept.message.topic(),
+        forward: kept.message.properties(),
+        payload: kept.message.payload(),
+        expiry_s: kept.message.seconds_left(now_ms),
+        qos,
+        retain: true,
+        subscription_ids: ids.as_slice(),
+    };
+    match state.active.send_at_most_once(&delivery) {
+        Sent::Written => {
+            hub.stats.counters.publishes_sent.add([1, 0, 0]);
+            hub.stats.counters.totals.payload_sent_bytes.add(delivery.payload.len() as u64);
+        }
+        Sent::TooLarge => hub.plane.drops.add(Reason::TooLarge, 1),
+        Sent::Offline => return false,
+    }
+    true
+}
+
+/// Adds a retained message to the queue and, for a persistent session, to the store. The store does not write a
+/// message that the client has acknowledged by then. Returns false if the queue has refused the message.
+fn push_retained(
+    plane: &Plane,
+    state: &mut SessionState,
+    kept: &RetainedMessage,
+    qos: QoS,
+    ids: Ids,
+    now_ms: u64,
+) -> bool {
+    let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
+    let (Some(queue), Some(journal)) = (state.durable.as_ref().map(|one| one.queue), plane.journal()) else {
+        return state.active.queue.push(now_ms, item).map(|_| number_last(state, now_ms)).is_ok();
+    };
+    if let Err(why) = journal.admits() {
+        plane.drops.add(primer::drops::reason_of(why), 1);
+        return true; // counted
+    }
+    let ticket = Arc::new(Ticket::new());
+    ticket.add();
+    item.at = Whereabouts::With(Arc::clone(&ticket));
+    let mut note = Vec::new();
+    schema::note(&mut note, qos, true, item.ids.as_slice(), None);
+    if state.active.queue.push(now_ms, item).is_err() {
+        return false;
+    }
+    number_last(state, now_ms).into_iter().for_each(|message_id| schema::add_message_id(&mut note, message_id));
+    let mut draft = Draft::default();
+    let mut destinations = Destinations::default();
+    destinations.push(queue, state.active.queue.last_position().0, &note);
+    let message = &kept.message;
+    let head = schema::content_head(message.topic(), message.properties());
+    let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
+    draft.message(ticket, &destinations, journal.to_steady_ms(message.expires_at_ms()), &content);
+    if qos == QoS::ExactlyOnce {
+        journal.store().submit(draft);
+    } else {
+        journal.store().note(draft);
+    }
+    true
+}
+
+/// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
+fn has_room(state: &SessionState) -> bool {
+    let holds =
+        state.holds_packets() || state.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
+    // While the queue waits for older messages, each retained message may add to it.
+    let piles_up = state.active.queue.has_ready() && state.active.queue.memory() > PUMP_BYTES_MAX;
+    state.is_connected() && !holds && !piles_up && !state.has_next() && state.backlog() < PUMP_BYTES_MAX
+}
+
+/// Numbers the last message in the queue of a replicated session.
+fn number_last(state: &mut SessionState, now_ms: u64) -> Option<MessageId> {
+    Some(state.replica.as_mut()?.number(now_ms, state.active.queue.last_position()))
+}

@@ -1,0 +1,302 @@
+//! Layers between a listening socket and MQTT: PROXY header, TLS and WebSocket. Also counts connections.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{
+    ClientName, Tls, TlsError, proxy,
+    silent_peers::Heard,
+    tls::{ALPN_HTTP, ALPN_MQTT},
+    websocket,
+};
+use crate::{
+    access::{Credential, Identity, is_loopback},
+    access_control::AccessControl,
+    diagnostics::model::ListenerRow,
+    lifecycle::arrival_order::{Arrival, Order},
+    options::{Bind, CertificateName, ListenerOptions},
+    session::hub::Hub,
+};
+
+/// Address of clients on a Unix socket: this machine.
+const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// A byte stream of any kind.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Options and state that the connections of a listener share. A reload replaces a listener by a successor, and each
+/// connection keeps the listener that has admitted it.
+#[derive(Debug)]
+pub(crate) struct Listener {
+    options: ListenerOptions,
+    tls: Option<Tls>,
+    lineage: Arc<Lineage>,
+}
+
+/// State that a listener shares with its successors.
+#[derive(Debug)]
+struct Lineage {
+    connections: AtomicUsize,
+    /// Options of the listener that serves now; `None` once the socket is closed for good.
+    present: Mutex<Option<ListenerOptions>>,
+}
+
+impl Listener {
+    /// Creates a listener and reads its TLS files.
+    pub(crate) fn new(options: ListenerOptions) -> Result<Self, TlsError> {
+        let tls = load_tls(&options)?;
+        Ok(Self::first(options, tls))
+    }
+
+    /// Returns the listener for byte streams from the host program.
+    pub(crate) fn of_the_program() -> Self {
+        Self::first(ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into())), None)
+    }
+
+    fn first(options: ListenerOptions, tls: Option<Tls>) -> Self {
+        let lineage = Lineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
+        Self { options, tls, lineage: Arc::new(lineage) }
+    }
+
+    /// Creates a listener that can [succeed](Self::succeed) this one at its socket. Unchanged TLS options keep their
+    /// certificates, and their sessions that clients can resume.
+    pub(crate) fn successor(&self, options: ListenerOptions) -> Result<Self, TlsError> {
+        let is_same = options.tls == self.options.tls && alpn(&options) == alpn(&self.options);
+        let tls = if is_same { self.tls.clone() } else { load_tls(&options)? };
+        Ok(Self { options, tls, lineage: Arc::clone(&self.lineage) })
+    }
+
+    /// Makes the options of this listener those by which the clients of its predecessors are judged.
+    pub(crate) fn succeed(&self) {
+        *self.lineage.present.lock() = Some(self.options.clone());
+    }
+
+    /// Ends the listener and its predecessors: they keep no client.
+    pub(crate) fn retire(&self) {
+        *self.lineage.present.lock() = None;
+    }
+
+    /// Returns true if the listener that serves now would certainly admit a client of this listener as well.
+    pub(crate) fn keeps(&self, client: &Identity) -> bool {
+        let present = self.lineage.present.lock();
+        let Some(present) = present.as_ref() else { return false };
+        let has_standing = if client.is_operator {
+            present.trusts_operators
+        } else {
+            let is_as_open = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
+            is_as_open || client.proven().is_some()
+        };
+        has_standing && present.passes_clients_of(&self.options)
+    }
+
+    /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
+    pub(crate) fn has_other_rules(&self, access: &AccessControl, client: &Identity) -> bool {
+        let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
+        had_own != access.authenticator.is_realm(self.name())
+    }
+
+    /// Returns the row of a listener at a bound address or path; `place` is `None` while the machine lacks the address.
+    pub(crate) fn row(&self, place: Option<String>) -> ListenerRow {
+        let ListenerOptions { name, bind, connections_max, .. } = &self.options;
+        ListenerRow {
+            name: name.clone(),
+            is_open: place.is_some(),
+            bind: place.unwrap_or_else(|| bind.to_string()),
+            connections: self.lineage.connections.load(Ordering::Relaxed) as u64,
+            connections_max: *connections_max as u64,
+            certificate_ends_unix_s: self.tls().map(Tls::expires_at_s),
+        }
+    }
+
+    pub(crate) const fn options(&self) -> &ListenerOptions {
+        &self.options
+    }
+
+    /// Returns the name of the listener, and the expiry of its certificate in seconds since 1970.
+    pub(crate) fn certificate_end(&self) -> Option<(String, i64)> {
+        Some((self.name().to_owned(), self.tls()?.expires_at_s()))
+    }
+
+    pub(crate) fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.options.name
+    }
+
+    pub(crate) fn allow_anonymous(&self) -> Option<bool> {
+        self.options.allow_anonymous
+    }
+
+    /// Returns true if a client's user name replaces its client identifier.
+    pub(crate) fn names_clients_by_user(&self) -> bool {
+        self.options.names_clients_by_user
+    }
+
+    /// Returns the names of the layers below MQTT, for display.
+    pub(crate) fn over(&self) -> &'static str {
+        match (&self.options.websocket, &self.options.tls) {
+            (None, None) => "",
+            (None, Some(_)) => "TLS",
+            (Some(_), None) => "WebSocket",
+            (Some(_), Some(_)) => "secure WebSocket",
+        }
+    }
+
+    /// Returns true if MQTT is directly in the byte stream.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.options.proxies.is_empty() && self.options.tls.is_none() && self.options.websocket.is_none()
+    }
+
+    /// Returns true if the peer may send a PROXY header. Every peer on a Unix socket may, as a program of this machine.
+    fn trusts(&self, peer: SocketAddr) -> bool {
+        matches!(self.options.bind, Bind::Unix { .. } | Bind::GivenUnix(_))
+            || self.options.proxies.iter().any(|network| network.contains(&peer.ip()))
+    }
+}
+
+const fn alpn(options: &ListenerOptions) -> &'static str {
+    if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT }
+}
+
+fn load_tls(options: &ListenerOptions) -> Result<Option<Tls>, TlsError> {
+    options.tls.as_ref().map(|tls| Tls::load(tls, alpn(options))).transpose()
+}
+
+/// Address and listener of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) peer: SocketAddr,
+    pub(crate) listener: Arc<Listener>,
+    /// User name from a client certificate, if the listener uses certificates for authentication.
+    pub(crate) certified: Option<Arc<str>>,
+    /// Certificate of the client, whether or not it gives the user name.
+    pub(crate) credential: Credential,
+    /// True if the client is a program on this machine.
+    pub(crate) is_local: bool,
+    /// Order of arrival of the connection and its bytes.
+    pub(crate) arrival: Arc<Arrival>,
+    /// True if the client is an operator of the broker, on a listener that trusts operators.
+    pub(crate) is_operator: bool,
+}
+
+impl Origin {
+    /// Returns the address for which wrong passwords are counted. Clients on a Unix socket have an address of their
+    /// own, so that guesses over TCP from this machine, or through a proxy on it, do not slow down its operator.
+    pub(crate) fn guesses_as(&self) -> IpAddr {
+        match self.listener.options.bind {
+            Bind::Unix { .. } | Bind::GivenUnix(_) if self.peer == UNIX_PEER => Ipv6Addr::UNSPECIFIED.into(),
+            _ => self.peer.ip(),
+        }
+    }
+
+    pub(crate) fn new(order: &Arc<Order>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
+        let arrival = Arrival::new(order);
+        Self {
+            peer,
+            listener,
+            certified: None,
+            credential: Credential::default(),
+            is_local: is_loopback(peer),
+            is_operator: false,
+            arrival,
+        }
+    }
+
+    /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if root or the socket's owner connects.
+    pub(crate) fn of_unix(order: &Arc<Order>, is_of_an_operator: bool, listener: Arc<Listener>) -> Self {
+        let is_operator = is_of_an_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
+        Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
+    }
+
+    /// Processes the layers before MQTT. The caller limits the time.
+    pub(crate) async fn pass<S: Stream + 'static>(
+        mut self,
+        stream: S,
+        heard: &Heard,
+    ) -> Result<(Box<dyn Stream>, Self), String> {
+        let mut stream: Box<dyn Stream> = Box::new(stream);
+        let options = &self.listener.options;
+        if !options.proxies.is_empty() {
+            if !self.listener.trusts(self.peer) {
+                heard.note(); // log the connection as denied, even if the peer sends nothing
+                return Err("it is none of the proxies of this listener".to_owned());
+            }
+            let told = proxy::read(&mut stream).await.map_err(|error| error.to_string())?;
+            heard.begin_anew();
+            self.peer = told.source.unwrap_or(self.peer);
+            self.is_local = told.source.is_some_and(is_loopback);
+            if options.certificate_name == CertificateName::Common {
+                self.certified = told.common_name.map(Into::into);
+            }
+        }
+        if let Some(tls) = &self.listener.tls {
+            let (inner, name) = tls.accept(stream).await.map_err(|error| format!("TLS: {error}"))?;
+            stream = Box::new(inner);
+            if let Some(name) = name {
+                self.credential = name.credential.clone();
+                self.certified = certified(name, options.certificate_name)?.or(self.certified);
+            }
+        }
+        if let Some(websocket) = &options.websocket {
+            let inner = websocket::accept(stream, websocket).await.map_err(|error| error.to_string())?;
+            // The author of a web page, and the client of a proxy, may be anywhere, even if browser or proxy run here.
+            self.is_local &= !inner.is_of_others();
+            self.is_operator &= !inner.is_of_others();
+            stream = Box::new(inner);
+        }
+        Ok((stream, self))
+    }
+}
+
+/// Returns the user name from a certificate. A certificate without the required name is refused, because the client
+/// could then choose any user name.
+fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, String> {
+    let name = match which {
+        CertificateName::Unused => return Ok(None),
+        CertificateName::Common => name.common,
+        CertificateName::Subject => Some(name.subject),
+    };
+    match name.filter(|name| !name.is_empty()) {
+        Some(name) => Ok(Some(name.into())),
+        None => Err("the client's certificate has no name that could be its user name here".to_owned()),
+    }
+}
+
+/// Counts a connection until dropped.
+#[derive(Debug)]
+pub(crate) struct Counted(Arc<Hub>, Arc<Listener>);
+
+impl Counted {
+    /// Returns `None` at the connection limit of the broker or of the listener.
+    pub(crate) fn new(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Self> {
+        let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let of_all = hub.stats.connections.up();
+        let counted = Self(Arc::clone(hub), Arc::clone(listener)); // dropping it reverts the count
+        let fits =
+            of_all <= hub.settings.options().connections_max as u64 && of_listener <= listener.options.connections_max;
+        fits.then_some(counted)
+    }
+
+    pub(crate) fn listener(&self) -> &Listener {
+        &self.1
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.stats.connections.down();
+        self.1.lineage.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}

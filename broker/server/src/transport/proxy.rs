@@ -1,0 +1,211 @@
+//! PROXY protocol, versions 1 and 2, as specified by HAProxy: a header with which a proxy reports the client's address.
+//! The header precedes all other bytes, including TLS, and is read exactly to its end.
+
+use std::{
+    fmt::Display,
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use ppp::{v1, v2};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Maximum length of a version 1 header, including the line end.
+const LINE_BYTES_MAX: usize = 107;
+
+/// Maximum length of the rest of a version 2 header: addresses and additional fields.
+const REST_BYTES_MAX: u16 = 4096;
+
+/// Contents of a header.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Told {
+    /// Address of the client; `None` if the proxy connects for itself, or does not know the address.
+    pub(crate) source: Option<SocketAddr>,
+    /// Common name of a client certificate that the proxy has verified.
+    pub(super) common_name: Option<String>,
+}
+
+/// Reason why there is no valid header.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProxyError {
+    #[error("the connection was lost: {0}")]
+    Lost(#[from] io::Error),
+    #[error("a proxy's header (PROXY protocol) is wanted, and there is none: does the proxy send it (send-proxy-v2)?")]
+    Missing,
+    #[error("the proxy's header is damaged: {0}")]
+    Damaged(String),
+}
+
+/// Reads the header. The caller limits the time.
+pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Told, ProxyError> {
+    // Every header has at least the length of the signature.
+    let mut header = vec![0; v2::PROTOCOL_PREFIX.len()];
+    stream.read_exact(&mut header).await?;
+    if header == v2::PROTOCOL_PREFIX {
+        header.extend(stream.read_u16().await?.to_be_bytes());
+        let len = stream.read_u16().await?;
+        if len > REST_BYTES_MAX {
+            return Err(damaged("it has more than 4096 bytes"));
+        }
+        header.extend(len.to_be_bytes());
+        let rest_at = header.len();
+        header.resize(rest_at + usize::from(len), 0);
+        stream.read_exact(&mut header[rest_at..]).await?;
+        return version_2(&header);
+    }
+    if !header.starts_with(b"PROXY ") {
+        return Err(ProxyError::Missing);
+    }
+    while !header.ends_with(b"\r\n") {
+        if header.len() == LINE_BYTES_MAX {
+            return Err(damaged("its line has no end"));
+        }
+        header.push(stream.read_u8().await?);
+    }
+    let source = match v1::Header::try_from(&header[..]).map_err(damaged)?.addresses {
+        v1::Addresses::Tcp4(both) => Some(canonical(both.source_address, both.source_port)),
+        v1::Addresses::Tcp6(both) => Some(canonical(both.source_address, both.source_port)),
+        v1::Addresses::Unknown => None,
+    };
+    Ok(Told { source, common_name: None })
+}
+
+fn version_2(bytes: &[u8]) -> Result<Told, ProxyError> {
+    let header = v2::Header::try_from(bytes).map_err(damaged)?;
+    let source = match (header.command, header.addresses) {
+        // A health check by the proxy itself.
+        (v2::Command::Local, _) | (_, v2::Addresses::Unspecified) => return Ok(Told::default()),
+        _ if header.protocol != v2::Protocol::Stream => return Err(damaged("its protocol is no byte stream")),
+        (_, v2::Addresses::IPv4(both)) => Some(canonical(both.source_address, both.source_port)),
+        (_, v2::Addresses::IPv6(both)) => Some(canonical(both.source_address, both.source_port)),
+        (_, v2::Addresses::Unix(_)) => None,
+    };
+    let fields = header.tlvs().collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    let ssl = fields.iter().find(|field| field.kind == v2::Type::SSL as u8);
+    Ok(Told { source, common_name: ssl.and_then(|ssl| common_name(&ssl.value)) })
+}
+
+fn damaged(why: impl Display) -> ProxyError {
+    ProxyError::Damaged(why.to_string())
+}
+
+/// Returns the address of a client, with IPv4-mapped addresses converted to IPv4.
+fn canonical(address: impl Into<IpAddr>, port: u16) -> SocketAddr {
+    SocketAddr::new(address.into().to_canonical(), port)
+}
+
+/// Returns the common name in the field about TLS, if the client has a certificate that the proxy has verified.
+fn common_name(ssl: &[u8]) -> Option<String> {
+    /// Flags for a certificate that the client has presented, in this connection or in this session.
+    const GIVEN: u8 = 0x02 | 0x04;
+    let (given, rest) = ssl.split_first()?;
+    let (unverified, parts) = rest.split_first_chunk::<4>()?;
+    if given & GIVEN == 0 || *unverified != [0; 4] {
+        return None;
+    }
+    let mut parts = v2::TypeLengthValues::from(parts).map_while(Result::ok);
+    let name = parts.find(|part| part.kind == v2::Type::SSLCommonName as u8)?.value;
+    // Names with control characters are ignored, as in certificates that the broker itself verifies.
+    String::from_utf8(name.into_owned()).ok().filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn read_all(bytes: &[u8]) -> (Result<Told, String>, Vec<u8>) {
+        let mut stream = bytes;
+        let told = read(&mut stream).await.map_err(|error| error.to_string());
+        (told, stream.to_vec())
+    }
+
+    fn from(address: &str) -> Told {
+        Told { source: Some(address.parse().unwrap()), common_name: None }
+    }
+
+    fn version2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
+        let mut bytes = v2::PROTOCOL_PREFIX.to_vec();
+        bytes.extend([command, family]);
+        bytes.extend(u16::try_from(rest.len()).unwrap().to_be_bytes());
+        bytes.extend(rest);
+        bytes
+    }
+
+    #[tokio::test]
+    async fn version_1_is_read_to_its_end_and_no_further() {
+        for (line, told) in [
+            ("PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883\r\n", from("192.0.2.7:4711")),
+            ("PROXY TCP6 2001:db8::7 2001:db8::1 4711 1883\r\n", from("[2001:db8::7]:4711")),
+            ("PROXY TCP6 ::ffff:192.0.2.7 ::1 4711 1883\r\n", from("192.0.2.7:4711")),
+            ("PROXY UNKNOWN\r\n", Told::default()),
+            ("PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n", Told::default()),
+        ] {
+            let bytes = [line.as_bytes(), b"\x10rest"].concat();
+            assert_eq!(read_all(&bytes).await, (Ok(told), b"\x10rest".to_vec()), "{line}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_no_header_is_told_from_a_damaged_one() {
+        let (told, _) = read_all(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test").await;
+        assert!(told.unwrap_err().contains("send-proxy-v2"));
+        let endless = [b"PROXY TCP4 ".as_slice(), &[b'1'; 200]].concat();
+        for bytes in [
+            b"PROXY TCP4 192.0.2.7 192.0.2.1 4711\r\n".as_slice(),
+            b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883 7\r\n",
+            b"PROXY TCP4 2001:db8::7 192.0.2.1 4711 1883\r\n",
+            b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 65536\r\n",
+            b"PROXY TCP4 192.0.2.7  192.0.2.1 4711 1883\r\n",
+            b"PROXY UDP4 192.0.2.7 192.0.2.1 4711 1883\r\n",
+            b"PROXY TCP4 \xff\xfe 192.0.2.1 4711 1883\r\n",
+            &endless,
+            &version2(0x31, 0x11, &[0; 12]),
+            &version2(0x22, 0x11, &[0; 12]),
+            &version2(0x21, 0x11, &[0; 11]),
+            &version2(0x21, 0x21, &[0; 35]),
+            &version2(0x21, 0x31, &[0; 215]),
+            &version2(0x21, 0x12, &[0; 12]),
+            &version2(0x21, 0x11, &[&[0; 12][..], &[4, 0xff, 0xff]].concat()),
+            &version2(0x21, 0x11, &[0; 5000]),
+        ] {
+            let (told, _) = read_all(bytes).await;
+            assert!(told.as_ref().is_err_and(|error| error.contains("damaged")), "{bytes:?}: {told:?}");
+        }
+        for len in 0..28 {
+            let whole = version2(0x21, 0x11, &[0; 12]);
+            let (told, _) = read_all(whole.get(..len).unwrap()).await;
+            assert!(told.unwrap_err().contains("lost"), "{len} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn version_2_says_where_from_and_who() {
+        let v4 = [192, 0, 2, 7, 192, 0, 2, 1, 0x12, 0x67, 0x07, 0x5b];
+        let mut v6 = [0_u8; 36];
+        v6[..16].copy_from_slice(&"2001:db8::7".parse::<std::net::Ipv6Addr>().unwrap().octets());
+        v6[32..].copy_from_slice(&[0x12, 0x67, 0x07, 0x5b]);
+        for (bytes, told) in [
+            (version2(0x21, 0x11, &v4), from("192.0.2.7:4711")),
+            (version2(0x21, 0x21, &v6), from("[2001:db8::7]:4711")),
+            (version2(0x20, 0x00, &[]), Told::default()),
+            (version2(0x20, 0x11, &v4), Told::default()),
+            (version2(0x21, 0x00, &[1, 2, 3]), Told::default()),
+            (version2(0x21, 0x31, &[0; 216]), Told::default()),
+        ] {
+            let bytes = [bytes.as_slice(), b"\x10rest"].concat();
+            assert_eq!(read_all(&bytes).await, (Ok(told), b"\x10rest".to_vec()));
+        }
+        let named = |given: u8, unverified: u8| {
+            let name = [&[0x22, 0, 4][..], b"van7"].concat();
+            let ssl = [&[given, 0, 0, 0, unverified][..], &[0x21, 0, 3], b"1.3", &name].concat();
+            let len = u16::try_from(ssl.len()).unwrap().to_be_bytes();
+            version2(0x21, 0x11, &[&v4[..], &[0x04, 0, 1, 9, 0x20], &len, &ssl].concat())
+        };
+        for (given, unverified, name) in
+            [(0x07, 0, Some("van7")), (0x05, 0, Some("van7")), (0x01, 0, None), (7, 1, None)]
+        {
+            let told = read_all(&named(given, unverified)).await.0.unwrap();
+            assert_eq!(told.common_name.as_deref(), name, "{given} {unverified}");
+        }
+    }
+}

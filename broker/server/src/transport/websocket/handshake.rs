@@ -1,0 +1,255 @@
+//! WebSocket handshake: the HTTP request from the client, and the response.
+//!
+//! The request is read into a limited buffer, in pieces of any size. `tungstenite` parses the headers and computes the
+//! key for the response. Extensions such as compression are never agreed on. `X-Forwarded-For` is ignored, because any
+//! client can send it; proxies use the PROXY header instead.
+
+use std::io;
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    time::timeout,
+};
+use tungstenite::{
+    Error,
+    error::ProtocolError,
+    handshake::{
+        machine::TryParse,
+        server::{Request, create_response, write_response},
+    },
+    http::header::{HeaderValue, ORIGIN, SEC_WEBSOCKET_PROTOCOL, UPGRADE},
+};
+
+use super::WebSocket;
+use crate::{
+    limits::{LINGER, WEBSOCKET_HEAD_BYTES_MAX},
+    options::{ANY_PATH, WebSocketOptions},
+    transport::{linger::drain, looks_like},
+};
+
+/// Headers that proxies add.
+const PROXIES_SAY: [&str; 5] = ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
+
+/// Sub-protocols of MQTT in order of preference: `mqtt` [MQTT-6.0.0-4], and the one that MQTT 3.1 clients request.
+const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+
+/// Maximum number of characters from a client in an error message.
+const SHOWN_CHARS_MAX: usize = 100;
+
+/// Reason why a WebSocket handshake failed. A client that uses HTTP has received a response.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WebSocketError {
+    /// The connection was lost.
+    #[error("the connection was lost during the WebSocket handshake: {0}")]
+    Lost(#[from] io::Error),
+    /// The client closed the connection before its request was complete.
+    #[error("the client closed the connection before its WebSocket request was complete")]
+    Closed,
+    /// The client does not use HTTP.
+    #[error("no HTTP request came, and this listener speaks WebSocket: {0}")]
+    NotHttp(&'static str),
+    /// The HTTP request does not ask for a WebSocket, or is invalid.
+    #[error("a request without a WebSocket: {0}")]
+    NotWebSocket(String),
+    /// The request is too large.
+    #[error("a WebSocket request of more than {WEBSOCKET_HEAD_BYTES_MAX} bytes")]
+    TooLarge,
+    /// The requested path is not the listener's.
+    #[error("WebSocket was asked for at the path {0:?}, which is not the listener's")]
+    WrongPath(String),
+    /// The client offers no sub-protocol of MQTT.
+    #[error("the client offers no sub-protocol of MQTT (it offers {0:?})")]
+    NoSubprotocol(String),
+    /// The origin of a web page is not allowed.
+    #[error("a page of {0:?} may not connect: that origin is not in the listener's list")]
+    WrongOrigin(String),
+}
+
+/// HTTP response that refuses the WebSocket.
+struct Refusal {
+    status: &'static str,
+    /// Additional header lines, each with its line end.
+    lines: &'static str,
+    body: String,
+    error: WebSocketError,
+}
+
+impl Refusal {
+    fn new(status: &'static str, body: impl Into<String>, error: WebSocketError) -> Self {
+        Self { status, lines: "", body: body.into(), error }
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        let Self { status, lines, body, .. } = self;
+        let length = body.len() + 1;
+        format!(
+            "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\
+             Connection: close\r\n{lines}\r\n{body}\n"
+        )
+        .into_bytes()
+    }
+}
+
+/// Reads a client's request and responds. The caller limits the time.
+///
+/// # Errors
+/// Reason why the handshake failed. A client that uses HTTP receives a status code and a line with a suggested fix:
+/// 400, 403 (origin), 404 (path), 405 (not GET), 426 (no WebSocket requested), 431 (too large).
+pub async fn accept<S>(mut stream: S, options: &WebSocketOptions) -> Result<WebSocket<S>, WebSocketError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    let answer = match read_request(&mut stream).await? {
+        Ok(request) => answer(&request, options).map(|bytes| (bytes, is_of_others(&request))),
+        Err(refusal) => Err(refusal),
+    };
+    match answer {
+        Ok((bytes, is_of_others)) => {
+            stream.write_all(&bytes).await?;
+            stream.flush().await?;
+            Ok(WebSocket { is_of_others, ..WebSocket::new(stream) })
+        }
+        Err(refusal) => {
+            stream.write_all(&refusal.bytes()).await?;
+            stream.shutdown().await?;
+            // Unread bytes would cause a TCP reset, which could discard the response.
+            let _ = timeout(LINGER, drain(&mut stream)).await;
+            Err(refusal.error)
+        }
+    }
+}
+
+/// Returns true if the request comes from a web page or through a proxy. Browsers send the origin of the page, and
+/// proxies add headers. Programs that connect directly do neither.
+fn is_of_others(request: &Request) -> bool {
+    let headers = request.headers();
+    headers.contains_key(ORIGIN) || PROXIES_SAY.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Reads to the empty line at the end of the request's headers. The outer error is not reported to the client.
+async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Request, Refusal>, WebSocketError> {
+    let mut head = Vec::with_capacity(1024);
+    loop {
+        let before = head.len();
+        if stream.read_buf(&mut head).await? == 0 {
+            return Err(WebSocketError::Closed);
+        }
+        if before == 0 && !head.first().is_some_and(u8::is_ascii_uppercase) {
+            let hint = match head.first() {
+                Some(0x10) => "this looks like MQTT; connect with WebSocket, or to a listener without it",
+                Some(0x16) => "this looks like TLS; connect without it (ws://), or give the listener a certificate",
+                _ => looks_like(&head).unwrap_or("the client has to connect with WebSocket"),
+            };
+            return Err(WebSocketError::NotHttp(hint));
+        }
+        if let Some(end) = end_of_head(&head, before) {
+            let rest = head.split_off(end);
+            return Ok(parse(&head, &rest));
+        }
+        if head.len() > WEBSOCKET_HEAD_BYTES_MAX {
+            return Ok(Err(too_large()));
+        }
+    }
+}
+
+/// Returns the length of the request's headers, if complete. Their end is not in the first `known` bytes.
+fn end_of_head(head: &[u8], known: usize) -> Option<usize> {
+    let from = known.saturating_sub(3);
+    let fresh = head.get(from..)?;
+    fresh.windows(4).position(|window| window == b"\r\n\r\n").map(|at| from + at + 4)
+}
+
+fn parse(head: &[u8], rest: &[u8]) -> Result<Request, Refusal> {
+    if !rest.is_empty() {
+        let why = "bytes follow the request before it was answered";
+        return Err(Refusal::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned())));
+    }
+    match Request::try_parse(head) {
+        Ok(Some((_, request))) => Ok(request),
+        Ok(None) => Err(malformed("the request is incomplete")),
+        Err(Error::Protocol(ProtocolError::WrongHttpMethod)) => {
+            let why = "a WebSocket is asked for with GET";
+            let error = WebSocketError::NotWebSocket(why.to_owned());
+            Err(Refusal { lines: "Allow: GET\r\n", ..Refusal::new("405 Method Not Allowed", why, error) })
+        }
+        Err(error) => Err(malformed(&error.to_string())),
+    }
+}
+
+fn malformed(why: &str) -> Refusal {
+    Refusal::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned()))
+}
+
+fn too_large() -> Refusal {
+    let body = format!("a request may have {WEBSOCKET_HEAD_BYTES_MAX} bytes");
+    Refusal::new("431 Request Header Fields Too Large", body, WebSocketError::TooLarge)
+}
+
+/// Returns the response to a valid HTTP request, or the reason for a refusal.
+fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refusal> {
+    let path = request.uri().path();
+    if options.path != ANY_PATH && path != options.path {
+        let body = format!("There is nothing here. MQTT over WebSocket is at {}", options.path);
+        return Err(Refusal::new("404 Not Found", body, WebSocketError::WrongPath(shown(path))));
+    }
+    if !request.headers().contains_key(UPGRADE) {
+        return Err(for_people(options));
+    }
+    check_origin(request, options)?;
+    let mut response = create_response(request).map_err(|error| match error {
+        Error::Protocol(ProtocolError::MissingSecWebSocketVersionHeader) => {
+            let why = "the version of WebSocket here is 13";
+            let error = WebSocketError::NotWebSocket(why.to_owned());
+            Refusal { lines: "Sec-WebSocket-Version: 13\r\n", ..Refusal::new("426 Upgrade Required", why, error) }
+        }
+        other => malformed(&other.to_string()),
+    })?;
+    let subprotocol = choose_subprotocol(request)?;
+    response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(subprotocol));
+    let mut bytes = Vec::new();
+    write_response(&mut bytes, &response).map_err(|error| malformed(&error.to_string()))?;
+    Ok(bytes)
+}
+
+/// Returns the response for people who open the address in a browser.
+fn for_people(options: &WebSocketOptions) -> Refusal {
+    let path = if options.path == ANY_PATH { "any path" } else { &format!("path {}", options.path) };
+    let body = format!(
+        "This is the MQTT broker Primer. It takes MQTT clients over WebSocket here ({path}, sub-protocol mqtt); there \
+         is no page to see."
+    );
+    let error = WebSocketError::NotWebSocket("no upgrade was asked for".to_owned());
+    Refusal { lines: "Upgrade: websocket\r\n", ..Refusal::new("426 Upgrade Required", body, error) }
+}
+
+fn check_origin(request: &Request, options: &WebSocketOptions) -> Result<(), Refusal> {
+    if options.origins.is_empty() {
+        return Ok(());
+    }
+    for origin in request.headers().get_all(ORIGIN) {
+        let origin = String::from_utf8_lossy(origin.as_bytes());
+        if !options.origins.iter().any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(&origin)) {
+            let body = "pages of this origin may not connect";
+            return Err(Refusal::new("403 Forbidden", body, WebSocketError::WrongOrigin(shown(&origin))));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the preferred sub-protocol among those that the client offers, in one line or several [MQTT-6.0.0-3].
+fn choose_subprotocol(request: &Request) -> Result<&'static str, Refusal> {
+    let lines = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
+    let offered: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+    SUBPROTOCOLS.into_iter().find(|name| offered.contains(name)).ok_or_else(|| {
+        let body = "the client has to offer the sub-protocol mqtt (Sec-WebSocket-Protocol: mqtt)";
+        Refusal::new("400 Bad Request", body, WebSocketError::NoSubprotocol(shown(&offered.join(", "))))
+    })
+}
+
+fn shown(text: &str) -> String {
+    text.chars().take(SHOWN_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests;

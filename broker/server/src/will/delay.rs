@@ -1,0 +1,59 @@
+//! Will Delay Interval (MQTT 5.0, 3.1.3.2.2): the timer that the end of a connection sets, and its expiry.
+//!
+//! A connection that resumes the session cancels the timer: see `SessionState::cancel_will`.
+
+use std::sync::Arc;
+
+use super::due;
+use crate::{
+    publish::batch::Batch,
+    replication::rows::Rows,
+    session::{
+        SessionState, SharedSession,
+        disconnect_reason::Farewell,
+        hub::Hub,
+        will::{Due, Will},
+    },
+    timers::Timers,
+};
+
+/// Decides on the will at the end of a connection. Returns a will that is due now. A delayed will gets its timer, and a
+/// clean disconnect drops the will.
+pub(crate) fn take_or_schedule(
+    timers: &Timers,
+    state: &mut SessionState,
+    client_id: &Arc<str>,
+    farewell: Farewell,
+    now_ms: u64,
+) -> Option<Box<Will>> {
+    let expiry_s = state.lifetime.expiry_s();
+    let mut due = None;
+    if farewell == Farewell::Clean {
+        state.will.set(None);
+    } else if state.will.get().is_some_and(|will| will.delay_s == 0 || expiry_s == 0) {
+        due = state.will.take();
+    } else if let Some(will) = state.will.get() {
+        let due_ms = now_ms + u64::from(will.delay_s.min(expiry_s)) * 1000;
+        state.will.schedule(timers, client_id, due_ms);
+    }
+    due
+}
+
+/// Publishes the will of a disconnected session if `is_due` returns true for its time. A stopping broker publishes a
+/// will early if the session ends with the process.
+pub(crate) fn publish_will_if_due(
+    hub: &Hub,
+    batch: &mut Batch,
+    session: &SharedSession,
+    is_due: impl FnOnce(u64) -> bool,
+) {
+    let due = {
+        let mut state = session.lock();
+        let queue = state.durable.as_ref().map(|durable| durable.queue);
+        if state.is_connected() || !is_due(state.will.due_ms()) { None } else { state.will.take_due(queue) }
+    };
+    if let Some((will, store)) = due {
+        due::publish(Due::new(Arc::clone(&session.client_id), Some(will), store), hub, batch);
+        Rows::lock(hub).iter().for_each(|rows| rows.update(session));
+    }
+}
