@@ -8,9 +8,8 @@ use std::task::Poll;
 use tokio::task::AbortHandle;
 
 use crate::{
-    cluster::{Cluster, NodeId},
-    node::Node,
-    table::{PutReceipt, Table, TableChange, TableError},
+    cluster::NodeId,
+    table::{PutReceipt, Table, TableChange, TableError, Tables},
 };
 
 /// Receiver of the values of a [`Broadcast`]. A closure with the arguments of [`merge`](Self::merge) is one.
@@ -31,7 +30,7 @@ impl<F: FnMut(NodeId, &str, Option<&[u8]>) + Send + 'static> BroadcastHandler fo
 
 /// Sender of values to the handlers with one name at all nodes. Dropping it ends the local handler.
 ///
-/// In a [shared table](Node::shared_table) the last write of a key wins. Here no node replaces the value of another,
+/// In a [shared table](crate::Node::shared_table) the last write of a key wins. Here no node replaces the value of another,
 /// and the handler decides how the values add up. Counters and sets thus lose no change that was made during a cut.
 /// Values also reach nodes that are off, or join later. A broadcast has the limits of a table.
 ///
@@ -56,14 +55,10 @@ pub struct Broadcast {
     handler: AbortHandle,
 }
 
-impl Node {
-    /// Sets a handler for the broadcast with this name, and returns the means to send.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
-    #[must_use = "dropping the broadcast ends its handler"]
-    pub fn broadcast(&self, name: &str, mut handler: impl BroadcastHandler) -> Broadcast {
-        let table = self.shared_table(&format!("$broadcast/{name}"));
+impl Broadcast {
+    /// Starts the task of the handler. `own` is the identifier of this node.
+    pub(crate) fn start(tables: &Tables, own: NodeId, name: &str, mut handler: impl BroadcastHandler) -> Self {
+        let table = tables.open_shared(&format!("$broadcast/{name}"));
         let watcher = table.watch("");
         let merging = std::future::poll_fn(move |cx| {
             while let Poll::Ready(TableChange { key, value }) = watcher.poll_change(cx) {
@@ -73,12 +68,9 @@ impl Node {
             }
             Poll::<()>::Pending
         });
-        let own = self.cluster().map(Cluster::node).unwrap_or_default();
-        Broadcast { table, own, handler: crate::system::spawn(merging).abort_handle() }
+        Self { table, own, handler: crate::system::spawn(merging).abort_handle() }
     }
-}
 
-impl Broadcast {
     /// Replaces this node's value for a key, or withdraws it if `value` is `None`.
     ///
     /// # Errors

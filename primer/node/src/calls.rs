@@ -13,10 +13,11 @@ use parking_lot::Mutex;
 use primer_core::address::{REPLY, Target};
 use tokio::sync::oneshot;
 
+use crate::publish;
 use crate::{
     Node,
     cluster::NodeId,
-    inner::Inner,
+    inner::NodeParts,
     message::Message,
     queue::{Envelope, PushError, Queue},
 };
@@ -83,10 +84,10 @@ impl Queue {
     /// This method is not cancel safe: once the future has been polled, a consumer may get the message even if the
     /// future is dropped.
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
-        let calls = &self.node().inner.calls;
+        let calls = &self.node().parts.calls;
         let number = calls.next.fetch_add(1, Ordering::Relaxed);
         let node = self.node().cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
-        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", self.node().inner.clock.unix_ms()).into();
+        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", self.node().parts.services.clock.unix_ms()).into();
         let (tell, told) = oneshot::channel();
         calls.waiting.lock().insert(topic.clone(), tell);
         let waiting = Waiting { calls, topic };
@@ -112,15 +113,16 @@ pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
         message = message.correlation_data(data);
     }
     // No acknowledgement depends on the confirmation.
-    let _ = node.publish_now(&message, None);
+    let _ = publish::publish_now(node, &message, None);
 }
 
 /// Passes a message published to a response topic to its waiting call, at the node that the topic names.
-pub(crate) fn deliver(inner: &Inner, message: &primer_core::message::Message) -> bool {
+pub(crate) fn deliver(parts: &NodeParts, message: &primer_core::message::Message) -> bool {
     let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
-    if let Some((cluster, node)) = inner.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
+    if let Some((cluster, node)) = parts.services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node)
+    {
         return cluster.send_reply(node, message);
     }
-    let item = crate::queue::item::Item::plain(message.clone(), inner.clock.unix_ms());
-    inner.calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
+    let item = crate::queue::item::Item::plain(message.clone(), parts.services.clock.unix_ms());
+    parts.calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
 }

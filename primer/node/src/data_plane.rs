@@ -45,24 +45,24 @@ impl<S> DataPlane<S> {
     /// Creates an empty node in memory. [`Backend::run`](crate::frontend::Backend::run) starts the node.
     #[must_use]
     pub fn new(options: &NodeOptions) -> Self {
-        let queues = Node::still(options.memory_bytes_max);
+        let node = Node::still(options.memory_bytes_max);
         Self {
-            clock: queues.inner.clock.clone(),
-            budget: Arc::clone(&queues.inner.budget),
+            clock: node.parts.services.clock.clone(),
+            budget: Arc::clone(&node.parts.services.budget),
             routes: Routes::default(),
             retained: RetainedStore::new(options.retained_topics_max),
-            drops: Arc::clone(&queues.inner.drops),
-            node: queues,
+            drops: Arc::clone(&node.parts.services.drops),
+            node,
         }
     }
 
     /// Returns the durable store; `None` for a node in memory.
     pub fn journal(&self) -> Option<&Journal> {
-        self.node.inner.journal()
+        self.node.parts.services.journal()
     }
 
     /// Sets the durable store before anything is published. Further calls have no effect.
     pub fn keep_in(&self, journal: Journal) {
-        self.node.inner.keep_in(journal);
+        self.node.parts.services.keep_in(journal);
     }
 }

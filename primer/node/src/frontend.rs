@@ -32,9 +32,8 @@ pub use crate::{
     message::QUEUE_PROPERTIES,
     node::Backend,
     publish::Frontend,
-    queue::{
-        Deferral, FoundQueues, InTransit, Offered, Offering, QueueBackend, Sent, cluster::replicator::QueueCopies,
-    },
+    queue::{Deferral, InTransit, Offered, Offering, QueueBackend, Sent, cluster::replicator::QueueCopies},
+    restore::FoundQueues,
     retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
     room::Holder,
     routes::{Routes, SubscriberKey},
@@ -83,7 +82,7 @@ pub async fn stored(node: &Node) -> Result<(), CommandError> {
 impl<'n> Backend<'n> {
     /// Registers `commands` as the handler of the commands with this name.
     pub fn set_commands(self, name: &str, commands: Arc<dyn Commands>) {
-        self.node.inner.commands.set(name, commands);
+        self.node.parts.commands.set(name, commands);
     }
 
     /// Returns the handler of the commands with this name.
@@ -92,7 +91,7 @@ impl<'n> Backend<'n> {
         match name {
             queue_commands::HANDLER => Some(Arc::new(queue_commands::router(self.node.clone()))),
             log::commands::HANDLER => Some(Arc::new(log::commands::router(self.node.clone()))),
-            _ => self.node.inner.commands.get(name),
+            _ => self.node.parts.commands.get(name),
         }
     }
 
@@ -105,66 +104,75 @@ impl<'n> Backend<'n> {
     /// Panics outside of a tokio runtime.
     pub fn run(self) -> Result<(), QueueError> {
         let runtime = tokio::runtime::Handle::current();
-        self.node.inner.run_on(runtime.clone());
-        for name in self.node.inner.registry.defined() {
+        self.node.parts.services.run_on(runtime.clone());
+        for name in self.node.parts.queues.registry.defined() {
             self.node.queue(&name)?;
         }
-        let inner = &self.node.inner;
+        let queues = &self.node.parts.queues;
         log::run(self.node);
         crate::system::spawn_on(
             &runtime,
-            queue::run(Arc::downgrade(inner), Arc::clone(&inner.timers), inner.clock.clone()),
+            queue::run(Arc::downgrade(queues), Arc::clone(&queues.timers), queues.services.clock.clone()),
         );
         Ok(())
     }
 
     /// Sets the frontend, which then receives the publishes of the host program. Further calls have no effect.
     pub fn set_frontend(self, frontend: Arc<dyn Frontend>) {
-        self.node.inner.set_frontend(frontend);
+        self.node.parts.set_frontend(frontend);
     }
 
     /// Returns the handlers for the requests of other nodes.
     #[must_use]
     pub fn channels(self) -> &'n Channels {
-        &self.node.inner.channels
+        &self.node.parts.services.channels
     }
 
     /// Sets the ingress, which processes each publish before it is routed. Further calls have no effect.
     pub fn set_ingress(self, ingress: Arc<dyn Ingress>) {
-        self.node.inner.set_ingress(ingress);
+        self.node.parts.set_ingress(ingress);
     }
 
     /// Returns the ingress if it processes publishes to this topic.
     #[must_use]
     pub fn ingress_of(self, topic: &str) -> Option<&'n Arc<dyn Ingress>> {
-        self.node.inner.ingress().filter(|ingress| ingress.matches(topic))
+        self.node.parts.ingress().filter(|ingress| ingress.matches(topic))
     }
 
     /// Delivers a message of a frontend to the subscriptions of the host program. Returns true if there are any.
     pub fn deliver(self, message: &primer_core::message::Message) -> bool {
-        self.node.inner.subscriptions.deliver(message, self.node.inner.clock.unix_ms(), &self.node.inner.drops)
+        self.node.parts.subscriptions.deliver(
+            message,
+            self.node.parts.services.clock.unix_ms(),
+            &self.node.parts.services.drops,
+        )
     }
 
     /// Returns true if the host program has subscriptions.
     #[must_use]
     pub fn has_subscribers(self) -> bool {
-        self.node.inner.subscriptions.is_any()
+        self.node.parts.subscriptions.is_any()
     }
 
     /// Passes an answer from a frontend to the waiting call. Returns true if the call still waited.
     pub fn answer(self, message: &primer_core::message::Message) -> bool {
-        crate::calls::deliver(&self.node.inner, message)
+        crate::calls::deliver(&self.node.parts, message)
     }
 
     /// Restores the queues of the store before anything is pushed. For frontends, which open the store themselves.
     pub fn restore(self, mut found: FoundQueues, state: &journal::StoreState) {
-        self.node.inner.tables.restore(state);
-        *self.node.inner.saved_rows.lock() = SavedRows::find(state);
-        if let Some(journal) = self.node.inner.journal() {
+        self.node.parts.tables.restore(state);
+        *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
+        if let Some(journal) = self.node.parts.services.journal() {
             log::restore(self.node, std::mem::take(&mut found.of_logs), state);
-            self.node.inner.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
-            std::mem::take(&mut found.rows).restore(&self.node.inner.keyed, &self.node.inner.budget, journal, state);
-            found.restore(&self.node.inner, journal, state);
+            self.node.parts.services.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
+            std::mem::take(&mut found.rows).restore(
+                &self.node.parts.keyed,
+                &self.node.parts.services.budget,
+                journal,
+                state,
+            );
+            found.of_queues.restore(&self.node.parts.queues, journal, state);
         }
     }
 
@@ -173,24 +181,24 @@ impl<'n> Backend<'n> {
     /// # Errors
     /// Fails if the node has too many queues.
     pub fn delayed_queue(self) -> Result<queue::Queue, QueueError> {
-        Ok(queue::Queue::new(self.node.clone(), self.node.inner.registry.get_or_add(name::DELAYED)?))
+        Ok(queue::Queue::new(self.node.clone(), self.node.parts.queues.registry.get_or_add(name::DELAYED)?))
     }
 
     /// Returns the number of queues that can still be created.
     #[must_use]
     pub fn queues_left(self) -> usize {
-        self.node.inner.registry.names_left()
+        self.node.parts.queues.registry.names_left()
     }
 
     /// Removes the messages that the store [has lost](journal::Store::take_lost) from all queues.
     pub fn lose(self, lost: &journal::Positions) {
-        queue::timers::lose(&self.node.inner, lost);
+        queue::timers::lose(&self.node.parts.queues, lost);
     }
 
     /// Evicts messages because the store's budget is used up: the oldest messages of the largest holders. Returns the
     /// approximate number of freed bytes.
     pub fn make_room(self, room: &Room, others: Vec<Box<dyn Holder>>) -> u64 {
-        let mut holders = room::queues(&self.node.inner);
+        let mut holders = room::holders(&self.node.parts.queues);
         holders.extend(others);
         room::make_room(room, holders)
     }

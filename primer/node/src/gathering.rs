@@ -61,7 +61,7 @@ impl Backend<'_> {
 
     /// Sets the name under which the node replies while it has no cluster.
     pub fn set_name(self, name: &str) {
-        name.clone_into(&mut self.node.inner.name.lock());
+        name.clone_into(&mut self.node.parts.name.lock());
     }
 
     /// Returns the replies of all brokers, or of the broker `only`. The reply of this node, from `state`, comes first.
@@ -76,7 +76,7 @@ impl Backend<'_> {
         state: &Arc<C::State>,
         only: Option<&str>,
     ) -> Result<Replies<C::Reply>, CommandError> {
-        let name = self.node.cluster().map_or_else(|| self.node.inner.name.lock().clone(), |it| it.name().to_owned());
+        let name = self.node.cluster().map_or_else(|| self.node.parts.name.lock().clone(), |it| it.name().to_owned());
         let other = only.filter(|only| *only != name);
         let others = self.call_others(&call, |node| only.is_none() || other == Some(node));
         let replies = if other.is_some() {

@@ -35,7 +35,7 @@ pub mod log {
             bookmark::Bookmark,
             stored::FoundBatches,
         },
-        log_port::Origin,
+        message::Origin,
     };
 
     /// Commands on logs.

@@ -16,11 +16,14 @@ use crate::{
         host::{Departure, Host},
     },
     drops::Reason,
-    inner::Inner,
-    log,
+    inner::NodeParts,
+    keyed, log,
     members::Members,
     node::{Backend, Node},
-    queue::cluster::replicator,
+    queue::{
+        cluster::{queries, replicator, task},
+        definitions,
+    },
 };
 
 impl Node {
@@ -30,41 +33,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {
-        self.inner.cluster()
-    }
-
-    /// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
-    fn next_term(&self) -> u64 {
-        let table = self.table(OWN_TABLE);
-        let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
-        let term = self.inner.clock.start_number(last);
-        // The row becomes durable before the first connection.
-        let _ = table.set("term", Some(&term.to_le_bytes()));
-        term
-    }
-
-    /// Passes a row of the cluster to its shared or keyed table.
-    fn change(&self, cluster: &Cluster, kind: &str, row_key: &str) {
-        let Some((name, key)) = row_key.split_once('\0') else { return };
-        match kind {
-            TABLES => self.change_table(cluster, name, key),
-            KEYED => self.backend().keyed_table(name).take_row(cluster, key),
-            _ => {}
-        }
-    }
-
-    fn change_table(&self, cluster: &Cluster, name: &str, key: &str) {
-        self.table(name).take_row(key);
-        if let Some(frontend) = self.inner.frontend() {
-            frontend.change_table(name);
-        }
-        // Not by a watcher: the messages that follow the row need the definition.
-        if name == QUEUE_DEFINITIONS {
-            self.follow_definition(cluster, key);
-        }
-        if name == replicator::DELETED && self.find_queue(key).is_some_and(|queue| !queue.definition().local) {
-            self.follow_deletion(key); // a queue without a definition of its own has no other row
-        }
+        self.parts.services.cluster()
     }
 }
 
@@ -76,7 +45,7 @@ impl Backend<'_> {
     /// Panics outside of a tokio runtime.
     pub fn join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
         // Without a frontend, nothing stores the retained messages.
-        self.node.inner.saved_rows.lock().drop_history();
+        self.node.parts.services.saved_rows.lock().drop_history();
         let cluster = self.prepare_to_join(options, transport);
         cluster.change_member(|member| member.is_program = true);
         self.run_cluster();
@@ -86,18 +55,20 @@ impl Backend<'_> {
     /// Prepares the node for a cluster. For frontends, which have subscriptions to restore before
     /// [`run_cluster`](Self::run_cluster).
     pub fn prepare_to_join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
-        let host = Box::new(Joined { node: Arc::downgrade(&self.node.inner), members: Mutex::default() });
+        let host = Box::new(ClusterHost::new(self.node));
         let redundancy = options.redundancy;
-        let cluster = Cluster::new(self.node.inner.clock.clone(), self.node.next_term(), options, transport, host);
+        let cluster =
+            Cluster::new(self.node.parts.services.clock.clone(), next_term(self.node), options, transport, host);
         // First, so that no task finds the cluster without its rows, or without a view.
-        cluster.restore_rows(&self.node.inner.saved_rows, self.node.inner.budget.limit());
-        self.node.inner.join(cluster.clone());
+        cluster.restore_rows(&self.node.parts.services.saved_rows, self.node.parts.services.budget.limit());
+        self.node.parts.services.join(cluster.clone());
         cluster.begin();
-        self.node.replicate_queues(&cluster, redundancy);
+        task::begin_replication(&self.node.parts.queues, &cluster, redundancy);
+        queries::serve(self.node);
         log::serve(self.node);
         crate::queue_commands::counts::serve(self.node);
         // No acknowledgement depends on the confirmation.
-        let _ = cluster.subscribe(self.node.inner.subscriptions.filters().iter().map(|filter| &**filter));
+        let _ = cluster.subscribe(self.node.parts.subscriptions.filters().iter().map(|filter| &**filter));
         cluster
     }
 
@@ -107,10 +78,10 @@ impl Backend<'_> {
     /// Panics outside of a tokio runtime.
     pub fn run_cluster(self) {
         let Some(cluster) = self.node.cluster() else { return };
-        self.node.announce_tables();
-        self.node.announce_definitions(cluster);
-        self.node.announce_keyed_tables();
-        self.node.run_replication(cluster);
+        self.node.parts.tables.announce();
+        definitions::announce_definitions(&self.node.parts.queues, cluster);
+        keyed::announce_all(&self.node.parts.keyed, &self.node.parts.services);
+        task::run_replication(&self.node.parts.queues, cluster);
         let node = self.node.clone();
         cluster.run(async move {
             // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
@@ -120,24 +91,24 @@ impl Backend<'_> {
 }
 
 /// Handles a request of another node, or its reply to a call.
-fn take_from_node(inner: &Inner, cluster: &Cluster, Arrived { forwarded, reply_to, .. }: &Arrived) {
+fn take_from_node(parts: &NodeParts, cluster: &Cluster, Arrived { forwarded, reply_to, .. }: &Arrived) {
     let message = &forwarded.message;
     if message.topic().starts_with(REPLY) {
-        calls::deliver(inner, message);
+        calls::deliver(parts, message);
         cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
     } else {
-        inner.channels.dispatch(cluster, message, *reply_to);
+        parts.services.channels.dispatch(cluster, message, *reply_to);
     }
 }
 
 /// Delivers messages at a node without a frontend.
-fn deliver_to_program(inner: &Inner, cluster: &Cluster, messages: &[Arrived]) {
+fn deliver_to_program(parts: &NodeParts, cluster: &Cluster, messages: &[Arrived]) {
     let mut answers = Vec::new();
     for Arrived { forwarded, audience, reply_to, .. } in messages {
         // A broker that lacks the row of this member takes it for a holder of sessions.
         let is_for_session = audience.addressees.is_some();
         if !is_for_session {
-            inner.subscriptions.deliver(&forwarded.message, inner.clock.unix_ms(), &inner.drops);
+            parts.subscriptions.deliver(&forwarded.message, parts.services.clock.unix_ms(), &parts.services.drops);
         }
         let answer = if is_for_session { Err(NOT_HELD_CODE) } else { Ok(()) };
         answers.extend(reply_to.map(|to| (to, answer)));
@@ -147,46 +118,52 @@ fn deliver_to_program(inner: &Inner, cluster: &Cluster, messages: &[Arrived]) {
 
 /// Node as its cluster reaches it. Does not keep the node in memory.
 #[derive(Debug)]
-struct Joined {
-    node: Weak<Inner>,
+struct ClusterHost {
+    node: Weak<NodeParts>,
     members: Mutex<Members>,
 }
 
-impl Host for Joined {
+impl ClusterHost {
+    pub(crate) fn new(node: &Node) -> Self {
+        Self { node: Arc::downgrade(&node.parts), members: Mutex::default() }
+    }
+}
+
+impl Host for ClusterHost {
     fn deliver(&self, cluster: &Cluster, arrived: &[Arrived]) {
-        let Some(inner) = self.node.upgrade() else { return };
+        let Some(parts) = self.node.upgrade() else { return };
         // A request comes after the messages that its sender has sent before.
         for run in arrived.chunk_by(|one, next| !one.is_of_node() && !next.is_of_node()) {
-            match (run, inner.frontend()) {
-                ([one], _) if one.is_of_node() => take_from_node(&inner, cluster, one),
+            match (run, parts.frontend()) {
+                ([one], _) if one.is_of_node() => take_from_node(&parts, cluster, one),
                 (_, Some(frontend)) => frontend.deliver(run),
-                (_, None) => deliver_to_program(&inner, cluster, run),
+                (_, None) => deliver_to_program(&parts, cluster, run),
             }
         }
     }
 
     fn change_sessions(&self, keys: &[Box<str>]) {
-        if let Some(inner) = self.node.upgrade() {
-            inner.frontend().into_iter().for_each(|frontend| frontend.change_sessions(keys));
+        if let Some(parts) = self.node.upgrade() {
+            parts.frontend().into_iter().for_each(|frontend| frontend.change_sessions(keys));
         }
     }
 
     fn change_nodes(&self) {
-        if let Some(inner) = self.node.upgrade() {
-            inner.replicator.change_nodes();
-            inner.frontend().into_iter().for_each(|frontend| frontend.change_nodes());
+        if let Some(parts) = self.node.upgrade() {
+            parts.queues.replicator.change_nodes();
+            parts.frontend().into_iter().for_each(|frontend| frontend.change_nodes());
         }
     }
 
     fn keep_members(&self, cluster: &Cluster) {
-        if let Some(inner) = self.node.upgrade() {
-            self.members.lock().tick(&Node { inner }, cluster);
+        if let Some(parts) = self.node.upgrade() {
+            self.members.lock().tick(&Node { parts }, cluster);
         }
     }
 
     fn save_rows(&self, cluster: &Cluster) {
-        if let Some(inner) = self.node.upgrade() {
-            cluster.save_rows(&inner.saved_rows, inner.journal());
+        if let Some(parts) = self.node.upgrade() {
+            cluster.save_rows(&parts.services.saved_rows, parts.services.journal());
         }
     }
 
@@ -196,7 +173,7 @@ impl Host for Joined {
     }
 
     fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
-        let Some(table) = self.node.upgrade().map(|inner| Node { inner }.shared_table(replicator::REMOVED)) else {
+        let Some(table) = self.node.upgrade().map(|parts| Node { parts }.shared_table(replicator::REMOVED)) else {
             return;
         };
         if let Err(error) = table.set(&node.to_string(), departure.map(|one| vec![one as u8]).as_deref()) {
@@ -205,20 +182,54 @@ impl Host for Joined {
     }
 
     fn count_dropped(&self, messages: u64) {
-        if let Some(inner) = self.node.upgrade() {
-            inner.drops.add(Reason::NodeBehind, messages);
+        if let Some(parts) = self.node.upgrade() {
+            parts.services.drops.add(Reason::NodeBehind, messages);
         }
     }
 
     fn retain(&self, topics: &[Box<str>]) {
-        if let Some(inner) = self.node.upgrade() {
-            inner.frontend().into_iter().for_each(|frontend| frontend.retain(topics));
+        if let Some(parts) = self.node.upgrade() {
+            parts.frontend().into_iter().for_each(|frontend| frontend.retain(topics));
         }
     }
 
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
-        if let Some(inner) = self.node.upgrade() {
-            Node { inner }.change(cluster, table, key);
+        if let Some(parts) = self.node.upgrade() {
+            take_row(&Node { parts }, cluster, table, key);
         }
+    }
+}
+
+/// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
+fn next_term(node: &Node) -> u64 {
+    let table = node.table(OWN_TABLE);
+    let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
+    let term = node.parts.services.clock.start_number(last);
+    // The row becomes durable before the first connection.
+    let _ = table.set("term", Some(&term.to_le_bytes()));
+    term
+}
+
+/// Passes a row of the cluster to its shared or keyed table.
+fn take_row(node: &Node, cluster: &Cluster, kind: &str, row_key: &str) {
+    let Some((name, key)) = row_key.split_once('\0') else { return };
+    match kind {
+        TABLES => take_table_row(node, cluster, name, key),
+        KEYED => node.backend().keyed_table(name).take_row(cluster, key),
+        _ => {}
+    }
+}
+
+fn take_table_row(node: &Node, cluster: &Cluster, name: &str, key: &str) {
+    node.table(name).take_row(key);
+    if let Some(frontend) = node.parts.frontend() {
+        frontend.change_table(name);
+    }
+    // Not by a watcher: the messages that follow the row need the definition.
+    if name == QUEUE_DEFINITIONS {
+        definitions::follow_definition(&node.parts.queues, cluster, key);
+    }
+    if name == replicator::DELETED && node.find_queue(key).is_some_and(|queue| !queue.definition().local) {
+        definitions::follow_deletion(&node.parts.queues, key); // a queue without a definition of its own has no other row
     }
 }

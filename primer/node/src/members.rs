@@ -101,7 +101,7 @@ impl Members {
     pub(crate) fn tick(&mut self, node: &Node, cluster: &Cluster) {
         let peers = cluster.peers();
         let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
-        if node.inner.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
+        if node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
             // A node whose disk loses the entry only waits once more.
             let _ = node.table(OWN_TABLE).set(HAS_MET_ALL, Some(b"1"));
         }
@@ -127,7 +127,7 @@ impl Members {
 
         for (key, name) in names.entries("") {
             let Ok(id) = u64::from_str_radix(&key, 16).map(NodeId) else { continue };
-            if self.known.contains(&id) || node.inner.tables.value(REMOVED, &key).is_some() {
+            if self.known.contains(&id) || node.parts.tables.value(REMOVED, &key).is_some() {
                 continue;
             }
             let lines = String::from_utf8_lossy(&addresses.get(&key).unwrap_or_default()).into_owned();

@@ -15,7 +15,6 @@ use crate::{
     definition::Definition,
     delayed::delayed_note,
     ingress::Arriving,
-    log_port::Origin,
     queue::{PushOptions, Sent, item},
 };
 
@@ -403,3 +402,16 @@ impl From<&[u8]> for Message {
 
 /// Names of the user properties with which an MQTT publisher sets priority, key, identifier and delay.
 pub const QUEUE_PROPERTIES: [&str; 4] = [item::PRIORITY, item::KEY, item::ID, item::DELAY_MS];
+
+/// Data of a record beside its message.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Origin<'a> {
+    /// Client identifier of the publisher.
+    pub publisher: Option<&'a str>,
+    /// User of the publisher. Not stored; each user has producers of its own.
+    pub user: Option<&'a str>,
+    /// Key that the program has set.
+    pub key: Option<&'a [u8]>,
+    /// Number of rules that the message has passed.
+    pub hops: u8,
+}

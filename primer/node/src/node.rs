@@ -4,11 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use primer_core::queue::name;
 
+use crate::log::logs::Logs;
+use crate::{
+    broadcast::{Broadcast, BroadcastHandler},
+    cluster::Cluster,
+    keyed::KeyedTable,
+    queue::cluster::handover,
+    queue::definitions,
+    table::Table,
+};
 use crate::{
     clock::Clock,
     definition::Definition,
     drops::Drops,
-    inner::Inner,
+    inner::NodeParts,
     journal::{DiskError, Journal},
     queue::{Queue, QueueError, QueueInfo, SharedQueue, check_definition},
 };
@@ -28,7 +37,7 @@ use crate::{
 /// ```
 #[derive(Clone)]
 pub struct Node {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) parts: Arc<NodeParts>,
 }
 
 /// Result of [`Node::shutdown`].
@@ -60,7 +69,7 @@ impl std::fmt::Debug for Node {
 impl Node {
     /// Creates a node that does not run yet.
     pub(crate) fn still(memory_bytes_max: usize) -> Self {
-        Self { inner: Arc::new(Inner::new(memory_bytes_max)) }
+        Self { parts: NodeParts::new(memory_bytes_max) }
     }
 
     /// Defines queues by pattern, as [`Builder::queue`](crate::Builder::queue) does. Existing queues keep their
@@ -72,7 +81,7 @@ impl Node {
         let wrong = |why| QueueError::Name { name: pattern.to_owned(), why };
         name::check_pattern(pattern).map_err(wrong)?;
         check_definition(pattern, &definition)?;
-        self.inner.registry.define(pattern, definition);
+        self.parts.queues.registry.define(pattern, definition);
         Ok(())
     }
 
@@ -82,7 +91,7 @@ impl Node {
     /// # Errors
     /// Fails if the name is invalid or the node has too many queues.
     pub fn queue(&self, name: &str) -> Result<Queue, QueueError> {
-        let shared_queue = self.inner.registry.get_or_make(&self.inner, name)?;
+        let shared_queue = self.parts.queues.registry.get_or_make(&self.parts.queues, name)?;
         Ok(Queue::new(self.clone(), shared_queue))
     }
 
@@ -92,22 +101,22 @@ impl Node {
     /// Fails if the name or the definition is invalid, the queue exists with another definition, or the node has too
     /// many queues.
     pub fn create_queue(&self, name: &str, definition: Definition) -> Result<Queue, QueueError> {
-        let queue = Queue::new(self.clone(), self.inner.registry.make(&self.inner, name, definition)?);
-        queue.share_definition();
+        let queue = Queue::new(self.clone(), self.parts.queues.registry.make(&self.parts.queues, name, definition)?);
+        definitions::share(&self.parts.queues, name, &queue.definition());
         Ok(queue)
     }
 
     /// Returns the queue with this name, if the queue exists.
     #[must_use]
     pub fn find_queue(&self, name: &str) -> Option<Queue> {
-        let shared_queue = self.inner.registry.get(name).filter(|shared_queue| shared_queue.is_known())?;
+        let shared_queue = self.parts.queues.find(name)?;
         Some(Queue::new(self.clone(), shared_queue))
     }
 
     /// Returns up to `queues_max` existing queues in the order of their names, starting after the name `after`.
     #[must_use]
     pub fn queues(&self, after: Option<&str>, queues_max: usize) -> Vec<Queue> {
-        let page = self.inner.registry.page(after, queues_max);
+        let page = self.parts.queues.registry.page(after, queues_max);
         page.into_iter().map(|shared_queue| Queue::new(self.clone(), shared_queue)).collect()
     }
 
@@ -130,13 +139,13 @@ impl Node {
     /// # Errors
     /// Fails if the queue does not exist.
     pub fn delete_queue(&self, name: &str) -> Result<usize, QueueError> {
-        self.delete_everywhere(name)
+        definitions::delete_everywhere(&self.parts.queues, name)
     }
 
     /// Returns the counters of messages that were not delivered, by reason.
     #[must_use]
     pub fn drops(&self) -> &Drops {
-        &self.inner.drops
+        &self.parts.services.drops
     }
 
     /// Waits until all changes so far are durable. Returns at once for a node in memory.
@@ -147,7 +156,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn sync(&self) -> Result<(), DiskError> {
-        let Some(journal) = self.inner.journal() else { return Ok(()) };
+        let Some(journal) = self.parts.services.journal() else { return Ok(()) };
         journal.store().durable(journal.store().flush()).await
     }
 
@@ -160,22 +169,22 @@ impl Node {
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let end = tokio::time::Instant::now() + deadline;
         self.backend().flush_logs(deadline).await;
-        self.hand_over_queues(deadline).await;
+        self.hand_over(deadline).await;
         self.backend().begin_stop();
         let mut leased = self.leased();
         while leased > 0 && tokio::time::Instant::now() < end {
             tokio::time::sleep(Duration::from_millis(5)).await;
             leased = self.leased();
         }
-        let inner = Arc::clone(&self.inner);
+        let parts = Arc::clone(&self.parts);
         let closed = crate::system::spawn_blocking(move || {
-            if let Some(journal) = inner.journal() {
+            if let Some(journal) = parts.services.journal() {
                 journal.close();
             }
         });
         // A panic was reported where it happened.
         let _ = closed.await;
-        let disk_error = self.inner.journal().and_then(|journal| journal.store().close_error().cloned());
+        let disk_error = self.parts.services.journal().and_then(|journal| journal.store().close_error().cloned());
         ShutdownReport { unsettled: leased, disk_error }
     }
 
@@ -188,8 +197,12 @@ impl Node {
         Backend { node: self }
     }
 
+    pub(crate) fn logs(&self) -> &Arc<Logs> {
+        self.parts.logs.get_or_init(|| Arc::new(Logs::new(&self.parts)))
+    }
+
     fn leased(&self) -> usize {
-        self.inner.registry.all().iter().map(|shared_queue| shared_queue.leased()).sum()
+        self.parts.queues.registry.all().iter().map(|shared_queue| shared_queue.leased()).sum()
     }
 }
 
@@ -197,47 +210,95 @@ impl<'n> Backend<'n> {
     /// Returns true if a queue with this name exists, or if a definition matches the name.
     #[must_use]
     pub fn knows_queue(self, name: &str) -> bool {
-        self.node.find_queue(name).is_some() || self.node.inner.registry.is_defined(name)
+        self.node.find_queue(name).is_some() || self.node.parts.queues.registry.is_defined(name)
     }
 
     /// Returns the definition that a queue with this name gets at its first use: that of the most specific matching
     /// pattern.
     #[must_use]
     pub fn defined_as(self, name: &str) -> Definition {
-        self.node.inner.registry.defined_as(name)
+        self.node.parts.queues.registry.defined_as(name)
     }
 
     /// Returns the node's clock.
     #[must_use]
     pub fn clock(self) -> Clock {
-        self.node.inner.clock.clone()
+        self.node.parts.services.clock.clone()
     }
 
     /// Returns the durable store; `None` for a node in memory.
     #[must_use]
     pub fn journal(self) -> Option<&'n Journal> {
-        self.node.inner.journal()
+        self.node.parts.services.journal()
     }
 
     /// Returns true once the node is stopping or has stopped.
     #[must_use]
     pub fn is_stopping(self) -> bool {
-        self.node.inner.is_stopping()
+        self.node.parts.services.is_stopping()
     }
 
     /// Begins to stop the node: new messages are refused, and the streams of consumers and subscribers end.
     pub fn begin_stop(self) {
-        self.node.inner.begin_stop();
-        self.node.inner.timers.nudge();
-        for shared_queue in self.node.inner.registry.all() {
+        self.node.parts.begin_stop();
+        self.node.parts.queues.timers.nudge();
+        for shared_queue in self.node.parts.queues.registry.all() {
             SharedQueue::close_inboxes(&shared_queue);
             if shared_queue.state.lock().deferred.is_some() {
-                shared_queue.with(&self.node.inner, |_, _| ()); // writes the deferred messages
+                shared_queue.with(&self.node.parts.queues, |_, _| ()); // writes the deferred messages
             }
         }
-        self.node.inner.subscriptions.close();
-        if self.node.inner.replicator.is_on() {
-            self.node.end_replication();
+        self.node.parts.subscriptions.close();
+        if self.node.parts.queues.replicator.is_on() {
+            handover::end_replication(&self.node.parts.queues);
         }
+    }
+}
+
+/// # Tables
+impl Node {
+    /// Returns the table with this name, and creates the table if it does not exist. A name has 1 to 255 bytes; longer
+    /// names are cut off.
+    #[must_use]
+    pub fn table(&self, name: &str) -> Table {
+        self.parts.tables.open(name)
+    }
+
+    /// Returns a table that is the same at all nodes of a cluster. The last change of each entry counts. Changes reach
+    /// the other nodes at once, and nobody waits for that.
+    #[must_use]
+    pub fn shared_table(&self, name: &str) -> Table {
+        self.parts.tables.open_shared(name)
+    }
+
+    /// Sets a handler for the broadcast with this name, and returns the means to send.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    #[must_use = "dropping the broadcast ends its handler"]
+    pub fn broadcast(&self, name: &str, handler: impl BroadcastHandler) -> Broadcast {
+        let own = self.cluster().map(Cluster::node).unwrap_or_default();
+        Broadcast::start(&self.parts.tables, own, name, handler)
+    }
+}
+
+/// # Tables
+impl Backend<'_> {
+    /// Returns a table if the table exists. Writes nothing to the disk otherwise.
+    #[must_use]
+    pub fn find_table(self, name: &str) -> Option<Table> {
+        self.node.parts.tables.find(name)
+    }
+
+    /// Returns a [shared table](Node::shared_table) if the table exists. Writes nothing to the disk otherwise.
+    #[must_use]
+    pub fn find_shared_table(self, name: &str) -> Option<Table> {
+        self.node.parts.tables.find_shared(name)
+    }
+
+    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
+    #[must_use]
+    pub fn keyed_table(self, name: &str) -> KeyedTable {
+        KeyedTable::open(&self.node.parts.keyed, &self.node.parts.services, name)
     }
 }

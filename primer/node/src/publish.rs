@@ -17,12 +17,13 @@ use primer_core::{
 };
 use primer_mesh::membership::ObservedMember;
 
+use crate::log::appender::{self, PreparedRecord};
+use crate::subscription::{FilterError, Subscription};
 use crate::{
     calls,
     cluster::{Arrived, Cluster, Confirmation, Forwarded, Reach, Receivers},
     drops::Reason,
     ingress::{Admission, Product},
-    log_port::PreparedRecord,
     message::{Message, MessageError},
     node::{Backend, Node},
     queue::{PushError, Queue, QueueError, Sent, Underway},
@@ -97,11 +98,20 @@ pub(crate) struct Waits {
 pub(crate) struct Destinations {
     pub(crate) queues: Vec<Queue>,
     pub(crate) records: Vec<PreparedRecord>,
-    /// True if the message also goes to [`Node::show`]: to subscribers, or to a program that waits for an answer.
+    /// True if the message also goes to [`show`]: to subscribers, or to a program that waits for an answer.
     pub(crate) is_shown: bool,
 }
 
+/// # Topics
 impl Node {
+    /// Subscribes to topics. The buffer holds up to `messages_max` messages, at least 1.
+    ///
+    /// # Errors
+    /// Fails if the topic filter is invalid.
+    pub fn subscribe(&self, filter: &str, messages_max: usize) -> Result<Subscription, FilterError> {
+        self.parts.subscriptions.add(&self.parts.services, filter, messages_max)
+    }
+
     /// Publishes a message to its topic: to the subscribers of the program and of a broker, and to the queues that
     /// are bound to the topic. A message to `$queue/NAME` goes to this queue. Returns when the queues have accepted the
     /// message under their definitions. The result is true if the message had a destination.
@@ -118,7 +128,7 @@ impl Node {
     /// is dropped.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
         let mut waits = Waits::default();
-        let reached = self.publish_now(&message, Some(&mut waits))?;
+        let reached = publish_now(self, &message, Some(&mut waits))?;
         let topic = message.topic_or_empty().to_owned();
         for (queue, underway) in waits.queues {
             if let Err(PushError::Refused { why, .. }) = queue.finish_push(underway).await {
@@ -129,177 +139,6 @@ impl Node {
             appended.wait().await.map_err(|why| PublishError::Refused { topic: topic.clone(), why })?;
         }
         Ok(reached)
-    }
-
-    /// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
-    pub(crate) fn publish_now(&self, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
-        let message = &*self.outgoing(message);
-        let built = message.build(self.inner.clock.now_ms(), "")?;
-        let Some(ingress) = self.backend().ingress_of(built.topic()) else {
-            return self.route(message, None, &built, waits);
-        };
-        let admission = ingress.admit(&message.arriving(&built));
-        match admission {
-            Admission::Pass => self.route(message, None, &built, waits),
-            Admission::Refused(why) => {
-                let topic = built.topic().to_owned();
-                self.inner.drops.add(crate::drops::reason_of(why), 1);
-                Err(PublishError::Refused { topic, why })
-            }
-            Admission::Changed { message, products, draft, undo } => {
-                let is_dropped = message.is_none();
-                let done = self.route_all(message, products, waits);
-                if done.is_err() {
-                    undo.run();
-                    return done;
-                }
-                if let Some(journal) = self.inner.journal() {
-                    journal.store().note(draft);
-                }
-                if is_dropped {
-                    self.inner.drops.add(Reason::DroppedByRule, 1);
-                }
-                done
-            }
-        }
-    }
-
-    /// Publishes the changed message and the products of an ingress. Returns true if any of them had a destination.
-    /// Stops at the first refusal.
-    fn route_all(
-        &self,
-        message: Option<Message>,
-        products: Vec<Product>,
-        mut waits: Option<&mut Waits>,
-    ) -> Result<bool, PublishError> {
-        // Queues come first, because they may refuse.
-        let (queued, shown): (Vec<Product>, Vec<Product>) = products.into_iter().partition(|one| one.queue.is_some());
-        let goes_on = message.map(|message| Product { queue: None, message });
-        let mut reached = false;
-        for Product { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
-            let topic = queue.as_ref().map_or_else(String::new, |queue| queue_topic(queue));
-            let built = message.build(self.inner.clock.now_ms(), &topic)?;
-            reached |= self.route(&message, queue.as_deref(), &built, waits.as_deref_mut())?;
-        }
-        Ok(reached)
-    }
-
-    fn route(
-        &self,
-        message: &Message,
-        queue: Option<&str>,
-        built: &Stored,
-        mut waits: Option<&mut Waits>,
-    ) -> Result<bool, PublishError> {
-        let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
-        let Destinations { queues, records, is_shown } = self.destinations(queue, message, built)?;
-        let mut reached = !queues.is_empty() || !records.is_empty();
-        // Only an ingress names a queue here.
-        let is_tapped = is_shown || queue.is_some();
-        for queue in queues {
-            let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
-            match queue.begin_published(built, options) {
-                Ok(underway) => {
-                    if let Some(waits) = &mut waits {
-                        waits.queues.push((queue, underway));
-                    }
-                }
-                Err(PushError::Refused { why, .. }) => return Err(refused(why)),
-                Err(PushError::Message(error)) => return Err(error.into()),
-            }
-        }
-        for append in records {
-            let confirmation = append().map_err(refused)?;
-            if let Some(waits) = &mut waits {
-                waits.logs.push(confirmation);
-            }
-        }
-        if is_shown {
-            reached |= self.show(&[(built.clone(), message.sent)], None).map_err(refused)?;
-        }
-        Ok(reached)
-    }
-
-    /// Returns a message to a topic in the form in which this node publishes it.
-    pub(crate) fn outgoing<'m>(&self, message: &'m Message) -> Cow<'m, Message> {
-        // A member without a name has just connected, and has not said yet what it is.
-        let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
-        let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
-        let needs_broker = self.inner.frontend().is_none() && self.cluster().is_some_and(has_broker);
-        match needs_broker.then(|| Target::parse(message.topic_or_empty(), u32::MAX)) {
-            Some(Ok(Target { topic, address: Address::Topic, delay_s })) => {
-                Cow::Owned(message.for_broker(topic, delay_s.unwrap_or(0)))
-            }
-            _ => Cow::Borrowed(message),
-        }
-    }
-
-    /// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
-    ///
-    /// # Errors
-    /// The named queue cannot exist, or the named log does not.
-    pub(crate) fn destinations(
-        &self,
-        queue: Option<&str>,
-        message: &Message,
-        built: &Stored,
-    ) -> Result<Destinations, PublishError> {
-        if message.broker_delay_ms.is_some() {
-            return Ok(Destinations {
-                queues: vec![self.backend().delayed_queue()?],
-                records: Vec::new(),
-                is_shown: false,
-            });
-        }
-        if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
-            return Ok(Destinations { queues: vec![self.queue(name)?], records: Vec::new(), is_shown: false });
-        }
-        let topic = queue.unwrap_or(built.topic());
-        let records =
-            self.inner.logs.get().map_or(Ok(Vec::new()), |logs| logs.prepare(topic, &built.parts(), message.origin()));
-        let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
-        let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
-        Ok(Destinations { queues: self.backend().queues_of(topic)?, records, is_shown })
-    }
-
-    /// Gives messages to the subscribers of the program and of the frontend, and answers to the calls that wait for
-    /// them. Returns true if the program wanted one of the messages.
-    ///
-    /// # Errors
-    /// Returns the first refusal of the frontend, after all messages were offered.
-    pub(crate) fn show(&self, messages: &[(Stored, Sent)], mut along: Option<&mut Along>) -> Result<bool, Refused> {
-        let inner = &self.inner;
-        let unix_ms = self.inner.clock.unix_ms();
-        let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
-        let mut reached = false;
-        let mut wakers = Vec::new();
-        // A frontend sends the messages to other nodes by itself, because it knows which share groups it has served.
-        let cluster = self.cluster().filter(|cluster| cluster.has_routes() && inner.frontend().is_none());
-        for (message, sent) in messages {
-            if is_answer(message) {
-                reached |= calls::deliver(inner, message);
-                continue;
-            }
-            reached |= inner.subscriptions.deliver(message, unix_ms, &inner.drops);
-            if let Some(cluster) = cluster {
-                let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
-                if let (Some(Receivers::Awaited(sent)), Some(along)) =
-                    (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut along)
-                {
-                    along.confirmations.push(sent);
-                }
-            }
-        }
-        wakers.into_iter().for_each(Waker::wake);
-        let Some(frontend) = inner.frontend() else { return Ok(reached) };
-        let mut refused = None;
-        // Answers are rare, so that the messages between them usually go to the frontend together.
-        for messages in messages.split(|(message, _)| is_answer(message)).filter(|messages| !messages.is_empty()) {
-            if let Err(why) = frontend.publish(messages, along.as_deref_mut()) {
-                refused.get_or_insert(why);
-            }
-        }
-        refused.map_or(Ok(reached), Err)
     }
 }
 
@@ -312,7 +151,177 @@ impl Backend<'_> {
         if let Address::Queue(name) = Address::of(topic) {
             return Ok(vec![self.node.queue(name)?]);
         }
-        let bound = self.node.inner.registry.bound_to(topic);
+        let bound = self.node.parts.queues.registry.bound_to(topic);
         Ok(bound.into_iter().map(|shared_queue| Queue::new(self.node.clone(), shared_queue)).collect())
     }
+}
+
+/// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
+pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
+    let message = &*outgoing(node, message);
+    let built = message.build(node.parts.services.clock.now_ms(), "")?;
+    let Some(ingress) = node.backend().ingress_of(built.topic()) else {
+        return route(node, message, None, &built, waits);
+    };
+    let admission = ingress.admit(&message.arriving(&built));
+    match admission {
+        Admission::Pass => route(node, message, None, &built, waits),
+        Admission::Refused(why) => {
+            let topic = built.topic().to_owned();
+            node.parts.services.drops.add(crate::drops::reason_of(why), 1);
+            Err(PublishError::Refused { topic, why })
+        }
+        Admission::Changed { message, products, draft, undo } => {
+            let is_dropped = message.is_none();
+            let done = route_all(node, message, products, waits);
+            if done.is_err() {
+                undo.run();
+                return done;
+            }
+            if let Some(journal) = node.parts.services.journal() {
+                journal.store().note(draft);
+            }
+            if is_dropped {
+                node.parts.services.drops.add(Reason::DroppedByRule, 1);
+            }
+            done
+        }
+    }
+}
+
+/// Publishes the changed message and the products of an ingress. Returns true if any of them had a destination.
+/// Stops at the first refusal.
+fn route_all(
+    node: &Node,
+    message: Option<Message>,
+    products: Vec<Product>,
+    mut waits: Option<&mut Waits>,
+) -> Result<bool, PublishError> {
+    // Queues come first, because they may refuse.
+    let (queued, shown): (Vec<Product>, Vec<Product>) = products.into_iter().partition(|one| one.queue.is_some());
+    let goes_on = message.map(|message| Product { queue: None, message });
+    let mut reached = false;
+    for Product { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
+        let topic = queue.as_ref().map_or_else(String::new, |queue| queue_topic(queue));
+        let built = message.build(node.parts.services.clock.now_ms(), &topic)?;
+        reached |= route(node, &message, queue.as_deref(), &built, waits.as_deref_mut())?;
+    }
+    Ok(reached)
+}
+
+fn route(
+    node: &Node,
+    message: &Message,
+    queue: Option<&str>,
+    built: &Stored,
+    mut waits: Option<&mut Waits>,
+) -> Result<bool, PublishError> {
+    let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
+    let Destinations { queues, records, is_shown } = destinations(node, queue, message, built)?;
+    let mut reached = !queues.is_empty() || !records.is_empty();
+    // Only an ingress names a queue here.
+    let is_tapped = is_shown || queue.is_some();
+    for queue in queues {
+        let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
+        match queue.begin_published(built, options) {
+            Ok(underway) => {
+                if let Some(waits) = &mut waits {
+                    waits.queues.push((queue, underway));
+                }
+            }
+            Err(PushError::Refused { why, .. }) => return Err(refused(why)),
+            Err(PushError::Message(error)) => return Err(error.into()),
+        }
+    }
+    for append in records {
+        let confirmation = append().map_err(refused)?;
+        if let Some(waits) = &mut waits {
+            waits.logs.push(confirmation);
+        }
+    }
+    if is_shown {
+        reached |= show(node, &[(built.clone(), message.sent)], None).map_err(refused)?;
+    }
+    Ok(reached)
+}
+
+/// Returns a message to a topic in the form in which this node publishes it.
+pub(crate) fn outgoing<'m>(node: &Node, message: &'m Message) -> Cow<'m, Message> {
+    // A member without a name has just connected, and has not said yet what it is.
+    let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
+    let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
+    let needs_broker = node.parts.frontend().is_none() && node.cluster().is_some_and(has_broker);
+    match needs_broker.then(|| Target::parse(message.topic_or_empty(), u32::MAX)) {
+        Some(Ok(Target { topic, address: Address::Topic, delay_s })) => {
+            Cow::Owned(message.for_broker(topic, delay_s.unwrap_or(0)))
+        }
+        _ => Cow::Borrowed(message),
+    }
+}
+
+/// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
+///
+/// # Errors
+/// The named queue cannot exist, or the named log does not.
+pub(crate) fn destinations(
+    node: &Node,
+    queue: Option<&str>,
+    message: &Message,
+    built: &Stored,
+) -> Result<Destinations, PublishError> {
+    if message.broker_delay_ms.is_some() {
+        return Ok(Destinations {
+            queues: vec![node.backend().delayed_queue()?],
+            records: Vec::new(),
+            is_shown: false,
+        });
+    }
+    if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
+        return Ok(Destinations { queues: vec![node.queue(name)?], records: Vec::new(), is_shown: false });
+    }
+    let topic = queue.unwrap_or(built.topic());
+    let records = appender::prepare_records(node, topic, &built.parts(), message.origin());
+    let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
+    let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
+    Ok(Destinations { queues: node.backend().queues_of(topic)?, records, is_shown })
+}
+
+/// Gives messages to the subscribers of the program and of the frontend, and answers to the calls that wait for
+/// them. Returns true if the program wanted one of the messages.
+///
+/// # Errors
+/// Returns the first refusal of the frontend, after all messages were offered.
+pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&mut Along>) -> Result<bool, Refused> {
+    let parts = &node.parts;
+    let unix_ms = node.parts.services.clock.unix_ms();
+    let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
+    let mut reached = false;
+    let mut wakers = Vec::new();
+    // A frontend sends the messages to other nodes by itself, because it knows which share groups it has served.
+    let cluster = node.cluster().filter(|cluster| cluster.has_routes() && parts.frontend().is_none());
+    for (message, sent) in messages {
+        if is_answer(message) {
+            reached |= calls::deliver(parts, message);
+            continue;
+        }
+        reached |= parts.subscriptions.deliver(message, unix_ms, &parts.services.drops);
+        if let Some(cluster) = cluster {
+            let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
+            if let (Some(Receivers::Awaited(sent)), Some(along)) =
+                (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut along)
+            {
+                along.confirmations.push(sent);
+            }
+        }
+    }
+    wakers.into_iter().for_each(Waker::wake);
+    let Some(frontend) = parts.frontend() else { return Ok(reached) };
+    let mut refused = None;
+    // Answers are rare, so that the messages between them usually go to the frontend together.
+    for messages in messages.split(|(message, _)| is_answer(message)).filter(|messages| !messages.is_empty()) {
+        if let Err(why) = frontend.publish(messages, along.as_deref_mut()) {
+            refused.get_or_insert(why);
+        }
+    }
+    refused.map_or(Ok(reached), Err)
 }

@@ -4,7 +4,8 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use crate::{inner::Inner, journal::Room, queue::SharedQueue};
+use crate::services::Handle;
+use crate::{journal::Room, queue::SharedQueue, queue::queues::Queues};
 
 type Holders = Vec<Box<dyn Holder>>;
 
@@ -77,7 +78,7 @@ fn split_off_large(all: Vec<Box<dyn Holder>>) -> (Holders, Holders) {
 }
 
 /// Queue as a holder, with a party of its own.
-struct OfQueue(Arc<Inner>, Arc<SharedQueue>);
+struct OfQueue(Handle<Queues>, Arc<SharedQueue>);
 
 impl Holder for OfQueue {
     fn party(&self) -> usize {
@@ -101,13 +102,13 @@ impl Holder for OfQueue {
 }
 
 /// Returns the queues that may evict messages.
-pub(crate) fn queues(inner: &Arc<Inner>) -> Holders {
+pub(crate) fn holders(queues: &Arc<Queues>) -> Holders {
     let may = |shared_queue: &Arc<SharedQueue>| {
         let state = shared_queue.state.lock();
         state.kept.is_some() && state.machine.may_evict()
     };
-    let queues = inner.registry.all().into_iter().filter(may);
-    queues.map(|shared_queue| Box::new(OfQueue(Arc::clone(inner), shared_queue)) as Box<dyn Holder>).collect()
+    let evicting = queues.registry.all().into_iter().filter(may);
+    evicting.map(|shared_queue| Box::new(OfQueue(queues.handle(), shared_queue)) as Box<dyn Holder>).collect()
 }
 
 #[cfg(test)]

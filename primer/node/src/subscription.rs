@@ -22,8 +22,8 @@ use primer_core::{
 use crate::{
     cluster::Confirmation,
     drops::{Drops, Reason},
-    node::Node,
     queue::{Envelope, item::Item},
+    services::{Handle, Services},
 };
 
 #[derive(Debug, Default)]
@@ -52,6 +52,35 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
+    pub(crate) fn add(
+        self: &Arc<Self>,
+        services: &Arc<Services>,
+        filter: &str,
+        messages_max: usize,
+    ) -> Result<Subscription, FilterError> {
+        let wrong = |why| FilterError { filter: filter.to_owned(), why };
+        topic::check_filter(filter).map_err(wrong)?;
+        let key = self.next.fetch_add(1, Ordering::Relaxed);
+        let subscriber = Arc::new(TopicSubscriber {
+            filter: filter.into(),
+            waiting: Mutex::default(),
+            messages_max: messages_max.max(1),
+        });
+        let inserted = self.subscribers.write().insert(filter, None, key, Arc::clone(&subscriber));
+        inserted.map_err(|_| wrong(TopicError::TooLong))?;
+        self.all.lock().insert(key, Arc::clone(&subscriber));
+        self.count.fetch_add(1, Ordering::AcqRel);
+        let confirmation = services.cluster().and_then(|cluster| cluster.subscribe(std::iter::once(filter)));
+        Ok(Subscription {
+            all: Arc::clone(self),
+            services: services.handle(services),
+            filter: filter.into(),
+            key,
+            subscriber,
+            confirmation,
+        })
+    }
+
     pub(crate) fn is_any(&self) -> bool {
         self.count.load(Ordering::Acquire) > 0
     }
@@ -113,9 +142,9 @@ impl Subscriptions {
 /// assert_eq!((reading.topic(), reading.text()), ("sensors/kitchen/temp", Some("21.5")));
 /// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
 /// ```
-#[derive(Debug)]
 pub struct Subscription {
-    node: Node,
+    all: Arc<Subscriptions>,
+    services: Handle<Services>,
     filter: Box<str>,
     key: u64,
     subscriber: Arc<TopicSubscriber>,
@@ -166,6 +195,13 @@ impl Subscription {
     }
 }
 
+/// Leaves out the other subscriptions of the node.
+impl std::fmt::Debug for Subscription {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Subscription").field("subscriber", &self.subscriber).finish_non_exhaustive()
+    }
+}
+
 impl Stream for Subscription {
     type Item = Envelope;
 
@@ -176,11 +212,11 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let all = &self.node.inner.subscriptions;
+        let all = &self.all;
         all.subscribers.write().remove(&self.filter, None, self.key);
         all.all.lock().remove(&self.key);
         all.count.fetch_sub(1, Ordering::AcqRel);
-        if let Some(cluster) = self.node.cluster() {
+        if let Some(cluster) = self.services.cluster() {
             cluster.unsubscribe(std::iter::once(&*self.filter));
         }
     }
@@ -203,28 +239,4 @@ pub struct FilterError {
     pub filter: String,
     /// Reason.
     pub why: TopicError,
-}
-
-impl Node {
-    /// Subscribes to topics. The buffer holds up to `messages_max` messages, at least 1.
-    ///
-    /// # Errors
-    /// Fails if the topic filter is invalid.
-    pub fn subscribe(&self, filter: &str, messages_max: usize) -> Result<Subscription, FilterError> {
-        let wrong = |why| FilterError { filter: filter.to_owned(), why };
-        topic::check_filter(filter).map_err(wrong)?;
-        let subscriptions = &self.inner.subscriptions;
-        let key = subscriptions.next.fetch_add(1, Ordering::Relaxed);
-        let subscriber = Arc::new(TopicSubscriber {
-            filter: filter.into(),
-            waiting: Mutex::default(),
-            messages_max: messages_max.max(1),
-        });
-        let inserted = subscriptions.subscribers.write().insert(filter, None, key, Arc::clone(&subscriber));
-        inserted.map_err(|_| wrong(TopicError::TooLong))?;
-        subscriptions.all.lock().insert(key, Arc::clone(&subscriber));
-        subscriptions.count.fetch_add(1, Ordering::AcqRel);
-        let confirmation = self.cluster().and_then(|cluster| cluster.subscribe(std::iter::once(filter)));
-        Ok(Subscription { node: self.clone(), filter: filter.into(), key, subscriber, confirmation })
-    }
 }

@@ -18,9 +18,8 @@ use primer_mesh::link::endpoint::content::{TABLES, table_key};
 
 use crate::{
     cluster::{Cluster, Stamp},
-    inner::Inner,
     journal::{Change, CommitId, DiskError, Draft, Move, QueueId, StoreState},
-    node::{Backend, Node},
+    services::{Handle, Services},
     table_changes::Unread,
     table_name::{TABLE_STAMP, read_table_name, table_name},
 };
@@ -46,7 +45,7 @@ pub const TABLE_BYTES_MAX: usize = 8 << 20;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Table {
-    node: Node,
+    services: Handle<Services>,
     shared: Arc<Shared>,
 }
 
@@ -88,8 +87,11 @@ pub struct TableChange {
 }
 
 /// Tables of a node by name.
-#[derive(Debug, Default)]
-pub(crate) struct Tables(Mutex<BTreeMap<Box<str>, Arc<Shared>>>);
+#[derive(Debug)]
+pub(crate) struct Tables {
+    services: Arc<Services>,
+    by_name: Mutex<BTreeMap<Box<str>, Arc<Shared>>>,
+}
 
 /// Error of an entry that was not set. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -114,7 +116,7 @@ pub enum TableError {
 /// Receipt for a changed entry. The change is visible in this process at once.
 #[derive(Debug)]
 pub struct PutReceipt {
-    node: Node,
+    services: Handle<Services>,
     commit: Option<CommitId>,
 }
 
@@ -127,45 +129,64 @@ impl PutReceipt {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn durable(self) -> Result<(), DiskError> {
-        match (self.commit, self.node.inner.journal()) {
+        match (self.commit, self.services.journal()) {
             (Some(commit), Some(journal)) => journal.store().durable(commit).await,
             _ => Ok(()),
         }
     }
 }
 
-impl Node {
-    /// Returns the table with this name, and creates the table if it does not exist. A name has 1 to 255 bytes; longer
-    /// names are cut off.
-    #[must_use]
-    pub fn table(&self, name: &str) -> Table {
-        let shared =
-            self.inner.tables.get_or_make(&self.inner, &name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]);
-        Table { node: self.clone(), shared }
-    }
-}
-
-impl Backend<'_> {
-    /// Returns a table if the table exists. Writes nothing to the disk otherwise.
-    #[must_use]
-    pub fn find_table(self, name: &str) -> Option<Table> {
-        let shared = self.node.inner.tables.0.lock().get(name).cloned()?;
-        Some(Table { node: self.node.clone(), shared })
-    }
-}
-
 impl Tables {
+    pub(crate) fn new(services: Arc<Services>) -> Self {
+        Self { services, by_name: Mutex::default() }
+    }
+
+    /// Returns a table, and creates the table if it does not exist. A name that is too long is cut off.
+    pub(crate) fn open(&self, name: &str) -> Table {
+        self.table_of(self.get_or_make(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
+    }
+
+    /// Like [`open`](Self::open), and shares the table with the cluster.
+    pub(crate) fn open_shared(&self, name: &str) -> Table {
+        let table = self.open(name);
+        if !std::mem::replace(&mut table.shared.content.lock().is_shared, true) {
+            table.announce();
+        }
+        table
+    }
+
+    /// Returns a table if the table exists.
+    pub(crate) fn find(&self, name: &str) -> Option<Table> {
+        let shared = self.by_name.lock().get(name).cloned()?;
+        Some(self.table_of(shared))
+    }
+
+    /// Like [`find`](Self::find), and shares the table with the cluster.
+    pub(crate) fn find_shared(&self, name: &str) -> Option<Table> {
+        self.find(name).map(|_| self.open_shared(name))
+    }
+
+    /// Tells the cluster about the entries of all shared tables.
+    pub(crate) fn announce(&self) {
+        let all: Vec<Arc<Shared>> = self.by_name.lock().values().cloned().collect();
+        all.into_iter().for_each(|shared| self.table_of(shared).announce());
+    }
+
+    fn table_of(&self, shared: Arc<Shared>) -> Table {
+        Table { services: self.services.handle(&self.services), shared }
+    }
+
     /// Returns a value without creating its table.
     pub(crate) fn value(&self, table: &str, key: &str) -> Option<Box<[u8]>> {
-        self.0.lock().get(table)?.content.lock().entries.get(key).cloned()
+        self.by_name.lock().get(table)?.content.lock().entries.get(key).cloned()
     }
 
-    fn get_or_make(&self, inner: &Inner, name: &str) -> Arc<Shared> {
-        let mut tables = self.0.lock();
+    fn get_or_make(&self, name: &str) -> Arc<Shared> {
+        let mut tables = self.by_name.lock();
         if let Some(known) = tables.get(name) {
             return Arc::clone(known);
         }
-        let id = inner.journal().map(|journal| {
+        let id = self.services.journal().map(|journal| {
             let queue = journal.store().new_queue();
             let mut draft = Draft::default();
             draft.change(Change::Define { queue, name: table_name(name) });
@@ -179,7 +200,7 @@ impl Tables {
 
     /// Restores the tables from the store.
     pub(crate) fn restore(&self, state: &StoreState) {
-        let mut tables = self.0.lock();
+        let mut tables = self.by_name.lock();
         for (id, known) in state.queues() {
             let Some(name) = read_table_name(&known.name) else { continue };
             let mut content = Content::default();
@@ -289,8 +310,8 @@ impl Table {
         // The present value, because another change may have come in between.
         let present = content.entries.get(key).map(|value| &**value);
         self.change(key, present).into_iter().for_each(|change| draft.change(change));
-        let commit = self.node.inner.journal().map(|journal| journal.store().submit(draft));
-        Ok(PutReceipt { node: self.node.clone(), commit })
+        let commit = self.services.journal().map(|journal| journal.store().submit(draft));
+        Ok(PutReceipt { services: self.services.clone(), commit })
     }
 }
 
@@ -372,34 +393,6 @@ impl Table {
     }
 }
 
-/// # In a cluster
-impl Node {
-    /// Returns a table that is the same at all nodes of a cluster. The last change of each entry counts. Changes reach
-    /// the other nodes at once, and nobody waits for that.
-    #[must_use]
-    pub fn shared_table(&self, name: &str) -> Table {
-        let table = self.table(name);
-        if !std::mem::replace(&mut table.shared.content.lock().is_shared, true) {
-            table.announce();
-        }
-        table
-    }
-
-    /// Tells the cluster about the entries of all shared tables.
-    pub(crate) fn announce_tables(&self) {
-        let all: Vec<Arc<Shared>> = self.inner.tables.0.lock().values().cloned().collect();
-        all.into_iter().for_each(|shared| Table { node: self.clone(), shared }.announce());
-    }
-}
-
-impl Backend<'_> {
-    /// Returns a [shared table](Node::shared_table) if the table exists. Writes nothing to the disk otherwise.
-    #[must_use]
-    pub fn find_shared_table(self, name: &str) -> Option<Table> {
-        self.find_table(name).map(|_| self.node.shared_table(name))
-    }
-}
-
 impl Table {
     /// Returns a number that rises whenever another node has changed an entry.
     ///
@@ -428,11 +421,11 @@ impl Table {
 
     /// Takes over the cluster's value of an entry, or its deletion, and stores it with its stamp.
     pub(crate) fn take_row(&self, key: &str) {
-        let Some(cluster) = self.node.cluster() else { return };
+        let Some(cluster) = self.services.cluster() else { return };
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
         self.follow_row(cluster, &mut content, key, &mut draft);
-        if let Some(journal) = self.node.backend().journal().filter(|_| !draft.is_empty()) {
+        if let Some(journal) = self.services.journal().filter(|_| !draft.is_empty()) {
             draft.sync_soon();
             journal.store().note(draft);
         }
@@ -440,7 +433,7 @@ impl Table {
 
     /// Returns the cluster with which the table is shared.
     fn cluster(&self) -> Option<&Cluster> {
-        self.node.cluster().filter(|_| self.shared.content.lock().is_shared)
+        self.services.cluster().filter(|_| self.shared.content.lock().is_shared)
     }
 
     /// Makes an entry equal to its row in the cluster, and adds the changes to `draft`.
@@ -464,7 +457,7 @@ impl Table {
     /// Dates a change that the node makes while it is in no cluster just after the row that it replaces, if any. The
     /// change thus loses against each change that the node has missed, and against no other.
     fn restamp_alone(&self, content: &mut Content, key: &str, draft: &mut Draft) {
-        let deleted = self.node.inner.saved_rows.lock().found_stamp(TABLES, &self.row_key(key));
+        let deleted = self.services.saved_rows.lock().found_stamp(TABLES, &self.row_key(key));
         if let Some(last) = content.stamps.get(key).copied().max(deleted) {
             self.restamp(content, key, Some(last.after(last)), draft);
         }
@@ -491,7 +484,7 @@ impl Table {
     /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
     /// latest. An entry from before the cluster loses against every change in the cluster.
     fn announce(&self) {
-        let Some(cluster) = self.node.cluster() else { return };
+        let Some(cluster) = self.services.cluster() else { return };
         let content = self.shared.content.lock();
         let row = |key: Box<str>| {
             let stamp = content.stamps.get(&key).copied().or(content.is_shared.then(|| cluster.first_stamp()))?;

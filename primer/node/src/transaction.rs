@@ -17,12 +17,13 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
 
+use crate::publish;
 use crate::{
     cluster::Confirmation,
     drops::{Reason, reason_of},
     ingress::Product,
     journal::{CommitId, Draft, Move, Store, Ticket, Whereabouts},
-    log_port::PreparedRecord,
+    log::appender::PreparedRecord,
     message::Message,
     node::Node,
     publish::{Destinations, PublishError},
@@ -134,22 +135,23 @@ impl Node {
     /// Creates an empty transaction.
     #[must_use]
     pub fn transaction(&self) -> Transaction {
-        let acked = Vec::new();
-        let pushed = Vec::new();
-        let published = Vec::new();
-        Transaction {
-            node: self.clone(),
-            along: Along::default(),
-            acked,
-            pushed,
-            published,
-            ended: 0,
-            entries: Vec::new(),
-        }
+        Transaction::new(self.clone())
     }
 }
 
 impl Transaction {
+    pub(crate) fn new(node: Node) -> Self {
+        Self {
+            node,
+            along: Along::default(),
+            acked: Vec::new(),
+            pushed: Vec::new(),
+            published: Vec::new(),
+            ended: 0,
+            entries: Vec::new(),
+        }
+    }
+
     /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so that a crash may lose
     /// their results too. With [`commit_lazily`](Self::commit_lazily), results that leave through an outbox soon then
     /// cost no write, and the messages do not come back if the commit fails. Call this before anything is added.
@@ -316,7 +318,7 @@ impl Transaction {
             Delivery::ack_all(std::mem::take(&mut self.acked));
         }
         // In a cluster, the other nodes learn that the sources are done, and would not deliver them again.
-        let unsynced_qos_max = u8::from(!self.node.inner.replicator.is_on());
+        let unsynced_qos_max = u8::from(!self.node.parts.queues.replicator.is_on());
         let must_sync = has_outputs && self.acked.iter().any(|source| source.sent().qos > unsynced_qos_max);
         self.commit_with(if must_sync { Store::submit } else { Store::write }).await
     }
@@ -334,10 +336,10 @@ impl Transaction {
         for (queue, position) in self.acked.iter().filter_map(Delivery::in_store) {
             self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
         }
-        if let Err(why) = node.show(&std::mem::take(&mut self.published), Some(&mut self.along)) {
-            node.inner.drops.add(reason_of(why), 1);
+        if let Err(why) = publish::show(&node, &std::mem::take(&mut self.published), Some(&mut self.along)) {
+            node.parts.services.drops.add(reason_of(why), 1);
         }
-        let commit = match node.inner.journal() {
+        let commit = match node.parts.services.journal() {
             Some(journal) if !self.along.draft.is_empty() || self.along.awaits_earlier => {
                 let commit = submit(journal.store(), std::mem::take(&mut self.along.draft));
                 self.along.told.drain(..).for_each(|tell| tell(commit));
@@ -349,11 +351,12 @@ impl Transaction {
         let pushed = std::mem::take(&mut self.pushed);
         let_go(&node, &pushed);
         let mut elsewhere = std::mem::take(&mut self.along.confirmations);
-        if node.inner.replicator.is_on() {
-            elsewhere
-                .extend(by_queue(&pushed).filter_map(|(queue, all)| queue.await_copies(&node.inner, all.len() as u64)));
+        if node.parts.queues.replicator.is_on() {
+            elsewhere.extend(
+                by_queue(&pushed).filter_map(|(queue, all)| queue.await_copies(&node.parts.queues, all.len() as u64)),
+            );
         }
-        if let (Some(commit), Some(journal)) = (commit, node.inner.journal())
+        if let (Some(commit), Some(journal)) = (commit, node.parts.services.journal())
             && !journal.store().ended(commit).await
         {
             end_refused(&node, &pushed);
@@ -364,7 +367,7 @@ impl Transaction {
             // The results are durable at this node, whatever the others answer.
             let _ = confirmation.wait().await;
         }
-        if node.inner.replicator.is_under_replicated() {
+        if node.parts.queues.replicator.is_under_replicated() {
             acked.iter().for_each(Delivery::hide_end);
         }
         let entries: BTreeMap<_, _> =
@@ -374,7 +377,7 @@ impl Transaction {
             table.share(key, value.as_deref());
         }
         Delivery::ack_all(acked);
-        node.inner.drops.add(Reason::RejectedByConsumer, self.ended);
+        node.parts.services.drops.add(Reason::RejectedByConsumer, self.ended);
         Ok(())
     }
 }
@@ -394,7 +397,7 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 /// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
 /// messages would be published again. Fails if the store could not write one of the messages.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
-    let Some(journal) = node.inner.journal() else { return Ok(()) };
+    let Some(journal) = node.parts.services.journal() else { return Ok(()) };
     let store = journal.store();
     let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
     deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
@@ -455,12 +458,13 @@ impl Step {
         is_tapped: bool,
         published: &mut Vec<(Stored, Sent)>,
     ) -> Result<(), PublishError> {
-        let inner = &node.inner;
+        let queues = &node.parts.queues;
         let Product { queue, message } = product;
-        let message = &*if queue.is_none() { node.outgoing(message) } else { Cow::Borrowed(message) };
+        let message = &*if queue.is_none() { publish::outgoing(node, message) } else { Cow::Borrowed(message) };
         let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
-        let built = message.build(inner.clock.now_ms(), &default_topic)?;
-        let Destinations { queues, records, is_shown } = node.destinations(queue.as_deref(), message, &built)?;
+        let built = message.build(queues.services.clock.now_ms(), &default_topic)?;
+        let Destinations { queues, records, is_shown } =
+            publish::destinations(node, queue.as_deref(), message, &built)?;
         for queue in queues {
             let definition = queue.definition();
             let options = message.push_options(&built, &definition).tapped(is_tapped || is_shown);
@@ -478,9 +482,9 @@ impl Step {
             self.ended += 1;
             return Ok(());
         };
-        let options = delivery.as_dead_letter(node.inner.clock.unix_ms());
+        let options = delivery.as_dead_letter(node.parts.services.clock.unix_ms());
         if let Some(letter) = &options.extra.dead {
-            node.inner.dead_letters.log.note(node.inner.clock.now_ms(), letter, Some(why));
+            node.parts.queues.dead_letters.log.note(node.parts.services.clock.now_ms(), letter, Some(why));
         }
         let push = PushInDraft {
             message: &with_reason(delivery.message(), Some(why)),
@@ -511,8 +515,8 @@ impl Step {
         shared_queue: &Arc<SharedQueue>,
         push: PushInDraft<'_>,
     ) -> Result<(), PublishError> {
-        let inner = &node.inner;
-        let pushed = shared_queue.push_in_draft(inner, inner.clock.now_ms(), push, &mut self.along.draft);
+        let queues = &node.parts.queues;
+        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.along.draft);
         let pushed = pushed.map_err(|why| PublishError::Refused { topic: push.message.topic().to_owned(), why })?;
         if !pushed.is_duplicate {
             self.pushed.push(Pushed {
@@ -529,7 +533,7 @@ impl Step {
         self.along.draft.withdraw();
         end_refused(node, &self.pushed);
         for Pushed { shared_queue, position, .. } in &self.pushed {
-            shared_queue.with(&node.inner, |state, _| state.machine.remove_one(*position));
+            shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));
         }
         let_go(node, &self.pushed);
     }
@@ -538,7 +542,7 @@ impl Step {
 /// Removes messages from their queues that the store has refused.
 fn end_refused(node: &Node, pushed: &[Pushed]) {
     for (shared_queue, _) in by_queue(pushed) {
-        shared_queue.with(&node.inner, |state, _| state.machine.end_void());
+        shared_queue.with(&node.parts.queues, |state, _| state.machine.end_void());
     }
 }
 
@@ -547,7 +551,7 @@ fn let_go(node: &Node, pushed: &[Pushed]) {
     for (shared_queue, all) in by_queue(pushed) {
         let held: Vec<Position> = all.iter().filter(|one| one.is_held).map(|one| one.position).collect();
         if !held.is_empty() {
-            shared_queue.let_go(&node.inner, &held);
+            shared_queue.let_go(&node.parts.queues, &held);
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{Builder, StartError};
 use crate::{
     cluster::ClusterOptions,
     node::Node,
-    queue_commands::common_queues,
+    queue::definitions,
     system,
     tls::{CLUSTER_PORT, Invitation, TlsTransport},
 };
@@ -93,10 +93,10 @@ impl ClusterSettings {
 /// Gives all nodes the definitions of the program's queues that are bound to topics, because each node puts the
 /// publishes of its clients into such a queue.
 fn share_bound_queues(node: &Node) {
-    for name in node.inner.registry.defined() {
+    for name in node.parts.queues.registry.defined() {
         let definition = node.backend().defined_as(&name);
         if !definition.bind.is_empty() {
-            common_queues::share(node, &name, &definition);
+            definitions::share(&node.parts.queues, &name, &definition);
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::{
     definition::Definition,
     journal::{self, Disk, Folder, FolderError, Journal, OpenError},
     node::Node,
-    queue::{FoundQueues, QueueError},
+    queue::QueueError,
+    restore::FoundQueues,
 };
 
 /// Error of a node that did not start. Nothing is left running.
@@ -147,7 +148,7 @@ impl Builder {
         if let Some(data) = self.data {
             let opening = node.clone();
             let store = self.store;
-            let opened = crate::system::spawn_blocking(move || opening.open(data, store));
+            let opened = crate::system::spawn_blocking(move || open(&opening, data, store));
             opened.await.map_err(|error| StartError::Opening(error.to_string()))??;
         }
         node.backend().run()?;
@@ -160,36 +161,37 @@ impl Builder {
     }
 }
 
+// Here and not in `node`, which would have to import the builder and its transport.
 impl Node {
     /// Returns a builder with default settings.
     #[must_use]
     pub fn builder() -> Builder {
         Builder::default()
     }
+}
 
-    fn open(&self, data: Data, store: journal::Options) -> Result<(), StartError> {
-        let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
-            Data::Folder(directory) => (Folder::take_as_it_is(&directory)?, directory),
-            Data::Disk(disk) => (disk, PathBuf::new()),
-        };
-        let clock = &self.inner.clock;
-        let mut found = FoundQueues::default();
-        let opened = Journal::open(disk, store, clock, FoundQueues::outline, &mut |state, shown| {
-            found.take(clock, state, &shown);
-        });
-        let (journal, state, report) =
-            opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
-        self.inner.keep_in(journal);
-        self.backend().restore(found, &state);
-        let directory = directory.display();
-        let messages = report.messages;
-        let queues = self.inner.registry.all().len();
-        tracing::info!(%directory, queues, messages, was_unclean = report.was_unclean, "the data directory is open");
-        if report.files_damaged() > 0 || report.damaged > 0 {
-            let missing = &report.missing;
-            let set_aside = report.set_aside.len();
-            tracing::error!(%directory, ?missing, set_aside, damaged_messages = report.damaged, "messages may be lost");
-        }
-        Ok(())
+fn open(node: &Node, data: Data, store: journal::Options) -> Result<(), StartError> {
+    let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
+        Data::Folder(directory) => (Folder::take_as_it_is(&directory)?, directory),
+        Data::Disk(disk) => (disk, PathBuf::new()),
+    };
+    let clock = &node.parts.services.clock;
+    let mut found = FoundQueues::default();
+    let opened = Journal::open(disk, store, clock, FoundQueues::outline, &mut |state, shown| {
+        found.take(clock, state, &shown);
+    });
+    let (journal, state, report) =
+        opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
+    node.parts.services.keep_in(journal);
+    node.backend().restore(found, &state);
+    let directory = directory.display();
+    let messages = report.messages;
+    let queues = node.parts.queues.registry.all().len();
+    tracing::info!(%directory, queues, messages, was_unclean = report.was_unclean, "the data directory is open");
+    if report.files_damaged() > 0 || report.damaged > 0 {
+        let missing = &report.missing;
+        let set_aside = report.set_aside.len();
+        tracing::error!(%directory, ?missing, set_aside, damaged_messages = report.damaged, "messages may be lost");
     }
+    Ok(())
 }

@@ -12,11 +12,14 @@ use std::{ops::Bound, sync::Arc};
 use parking_lot::Mutex;
 use primer_mesh::link::endpoint::content::KEYED;
 
-use self::{content::Content, row::KeyedRow};
+use self::{
+    content::{Content, KeyedTables},
+    row::KeyedRow,
+};
 use crate::{
     cluster::{Cluster, Stamp},
     journal::{Draft, StoredMessage},
-    node::{Backend, Node},
+    services::{Handle, Services},
     table::TABLE_KEY_BYTES_MAX,
 };
 
@@ -25,30 +28,24 @@ use crate::{
 /// The rows are charged to the node's budgets. The owner limits their number and size.
 #[derive(Debug, Clone)]
 pub struct KeyedTable {
-    node: Node,
+    services: Handle<Services>,
     name: Arc<str>,
     content: Arc<Mutex<Content>>,
 }
 
-impl Node {
-    /// Tells the cluster about the rows of all shared keyed tables.
-    pub(crate) fn announce_keyed_tables(&self) {
-        let names: Vec<Arc<str>> = self.inner.keyed.0.lock().keys().cloned().collect();
-        names.iter().for_each(|name| self.backend().keyed_table(name).announce());
-    }
-}
-
-impl Backend<'_> {
-    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
-    #[must_use]
-    pub fn keyed_table(self, name: &str) -> KeyedTable {
-        let name = Arc::<str>::from(name);
-        let content = Arc::clone(self.node.inner.keyed.0.lock().entry(Arc::clone(&name)).or_default());
-        KeyedTable { node: self.node.clone(), name, content }
-    }
+/// Tells the cluster about the rows of all shared keyed tables.
+pub(crate) fn announce_all(tables: &KeyedTables, services: &Arc<Services>) {
+    let names: Vec<Arc<str>> = tables.0.lock().keys().cloned().collect();
+    names.iter().for_each(|name| KeyedTable::open(tables, services, name).announce());
 }
 
 impl KeyedTable {
+    pub(crate) fn open(tables: &KeyedTables, services: &Arc<Services>, name: &str) -> Self {
+        let name = Arc::<str>::from(name);
+        let content = Arc::clone(tables.0.lock().entry(Arc::clone(&name)).or_default());
+        Self { services: services.handle(services), name, content }
+    }
+
     /// Makes the table the same at all nodes of a cluster. The last change of each row counts. `observer` gets the key,
     /// the previous value and the new value: first of each present row, as if the row were new, and then of each row
     /// that another node changes. The table is locked meanwhile.
@@ -64,7 +61,7 @@ impl KeyedTable {
     /// Lets the cluster keep the deletions of this table in memory alone. For rows that come and go, and do no harm if
     /// they come back: a stored deletion is part of each snapshot of the store.
     pub fn skip_saving_deletions(&self) {
-        self.node.inner.saved_rows.lock().skip(KEYED, &self.row_key(""));
+        self.services.saved_rows.lock().skip(KEYED, &self.row_key(""));
     }
 
     /// Returns the result of `read` for the value of a key. `read` must not use the table.
@@ -90,7 +87,7 @@ impl KeyedTable {
         let mut content = self.content.lock();
         let before = content.row(key);
         let Some(value) = change(before.and_then(|row| row.value)) else { return };
-        let cluster = self.node.cluster().filter(|_| content.observer.is_some());
+        let cluster = self.services.cluster().filter(|_| content.observer.is_some());
         // The cluster may not have the row's last change yet, and refuses a second value with the same stamp. After
         // a deletion, only the cluster has the stamp.
         let in_cluster = cluster.and_then(|cluster| cluster.value(KEYED, &self.row_key(key)));
@@ -211,12 +208,12 @@ impl KeyedTable {
     }
 
     fn replace(&self, content: &mut Content, row: KeyedRow<'_>) {
-        content.replace(&self.node.inner.budget, row, self.node.backend().journal().is_some());
+        content.replace(&self.services.budget, row, self.services.journal().is_some());
     }
 
     fn announce(&self) {
         let content = self.content.lock();
-        let Some(cluster) = self.node.cluster().filter(|_| content.observer.is_some()) else { return };
+        let Some(cluster) = self.services.cluster().filter(|_| content.observer.is_some()) else { return };
         let rows = content.rows_from(Bound::Unbounded).filter(|row| !row.is_plain_deletion());
         let rows: Vec<Vec<u8>> = rows.map(|row| row.encode()).collect();
         drop(content);
@@ -245,7 +242,7 @@ impl Saving {
         const DRAFT_BYTES_MAX: usize = 1 << 20;
         /// Bytes that the store adds to each record in a file.
         const RECORD_BYTES: usize = 64;
-        let Some(journal) = table.node.backend().journal() else { return true };
+        let Some(journal) = table.services.journal() else { return true };
         let room = DRAFT_BYTES_MAX.min(journal.store().draft_bytes_max() / 2);
         let mut content = table.content.lock();
         let mut first = first.into_iter().fuse();
@@ -263,19 +260,19 @@ impl Saving {
     /// Records that the commit is durable.
     pub fn durable(mut self) {
         for (table, key, record) in self.0.drain(..) {
-            table.content.lock().written(&table.node.inner.budget, &key, record);
+            table.content.lock().written(&table.services.budget, &key, record);
         }
     }
 }
 
 impl Drop for Saving {
     fn drop(&mut self) {
-        let Some(node) = self.0.first().map(|(table, ..)| table.node.clone()) else { return };
+        let Some(services) = self.0.first().map(|(table, ..)| table.services.clone()) else { return };
         let mut draft = Draft::default();
         for (table, key, record) in self.0.drain(..) {
-            table.content.lock().abandon(&node.inner.budget, &key, record, &mut draft);
+            table.content.lock().abandon(&services.budget, &key, record, &mut draft);
         }
-        if let Some(journal) = node.backend().journal() {
+        if let Some(journal) = services.journal() {
             journal.store().note(draft);
         }
     }

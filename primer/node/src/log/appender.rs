@@ -39,7 +39,7 @@ use crate::{
     cluster::{Confirmation, UnderReplicated},
     drops::{Reason, reason_of},
     journal::{Draft, Patience},
-    log_port::Origin,
+    message::Origin,
     node::{Backend, Node},
     system::random,
 };
@@ -141,7 +141,7 @@ impl Chunk {
     /// Answers the publishers.
     fn finish(mut self, node: &Node, result: Result<(), Refused>) {
         if let Err(why) = result {
-            node.inner.drops.add(reason_of(why), self.confirmations.len() as u64);
+            node.parts.services.drops.add(reason_of(why), self.confirmations.len() as u64);
         }
         self.result = result;
     }
@@ -181,7 +181,7 @@ impl Backend<'_> {
     #[inline]
     #[must_use]
     pub fn has_bound_logs(self) -> bool {
-        self.node.inner.has_bound_logs.load(Ordering::Acquire)
+        self.node.parts.has_bound_logs.load(Ordering::Acquire)
     }
 
     /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
@@ -236,7 +236,7 @@ impl Appender {
     ) -> Result<Appending, Refused> {
         self.prepare(message, origin)
             .and_then(|one| self.submit(node, one, patience))
-            .inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+            .inspect_err(|why| node.parts.services.drops.add(reason_of(*why), 1))
     }
 
     /// Appends a message at least once, through the outbox, which has it as soon as `draft` is durable. For wills and
@@ -253,10 +253,12 @@ impl Appender {
     ) -> Result<(), Refused> {
         let push = |record| {
             let mut request = Append { records: vec![record], ..Append::default() };
-            outbox::date(node, &self.log, &mut request, std::iter::once(node.inner.clock.now_ms()));
+            outbox::date(node, &self.log, &mut request, std::iter::once(node.parts.services.clock.now_ms()));
             outbox::push_in_draft(node, &self.log, &request, draft)
         };
-        self.prepare(message, origin).and_then(push).inspect_err(|why| node.inner.drops.add(reason_of(*why), 1))
+        self.prepare(message, origin)
+            .and_then(push)
+            .inspect_err(|why| node.parts.services.drops.add(reason_of(*why), 1))
     }
 
     /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
@@ -386,7 +388,7 @@ impl Appender {
     }
 
     fn count_duplicates(&self, logs: &Logs, count: usize, first: Option<&Submission>) {
-        logs.node().inspect(|node| node.inner.drops.add(Reason::Duplicate, count as u64));
+        logs.node().inspect(|node| node.parts.services.drops.add(Reason::Duplicate, count as u64));
         let now_ms = logs.clock.now_ms();
         let Some(first) = first.filter(|_| now_ms >= self.warn_at_ms.load(Ordering::Relaxed)) else { return };
         self.warn_at_ms.store(now_ms + DUPLICATE_WARNING_MS, Ordering::Relaxed);
@@ -412,7 +414,7 @@ impl Appender {
                 (Ok(Copies::TooFew), UnderReplicated::Reject) => chunk.finish(&node, Err(Refused::TooFewCopies)),
                 (Ok(Copies::TooFew), _) => {
                     let awaited = chunk.arrivals.iter().filter(|arrival| arrival.is_awaited);
-                    node.inner.replicator.count_under_replicated(awaited.count() as u64);
+                    node.parts.queues.replicator.count_under_replicated(awaited.count() as u64);
                     chunk.finish(&node, Ok(()));
                 }
                 (stored, _) => chunk.finish(&node, stored.map(drop)),
@@ -433,7 +435,7 @@ impl Appender {
         // Without this wait, steady publishers could keep the outbox in use for ever.
         let is_behind = self.has_outbox && !outbox::await_empty(node, self, BEAT / 2).await;
         let is_unawaited = chunk.patience.is_none();
-        let clock = &node.inner.clock;
+        let clock = &node.parts.services.clock;
         let waited_ms = chunk.arrivals.last().map_or(0, |last| clock.now_ms().saturating_sub(last.at_ms));
         let published_unix_ms = clock.wall_time().agreed().map(|unix_ms| unix_ms.saturating_sub(waited_ms));
         let query = Query { append: Some(chunk.request.clone()), is_unawaited, published_unix_ms, ..Query::default() };
@@ -468,7 +470,7 @@ impl Appender {
                 let log = node.logs().catalog.borrow().named(&self.log);
                 if let Some((log, queue)) = log.zip(outbox::find(node, &self.log)).filter(|_| !is_behind) {
                     let mut state = log.state.lock();
-                    state.handle_failed_request(node.inner.clock.now_ms());
+                    state.handle_failed_request(node.parts.services.clock.now_ms());
                     state.provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
                 Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
@@ -503,4 +505,25 @@ impl AppenderState {
         self.is_running = chunk.is_some();
         chunk.inspect(|chunk| self.bytes -= chunk.charge.1.bytes())
     }
+}
+
+/// Function that begins to append a record.
+pub(crate) type PreparedRecord = Box<dyn FnOnce() -> Result<Arc<Confirmation>, Refused> + Send>;
+
+/// Encodes a message for the log that `address` names, or for the logs that are bound to it.
+pub(crate) fn prepare_records(
+    node: &Node,
+    address: &str,
+    message: &Parts<'_>,
+    origin: Origin<'_>,
+) -> Result<Vec<PreparedRecord>, Refused> {
+    if node.parts.logs.get().is_none() {
+        return Ok(Vec::new());
+    }
+    let prepare = |appender: Arc<Appender>| -> Result<PreparedRecord, Refused> {
+        let record = appender.prepare(message, origin)?;
+        let node = node.clone();
+        Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
+    };
+    node.backend().appenders_of(address)?.into_iter().map(prepare).collect()
 }

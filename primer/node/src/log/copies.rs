@@ -83,7 +83,12 @@ impl Waiters {
 
 /// Returns the policy of the node.
 pub(super) fn policy(node: &Node) -> UnderReplicated {
-    node.inner.replicator.redundancy.get().map_or(UnderReplicated::Accept, |redundancy| redundancy.under_replicated)
+    node.parts
+        .queues
+        .replicator
+        .redundancy
+        .get()
+        .map_or(UnderReplicated::Accept, |redundancy| redundancy.under_replicated)
 }
 
 /// Returns true if a record of a log should have more than `copies` copies. A log wants no more than one for each

@@ -55,7 +55,7 @@ impl Driver {
     pub(super) fn new(node: &Node, restored: Restored) -> Box<Self> {
         let Restored { identity, standing, generations, replicas, places } = restored;
         let logs = Arc::clone(node.logs());
-        let journal = node.inner.journal();
+        let journal = node.parts.services.journal();
         let disk = journal.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
         let names = disk.list().unwrap_or_default();
         let mut shared = BTreeMap::new();
@@ -76,7 +76,9 @@ impl Driver {
         let mut incarnations = incarnations::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = incarnations.identity.must_reconcile);
         incarnations.own.is_stuck = incarnations.identity.must_reconcile;
-        if standing.voter.decided.rank.is_shared && node.inner.journal().is_some_and(|journal| journal.is_damaged) {
+        if standing.voter.decided.rank.is_shared
+            && node.parts.services.journal().is_some_and(|journal| journal.is_damaged)
+        {
             incarnations.renew(random());
         }
         let machine =
@@ -155,7 +157,7 @@ impl Driver {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = node.inner.journal()?.store().options().sync == Sync::Background
+        let is_lazy = node.parts.services.journal()?.store().options().sync == Sync::Background
             || self.shared.get(log)?.definition().sync == Keeping::Background;
         let may_wait = is_lazy
             && node.cluster().is_none()
@@ -309,7 +311,7 @@ impl Driver {
 
     async fn write(&mut self, node: &Node, may_skip_sync: bool) {
         let writes = self.machine.take_writes();
-        if let Some(journal) = node.inner.journal() {
+        if let Some(journal) = node.parts.services.journal() {
             // A node without logs writes nothing, and has a new incarnation at each start.
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
             let identity =

@@ -31,7 +31,7 @@ pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
     let logs = node.logs();
     let cluster = node.cluster().filter(|cluster| !cluster.has_ended());
     incarnations.own.is_first = cluster.is_none_or(|cluster| cluster.is_first());
-    let has_met_all = node.inner.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
+    let has_met_all = node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
     incarnations.own.is_new = !incarnations.own.is_first && !has_met_all;
     let membership = cluster.map(|cluster| cluster.membership());
     let surroundings = cluster.zip(membership.as_deref()).map(|(cluster, membership)| Surroundings {
@@ -45,7 +45,7 @@ pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
         cluster.change_member(|member| member.logs = Some(incarnations.own));
     }
 
-    let is_removed = |id: NodeId| node.inner.tables.value(REMOVED, &id.to_string()).is_some();
+    let is_removed = |id: NodeId| node.parts.tables.value(REMOVED, &id.to_string()).is_some();
     let reach = incarnations.look(logs.clock.now_ms(), surroundings, is_removed);
     for (id, part) in &reach.outdated {
         logs.send_to(*id, Frame { to: part.incarnation, start: part.start, is_outdated: true, ..Frame::default() });

@@ -135,7 +135,7 @@ impl LogInfo {
         let dead_letters =
             node.find_queue(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.info().messages);
         let state = log.state.lock();
-        let now_ms = node.inner.clock.now_ms();
+        let now_ms = node.parts.services.clock.now_ms();
         let own = (own_incarnation, state.status());
         let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
         let status_of = |incarnation| answers.iter().chain([&own]).find(|one| one.0 == incarnation).map(|one| &one.1);

@@ -1,7 +1,6 @@
 //! Logs of a node, as all their tasks share them.
 
 use std::{
-    any::Any,
     collections::BTreeMap,
     pin::Pin,
     sync::{
@@ -11,7 +10,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use primer_core::{commit::Refused, message::Parts, trie::Trie};
+use primer_core::trie::Trie;
 use primer_mesh::log::{
     Amendment, Generations, Reach,
     query::{Answer, Frame, Query},
@@ -31,18 +30,10 @@ use super::{
     limits::{BEAT, RECORD_BYTES_MAX},
     shared_log::SharedLog,
 };
-use crate::{
-    budget::Budget,
-    clock::Clock,
-    inner::Inner,
-    journal::{CommitId, Patience},
-    log_port::{LogPort, Origin, PreparedRecord},
-    node::Node,
-    watched::Watched,
-};
+use crate::{budget::Budget, clock::Clock, inner::NodeParts, journal::CommitId, node::Node, watched::Watched};
 
 pub(crate) struct Logs {
-    node: Weak<Inner>,
+    node: Weak<NodeParts>,
     pub(super) clock: Clock,
     pub(super) budget: Arc<Budget>,
     /// Driver between the opening of the store and the start of the node.
@@ -121,11 +112,11 @@ impl Catalog {
 }
 
 impl Logs {
-    fn new(inner: &Arc<Inner>) -> Self {
+    pub(crate) fn new(parts: &Arc<NodeParts>) -> Self {
         Self {
-            node: Arc::downgrade(inner),
-            clock: inner.clock.clone(),
-            budget: Arc::clone(&inner.budget),
+            node: Arc::downgrade(parts),
+            clock: parts.services.clock.clone(),
+            budget: Arc::clone(&parts.services.budget),
             restored: Mutex::default(),
             inputs: Mutex::default(),
             has_inputs: Notify::new(),
@@ -145,12 +136,22 @@ impl Logs {
         }
     }
 
+    /// Ends all tasks.
+    pub(crate) fn end(&self) {
+        self.is_stopped.set(true);
+        self.restored.lock().take();
+        self.inputs.lock().clear();
+        self.all().iter().for_each(|log| log.close());
+        let appenders = std::mem::take(&mut *self.appenders.lock());
+        appenders.values().for_each(|appender| appender.close());
+    }
+
     pub(super) fn is_stopped(&self) -> bool {
         *self.is_stopped.borrow()
     }
 
     pub(super) fn node(&self) -> Option<Node> {
-        self.node.upgrade().map(|inner| Node { inner })
+        self.node.upgrade().map(|parts| Node { parts })
     }
 
     /// Runs a task until the node stops.
@@ -159,8 +160,10 @@ impl Logs {
     }
 
     fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
-        let runtime =
-            self.node().and_then(|node| node.inner.runtime().cloned()).unwrap_or_else(tokio::runtime::Handle::current);
+        let runtime = self
+            .node()
+            .and_then(|node| node.parts.services.runtime().cloned())
+            .unwrap_or_else(tokio::runtime::Handle::current);
         let is_stopped = Arc::clone(&self.is_stopped);
         crate::system::spawn_on(&runtime, async move {
             tokio::select! {
@@ -256,34 +259,6 @@ impl Logs {
         }
         let is_bound = definitions.values().any(|definition| !definition.bind.is_empty());
 
-        self.node().iter().for_each(|node| node.inner.has_bound_logs.store(is_bound, Ordering::Release));
-    }
-}
-
-impl Node {
-    pub(crate) fn logs(&self) -> &Arc<Logs> {
-        let port: &dyn Any = &**self.inner.logs.get_or_init(|| Box::new(Arc::new(Logs::new(&self.inner))));
-        port.downcast_ref().expect("only this function sets the port")
-    }
-}
-
-impl LogPort for Arc<Logs> {
-    fn prepare(&self, address: &str, message: &Parts<'_>, origin: Origin<'_>) -> Result<Vec<PreparedRecord>, Refused> {
-        let node = self.node().ok_or(Refused::Stopping)?;
-        let prepare = |appender: Arc<Appender>| -> Result<PreparedRecord, Refused> {
-            let record = appender.prepare(message, origin)?;
-            let node = node.clone();
-            Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
-        };
-        node.backend().appenders_of(address)?.into_iter().map(prepare).collect()
-    }
-
-    fn end(&self) {
-        self.is_stopped.set(true);
-        self.restored.lock().take();
-        self.inputs.lock().clear();
-        self.all().iter().for_each(|log| log.close());
-        let appenders = std::mem::take(&mut *self.appenders.lock());
-        appenders.values().for_each(|appender| appender.close());
+        self.node().iter().for_each(|node| node.parts.has_bound_logs.store(is_bound, Ordering::Release));
     }
 }

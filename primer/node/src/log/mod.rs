@@ -16,7 +16,7 @@ mod incarnations;
 mod info;
 mod last;
 mod limits;
-mod logs;
+pub(crate) mod logs;
 pub(crate) mod offline;
 mod operating;
 mod outbox;

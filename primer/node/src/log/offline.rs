@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     journal::{Disk, Draft, Store, StoreState},
-    log_port::Origin,
+    message::Origin,
     system::random,
 };
 

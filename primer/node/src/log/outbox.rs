@@ -66,7 +66,7 @@ pub(super) async fn await_empty(node: &Node, appender: &Appender, patience: Dura
 
 /// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.
 pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
-    let clock = &node.inner.clock;
+    let clock = &node.parts.services.clock;
     let log = node.logs().catalog.borrow().named(log);
     let last_unix_ms = log.map_or(0, |log| log.state.lock().committed.unix_ms);
     let Some(unix_ms) = appending::outbox_time(clock.wall_time(), last_unix_ms) else { return };
@@ -94,7 +94,7 @@ pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append
 /// Adds a request whose record in the store is part of `draft`.
 pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mut Draft) -> Result<(), Refused> {
     let queue = get_or_add(node, log)?;
-    let now_ms = node.inner.clock.now_ms();
+    let now_ms = node.parts.services.clock.now_ms();
     let message = crate::message::Message::new(request.encode_to_vec());
     let built = message.build(now_ms, queue.name()).map_err(|_| Refused::RecordTooLarge)?;
     let push = PushInDraft {
@@ -105,13 +105,13 @@ pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mu
         is_own: false,
         is_held: false,
     };
-    queue.shared_queue().push_in_draft(&node.inner, now_ms, push, draft).map(|_| resume(node, log))
+    queue.shared_queue().push_in_draft(&node.parts.queues, now_ms, push, draft).map(|_| resume(node, log))
 }
 
 pub(super) fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
     Ok(Queue::new(
         node.clone(),
-        node.inner.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)?,
+        node.parts.queues.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)?,
     ))
 }
 

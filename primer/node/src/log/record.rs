@@ -17,7 +17,7 @@ use primer_mesh::log::{
 use serde::de::DeserializeOwned;
 
 use super::limits::NAME_BYTES_MAX;
-use crate::{clock::time_of, definition::KeyOf, log_port::Origin, queue::item::KEY};
+use crate::{clock::time_of, definition::KeyOf, message::Origin, queue::item::KEY};
 
 /// Record of a log.
 #[derive(Debug, Clone)]

@@ -60,7 +60,7 @@ struct Chores {
 pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
-    let stored = |key| logs.node().and_then(|node| node.inner.tables.value(TABLE, key)).unwrap_or_default();
+    let stored = |key| logs.node().and_then(|node| node.parts.tables.value(TABLE, key)).unwrap_or_default();
     let mut aging = Aging::from_bytes(&stored(AGING));
     let mut arrivals = Arrivals::from_bytes(&stored(ARRIVALS));
     while let Some(node) = logs.node() {
@@ -69,7 +69,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&node)) / 32 / all.len().max(1) as u64;
-        let steady_ms = node.inner.clock.stamp().steady_ms;
+        let steady_ms = node.parts.services.clock.stamp().steady_ms;
         for log in &all {
             let expiry = expiry(log, reading, &mut arrivals, steady_ms);
             chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), expiry).await;
@@ -94,7 +94,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
 
 /// Reads the clocks. Returns `None` while the members disagree about the time of day.
 fn read_clocks(node: &Node, aging: &mut Aging) -> Option<ClockReading> {
-    let clock = &node.inner.clock;
+    let clock = &node.parts.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
     let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
     if reading.has_leapt {
@@ -127,7 +127,7 @@ fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrival
 fn limit(node: &Node) -> u64 {
     node.backend()
         .journal()
-        .map_or(node.inner.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
+        .map_or(node.parts.services.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
 }
 
 fn room(node: &Node) -> Room {
@@ -154,7 +154,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
             continue;
         };
         let mut state = log.state.lock();
-        if state.handle_eviction(node.inner.clock.now_ms(), offset, is_alone) {
+        if state.handle_eviction(node.parts.services.clock.now_ms(), offset, is_alone) {
             tracing::warn!(
                 "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its max_bytes",
                 state.layout.name
@@ -255,7 +255,7 @@ impl Chores {
     }
 
     async fn move_records(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64) -> io::Result<()> {
-        let now_ms = node.inner.clock.now_ms();
+        let now_ms = node.parts.services.clock.now_ms();
         let (index, rows) = {
             let mut state = log.state.lock();
             state.move_bytes = move_bytes.min(log.definition().max_bytes / RETENTION_STEPS) as usize;
@@ -312,7 +312,7 @@ impl Chores {
 
     /// Reads one block when its turn has come.
     async fn scrub(&mut self, node: &Node, log: &Arc<SharedLog>) -> io::Result<()> {
-        let now_ms = node.inner.clock.now_ms();
+        let now_ms = node.parts.services.clock.now_ms();
         let due = self.scrubber.next(now_ms, &log.state.lock(), random);
         if let Some(offset) = due {
             self.scrubber.handle_page(now_ms, &log.read(offset).await?.unwrap_or_default());

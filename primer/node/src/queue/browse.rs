@@ -232,7 +232,7 @@ impl Queue {
             };
             all.push((one.position, one.standing, envelope));
         }
-        let (Some(queue), Some(journal)) = (queue, self.node.inner.journal()) else { return all };
+        let (Some(queue), Some(journal)) = (queue, self.node.parts.services.journal()) else { return all };
         if stubs.is_empty() {
             return all;
         }
@@ -244,7 +244,7 @@ impl Queue {
         });
         let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
         for ((index, stub), one) in stubs.iter().zip(&loaded) {
-            let item = read(&self.node.inner.clock, one, stub);
+            let item = read(&self.node.parts.services.clock, one, stub);
             if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
                 place.2 = Some(Envelope::new(Arc::new(item), stub.position));
             }

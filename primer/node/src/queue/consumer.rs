@@ -52,7 +52,7 @@ impl Membership {
         name: &str,
         options: ConsumeOptions,
     ) -> Option<Arc<Self>> {
-        let (consumer, inbox) = shared_queue.attach(&node.inner, group, name, options)?;
+        let (consumer, inbox) = shared_queue.attach(&node.parts.queues, group, name, options)?;
         Some(Arc::new(Self { node: node.clone(), shared_queue: Arc::clone(shared_queue), group, consumer, inbox }))
     }
 
@@ -68,8 +68,8 @@ impl Membership {
             return;
         }
         let gone = unseen.iter().filter(|parcel| parcel.lease.is_none()).count();
-        self.node.inner.drops.add(Reason::Abandoned, gone as u64);
-        self.shared_queue.with(&self.node.inner, |state, now_ms| {
+        self.node.parts.services.drops.add(Reason::Abandoned, gone as u64);
+        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
             for parcel in unseen.iter().rev() {
                 let Some(lease) = parcel.lease else { continue };
                 let receipt = self.receipt(parcel.position, lease);
@@ -84,7 +84,7 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         self.send_back(self.inbox.take().into_iter());
-        self.shared_queue.with(&self.node.inner, |state, now_ms| {
+        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
             state.machine.detach(now_ms, self.group, self.consumer);
             state.inboxes.remove(&(self.group, self.consumer));
             state.change_consumers();
@@ -193,7 +193,7 @@ impl Consumer {
     #[must_use]
     pub fn is_active(&self) -> bool {
         let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.state.lock().is_active(&node.inner, *group, *consumer)
+        shared_queue.state.lock().is_active(&node.parts.queues, *group, *consumer)
     }
 
     /// Lets the consumer have the next message of a key before it has settled the last one, which is much faster with
@@ -201,13 +201,13 @@ impl Consumer {
     /// messages in sequence and returns none for a retry. In a cluster, this has an effect at the leader of the queue.
     pub fn set_pipelined(&self, is_pipelined: bool) {
         let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.inner, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
+        shared_queue.with(&node.parts.queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
     }
 
     /// Changes the number of messages that the consumer may hold. Messages above a lower number stay with the consumer.
     pub fn set_prefetch(&self, messages: u32) {
         let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.inner, |state, _| state.set_prefetch(*group, *consumer, messages));
+        shared_queue.with(&node.parts.queues, |state, _| state.set_prefetch(*group, *consumer, messages));
     }
 
     fn deliver(&self, parcel: Parcel) -> Delivery {
@@ -226,7 +226,7 @@ impl Stream for Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.inner, |state, _| state.set_prefetch(*group, *consumer, 0));
+        shared_queue.with(&node.parts.queues, |state, _| state.set_prefetch(*group, *consumer, 0));
         let waiting = self.place.inbox.take();
         self.place.send_back(std::mem::take(&mut self.taken).into_iter().chain(waiting));
     }
@@ -489,7 +489,7 @@ impl Delivery {
 
     /// Makes the queue write the message, if that write is deferred.
     pub(crate) fn end_deferral(&self) {
-        self.lease.place.shared_queue.end_deferrals(&self.lease.place.node.inner);
+        self.lease.place.shared_queue.end_deferrals(&self.lease.place.node.parts.queues);
     }
 
     /// Returns true for the input of a rule on topics that would drop its input rather than wait for ever.
@@ -504,7 +504,7 @@ impl Delivery {
         if shared_queue.is_dead() {
             return Ok(None);
         }
-        self.lease.place.node.inner.registry.dead_letters_of(&shared_queue.name).map(Some)
+        self.lease.place.node.parts.queues.registry.dead_letters_of(&shared_queue.name).map(Some)
     }
 
     /// Returns the queueing options of the message as a dead letter.
@@ -570,7 +570,7 @@ impl QueueLease {
         let mut over = 0;
         for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
             let Some(place) = same.first().map(|first| Arc::clone(&first.place)) else { continue };
-            place.shared_queue.with(&place.node.inner, |state, now_ms| {
+            place.shared_queue.with(&place.node.parts.queues, |state, now_ms| {
                 for lease in same {
                     let Some(id) = lease.id.take() else { continue };
                     let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
@@ -600,7 +600,7 @@ impl QueueLease {
     fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
         let Membership { node, shared_queue, .. } = &*self.place;
         let answered =
-            shared_queue.with(&node.inner, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
+            shared_queue.with(&node.parts.queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
         answered.map_err(|Stale| LeaseOver)
     }
 

@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{
     drops::{Reason, reason_of},
-    inner::Inner,
     journal::{Change, CommitId, Draft, Move, QueueId, Whereabouts, want},
+    queue::queues::Queues,
 };
 
 /// Maximum length of the reason in a dead letter, in bytes.
@@ -88,7 +88,7 @@ impl SharedQueue {
     /// Moves an undeliverable message to the dead letters. A message of a queue of dead letters is deleted.
     pub(super) fn dead_letter(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         position: Position,
         left: Left<Shared>,
@@ -101,8 +101,8 @@ impl SharedQueue {
             _ => Whereabouts::Nowhere,
         };
         if self.is_dead() {
-            inner.drops.add(Reason::RejectedByConsumer, 1);
-            inner.replicator.end_moved(self.key.0, position.0, None);
+            queues.services.drops.add(Reason::RejectedByConsumer, 1);
+            queues.replicator.end_moved(self.key.0, position.0, None);
             leave(&mut state.draft, &leaves, at);
             return;
         }
@@ -116,10 +116,10 @@ impl SharedQueue {
                 Death::Overflow => REASONS[2],
             },
             deliveries: verdict.deliveries,
-            died_unix_ms: inner.clock.unix_ms(),
+            died_unix_ms: queues.services.clock.unix_ms(),
         };
         let why = state.reject_reason.take_if(|_| verdict.death == Death::Rejected);
-        inner.dead_letters.log.note(inner.clock.now_ms(), &letter, why.as_deref());
+        queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
         state.hold_floor(position);
         match left {
             Left::Item(item) => {
@@ -127,29 +127,29 @@ impl SharedQueue {
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
             Left::Stub(stub) => {
-                self.dead_letter_stored(inner, state, UnreadDeadLetter { stub, letter, why, leaves, at });
+                self.dead_letter_stored(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
             }
         }
     }
 
     /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
-    fn dead_letter_stored(self: &Arc<Self>, inner: &Arc<Inner>, state: &QueueState, unread: UnreadDeadLetter) {
+    fn dead_letter_stored(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
         let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
-        let (Some(kept), Some(journal)) = (&state.kept, inner.journal()) else { return };
+        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
         let wanted = want(kept.id, &stub);
-        let inner = Arc::clone(inner);
+        let queues = queues.handle();
         let origin = Arc::clone(self);
         let position = stub.position;
         journal.store().load(vec![wanted], move |loaded| {
-            let (Some(journal), Some(one)) = (inner.journal(), loaded.first()) else { return };
+            let (Some(journal), Some(one)) = (queues.services.journal(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
-            match read(&inner.clock, one, &stub) {
+            match read(&queues.services.clock, one, &stub) {
                 Some(item) => {
                     let item = Arc::new(item);
                     let of = Arc::clone(&origin);
                     let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
-                    match dead_letter.attempt(&inner, inner.clock.now_ms(), &mut draft) {
+                    match dead_letter.attempt(&queues, queues.services.clock.now_ms(), &mut draft) {
                         Ok(unsure) => begun = Some(unsure),
                         Err(Ended) => origin.state.lock().let_go_of_floor(position),
                     }
@@ -158,14 +158,14 @@ impl SharedQueue {
                     tracing::warn!(queue = &*letter.queue, "a dead letter cannot be read now: the next start finds it");
                 }
                 None => {
-                    inner.drops.add(Reason::Damaged, 1);
+                    queues.services.drops.add(Reason::Damaged, 1);
                     leave(&mut draft, &leaves, at);
                     origin.state.lock().let_go_of_floor(position);
                 }
             }
             let commit = journal.store().submit(draft);
-            inner.dead_letters.add(Some(commit), begun.into_iter().collect());
-            inner.timers.nudge();
+            queues.dead_letters.add(Some(commit), begun.into_iter().collect());
+            queues.timers.nudge();
         });
     }
 }
@@ -183,14 +183,14 @@ impl QueueState {
 
     /// Moves all collected messages to the dead letters, as part of the draft. Returns the pending moves, with true for
     /// those in the draft and false for those that have to be repeated.
-    pub(super) fn dead_letter_all(&mut self, inner: &Arc<Inner>, now_ms: u64) -> Vec<(bool, PendingDeadLetter)> {
+    pub(super) fn dead_letter_all(&mut self, queues: &Arc<Queues>, now_ms: u64) -> Vec<(bool, PendingDeadLetter)> {
         let dead_letters = std::mem::take(&mut self.dead_letters);
         let draft = &mut self.draft;
         let mut ended = Vec::new();
         let mut unsure = Vec::new();
         for dead_letter in dead_letters {
             let position = dead_letter.position;
-            match dead_letter.attempt(inner, now_ms, draft) {
+            match dead_letter.attempt(queues, now_ms, draft) {
                 Ok(one) => unsure.push(one),
                 Err(Ended) => ended.push(position),
             }
@@ -217,8 +217,8 @@ impl PendingDeadLetters {
     }
 
     /// Completes the moves whose commits are durable. Until then, each move holds its whole message in memory.
-    pub(crate) fn complete(&self, inner: &Inner) {
-        let Some(journal) = inner.journal() else { return };
+    pub(crate) fn complete(&self, queues: &Queues) {
+        let Some(journal) = queues.services.journal() else { return };
         let mut failed = Vec::new();
         let mut sure = Vec::new();
         let mut leaving = self.leaving.lock();
@@ -236,16 +236,16 @@ impl PendingDeadLetters {
     }
 
     /// Repeats the moves that have failed.
-    pub(crate) fn repeat_failed(&self, inner: &Arc<Inner>) {
-        let Some(journal) = inner.journal() else { return };
+    pub(crate) fn repeat_failed(&self, queues: &Arc<Queues>) {
+        let Some(journal) = queues.services.journal() else { return };
         let failed = std::mem::take(&mut *self.failed.lock());
         let mut draft = Draft::default();
-        let now_ms = inner.clock.now_ms();
+        let now_ms = queues.services.clock.now_ms();
         let mut begun = Vec::new();
         for dead_letter in failed {
             let origin = Arc::clone(&dead_letter.origin);
             let position = dead_letter.position;
-            match dead_letter.attempt(inner, now_ms, &mut draft) {
+            match dead_letter.attempt(queues, now_ms, &mut draft) {
                 Ok(unsure) => begun.push(unsure),
                 Err(Ended) => origin.state.lock().let_go_of_floor(position),
             }
@@ -259,14 +259,14 @@ impl PendingDeadLetters {
 
 impl PendingDeadLetter {
     /// Adds the move to the draft. Returns the pending move, with false if it has to be repeated.
-    fn attempt(self, inner: &Arc<Inner>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
+    fn attempt(self, queues: &Arc<Queues>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
         let mut extra = self.item.extra();
         extra.id = None;
         extra.due_unix_ms = None;
         extra.dead = Some(self.letter.clone());
         let options = PushOptions { priority: self.item.priority, extra, ..PushOptions::default() };
         let message = with_reason(&self.item.message, self.why.as_deref());
-        let dead = inner.registry.dead_letters_of(&self.letter.queue);
+        let dead = queues.registry.dead_letters_of(&self.letter.queue);
         let time = Some(self.item.time_unix_ms);
         let pushed = match &dead {
             Ok(dead) => {
@@ -279,15 +279,15 @@ impl PendingDeadLetter {
                     is_held: false,
                     deferral: None,
                 };
-                dead.push_in_draft(inner, now_ms, push, draft)
+                dead.push_in_draft(queues, now_ms, push, draft)
             }
             Err(_) => Err(Refused::QueueFull),
         };
         if matches!(pushed, Ok(_) | Err(Refused::QueueFull)) {
-            inner.replicator.end_moved(
+            queues.replicator.end_moved(
                 self.origin.key.0,
                 self.position.0,
-                dead.ok().and_then(|dead| dead.await_copies(inner, 1)),
+                dead.ok().and_then(|dead| dead.await_copies(queues, 1)),
             );
         }
         match pushed {
@@ -310,12 +310,12 @@ impl PendingDeadLetter {
             }
             // The user has defined a limit for the dead letters, and they are full.
             Err(Refused::QueueFull) => {
-                inner.drops.add(Reason::QueueFull, 1);
+                queues.services.drops.add(Reason::QueueFull, 1);
                 leave(draft, &self.leaves, self.at.clone());
                 Err(Ended)
             }
-            Err(why) if inner.journal().is_none() => {
-                inner.drops.add(reason_of(why), 1);
+            Err(why) if queues.services.journal().is_none() => {
+                queues.services.drops.add(reason_of(why), 1);
                 Err(Ended)
             }
             Err(_) => Ok((false, self)),

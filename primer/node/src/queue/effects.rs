@@ -19,11 +19,12 @@ use super::{
     record,
     shared_queue::{Offer, QueueState, SharedQueue, whereabouts},
 };
+use crate::services::Handle;
 use crate::{
     cluster::Confirmation,
     drops::Reason,
-    inner::Inner,
     journal::{Change, CommitId, Draft, Whereabouts, content},
+    queue::queues::Queues,
 };
 
 /// Divisor of the memory limit for the identifiers that one queue remembers to detect duplicates.
@@ -45,13 +46,13 @@ impl SharedQueue {
     /// Assigns messages to consumers and carries out all events of the state machine.
     pub(crate) fn drive(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         now_ms: u64,
         wakers: &mut Vec<Waker>,
     ) {
-        if inner.replicator.is_on() {
-            self.prepare_dispatch(inner, state, now_ms);
+        if queues.replicator.is_on() {
+            self.prepare_dispatch(queues, state, now_ms);
         }
         state.machine.dispatch(now_ms);
         let mut held: Vec<Held> = Vec::new();
@@ -63,46 +64,49 @@ impl SharedQueue {
         if state.replicated.is_some() {
             state.share_events(now_ms, &events);
         }
-        self.carry_out(inner, state, &mut events, &mut held, wakers);
+        self.carry_out(queues, state, &mut events, &mut held, wakers);
         if state.replicated.is_some() {
-            state.keep_summary(now_ms, !held.is_empty() || inner.is_stopping());
+            state.keep_summary(now_ms, !held.is_empty() || queues.services.is_stopping());
         }
         if events.capacity() <= EVENTS_KEPT_MAX {
             state.events = events;
         }
-        self.load(inner, state);
+        self.load(queues, state);
         if state.kept.is_some() {
-            state
-                .machine
-                .chill_above((inner.budget.free() / HOT_MEMORY_PART).clamp(HOT_BYTES_MIN, 2 * READY_HOT_BYTES));
+            state.machine.chill_above(
+                (queues.services.budget.free() / HOT_MEMORY_PART).clamp(HOT_BYTES_MIN, 2 * READY_HOT_BYTES),
+            );
         }
-        state.forget_ids(inner);
+        state.forget_ids(queues);
         if let Some(deferred) = &mut state.deferred {
             // The store has to know a message before the message moves.
-            write_deferred(inner, deferred.advance(now_ms, !state.dead_letters.is_empty() || inner.is_stopping()));
+            write_deferred(
+                queues,
+                deferred.advance(now_ms, !state.dead_letters.is_empty() || queues.services.is_stopping()),
+            );
         }
         let dead_letters =
-            if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(inner, now_ms) };
+            if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(queues, now_ms) };
         let mut commit = None;
         if !held.is_empty() {
-            commit = self.deliver_when_durable(inner, state, held);
-        } else if let Some(journal) = inner.journal()
+            commit = self.deliver_when_durable(queues, state, held);
+        } else if let Some(journal) = queues.services.journal()
             && !state.draft.is_empty()
         {
             commit = Some(journal.store().note(std::mem::take(&mut state.draft)));
         }
         if !dead_letters.is_empty() {
-            inner.dead_letters.add(commit, dead_letters);
-            inner.timers.nudge();
+            queues.dead_letters.add(commit, dead_letters);
+            queues.timers.nudge();
         }
-        self.arm(inner, state);
+        self.arm(queues, state);
         let bytes = QUEUE_BYTES
             + self.name.len()
             + state.machine.memory()
             + state.replicated.as_ref().map_or(0, |one| QUEUE_BYTES + one.replica.run_count() * RUN_BYTES);
         let bytes = if state.is_ended { 0 } else { bytes };
         let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
-        state.charge.keep(&inner.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
+        state.charge.keep(&queues.services.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
         if let Some((party, charge)) = &mut state.begun_by {
             charge.set(party, bytes);
         }
@@ -111,7 +115,7 @@ impl SharedQueue {
     #[inline]
     fn carry_out(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         events: &mut Vec<Event<Shared>>,
         held: &mut Vec<Held>,
@@ -124,8 +128,8 @@ impl SharedQueue {
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
                     // An at-most-once group has one dispatcher, also in a cut.
                     let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
-                    let is_doubtful =
-                        replicated.is_some_and(|one| one.replica.is_doubtful(inner.clock.now_ms(), position.0));
+                    let is_doubtful = replicated
+                        .is_some_and(|one| one.replica.is_doubtful(queues.services.clock.now_ms(), position.0));
                     let parcel = Parcel { lease, position, attempts, is_doubtful, item, dispatcher: None };
                     if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
                         held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
@@ -136,27 +140,27 @@ impl SharedQueue {
                 Event::Done { group, position, fate, attempts, left } => match (fate, left) {
                     (Fate::Dead(death), Some(left)) => {
                         let verdict = Verdict { group: Some(group), deliveries: attempts, death, is_gone: false };
-                        self.dead_letter(inner, state, position, left, &verdict);
+                        self.dead_letter(queues, state, position, left, &verdict);
                     }
                     _ => state.group_is_done(group, position),
                 },
                 Event::Gone { group, position, fate: Fate::Dead(death), attempts, left } => {
                     let verdict = Verdict { group, deliveries: attempts, death, is_gone: true };
-                    self.dead_letter(inner, state, position, left, &verdict);
+                    self.dead_letter(queues, state, position, left, &verdict);
                 }
                 Event::Gone { group, position, fate, attempts, left } => {
-                    count(inner, fate, 1);
+                    count(queues, fate, 1);
                     if let (Fate::Void, Left::Item(item)) = (fate, &left) {
                         state.unremember(&item.0, position);
                     }
                     if fate != Fate::Void {
                         state.forget_attempts(group, position, attempts);
-                        state.note_gone(inner, position, &left);
+                        state.note_gone(queues, position, &left);
                     }
                 }
                 Event::AllDone { group, positions, .. } => state.note_all_gone(Some(group), positions),
                 Event::AllGone { positions, fate } => {
-                    count(inner, fate, positions.end - positions.start);
+                    count(queues, fate, positions.end - positions.start);
                     state.note_all_gone(None, positions);
                 }
             }
@@ -164,13 +168,13 @@ impl SharedQueue {
     }
 
     /// Sets the node's timer to the next deadline of the queue.
-    fn arm(&self, inner: &Inner, state: &mut QueueState) {
+    fn arm(&self, queues: &Queues, state: &mut QueueState) {
         let write_ms = state.deferred.as_ref().and_then(|deferred| deferred.due_ms());
         if let Some(at_ms) = state.machine.next_deadline_ms().into_iter().chain(write_ms).min()
             && at_ms < state.armed_ms
         {
             state.armed_ms = at_ms;
-            inner.timers.arm(at_ms, self.key);
+            queues.timers.arm(at_ms, self.key);
         }
     }
 }
@@ -226,10 +230,10 @@ impl QueueState {
     }
 
     /// Removes a message from the store.
-    fn note_gone(&mut self, inner: &Inner, Position(position): Position, left: &Left<Shared>) {
+    fn note_gone(&mut self, queues: &Queues, Position(position): Position, left: &Left<Shared>) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
-        kept.promptness.on_finished(position, || inner.clock.now_ms());
+        kept.promptness.on_finished(position, || queues.services.clock.now_ms());
         let at = match (whereabouts(left), left) {
             // The removal has to be written even if the message never is: a start keeps an identifier only if the store
             // knows its position.
@@ -269,8 +273,8 @@ impl QueueState {
         }
     }
 
-    fn forget_ids(&mut self, inner: &Inner) {
-        self.machine.limit_ids(inner.budget.limit() / DEDUPE_MEMORY_PART);
+    fn forget_ids(&mut self, queues: &Queues) {
+        self.machine.limit_ids(queues.services.budget.limit() / DEDUPE_MEMORY_PART);
         let forgotten = self.machine.take_forgotten_ids();
         let Some(kept) = &self.kept else { return };
         for id in forgotten {
@@ -335,22 +339,22 @@ impl SharedQueue {
     /// after a restart.
     fn deliver_when_durable(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         held: Vec<Held>,
     ) -> Option<CommitId> {
-        let commit = state.submit(inner);
-        let known = state.await_summary(inner);
-        let runtime = inner.runtime()?;
+        let commit = state.submit(queues);
+        let known = state.await_summary(queues);
+        let runtime = queues.services.runtime()?;
         state.holding.pending.push_back(HeldBatch { commit, known, held });
         if !std::mem::replace(&mut state.holding.is_awaited, true) {
-            crate::system::spawn_on(runtime, Arc::clone(self).hand_over(Arc::clone(inner)));
+            crate::system::spawn_on(runtime, Arc::clone(self).hand_over(queues.handle()));
         }
         commit
     }
 
     /// Puts held deliveries into the inboxes as their commits end. Each queue has one such task, which keeps the order.
-    async fn hand_over(self: Arc<Self>, inner: Arc<Inner>) {
+    async fn hand_over(self: Arc<Self>, queues: Handle<Queues>) {
         loop {
             let first = {
                 let holding = &mut self.state.lock().holding;
@@ -363,7 +367,7 @@ impl SharedQueue {
                 // A stopping node keeps the token.
                 let _ = known.wait().await;
             }
-            let is_durable = match inner.journal().zip(commit) {
+            let is_durable = match queues.services.journal().zip(commit) {
                 Some((journal, commit)) => journal.store().ended(commit).await,
                 None => true,
             };
@@ -373,17 +377,17 @@ impl SharedQueue {
                     if self.state.lock().inboxes.contains_key(&(group, consumer)) {
                         inbox.put(parcel, &mut wakers);
                     } else {
-                        inner.drops.add(Reason::Abandoned, 1); // the consumer has left
+                        queues.services.drops.add(Reason::Abandoned, 1); // the consumer has left
                     }
                 }
-                if inner.replicator.is_on() {
-                    self.with(&inner, |_, _| ()); // sends the messages of proxies
+                if queues.replicator.is_on() {
+                    self.with(&queues, |_, _| ()); // sends the messages of proxies
                 }
                 wakers.into_iter().for_each(Waker::wake);
                 continue;
             }
-            inner.drops.add(Reason::DiskFailed, held.len() as u64);
-            self.with(&inner, |state, now_ms| {
+            queues.services.drops.add(Reason::DiskFailed, held.len() as u64);
+            self.with(&queues, |state, now_ms| {
                 for Held { group, consumer, .. } in &held {
                     state.machine.taken(now_ms, *group, *consumer); // frees the consumer's place for another message
                 }
@@ -397,15 +401,15 @@ impl SharedQueue {
     }
 
     /// Writes the deferred messages now.
-    pub(crate) fn end_deferrals(&self, inner: &Arc<Inner>) {
+    pub(crate) fn end_deferrals(&self, queues: &Arc<Queues>) {
         if let Some(deferred) = &mut self.state.lock().deferred {
-            write_deferred(inner, deferred.advance(0, true));
+            write_deferred(queues, deferred.advance(0, true));
         }
     }
 
     /// Releases the holds of messages. The queue delivers again after the last one.
-    pub(crate) fn let_go(self: &Arc<Self>, inner: &Arc<Inner>, held: &[Position]) {
-        self.with(inner, |state, _| {
+    pub(crate) fn let_go(self: &Arc<Self>, queues: &Arc<Queues>, held: &[Position]) {
+        self.with(queues, |state, _| {
             for position in held {
                 state.machine.unhold();
                 if let Some(replicated) = &mut state.replicated {
@@ -421,13 +425,13 @@ impl SharedQueue {
     /// Returns the reason why the queue refused the message.
     pub(crate) fn push_in_draft(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         now_ms: u64,
         PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral }: PushInDraft<'_>,
         draft: &mut Draft,
     ) -> Result<PushedInDraft, Refused> {
-        let ticket = inner.journal().map(|_| Arc::default());
-        let unix_ms = inner.clock.unix_ms();
+        let ticket = queues.services.journal().map(|_| Arc::default());
+        let unix_ms = queues.services.clock.unix_ms();
         let ticket_of_it = ticket.as_ref();
         let message_of_it = message.compact();
         let options = options.clone();
@@ -443,11 +447,12 @@ impl SharedQueue {
         };
         let mut wakers = Vec::new();
         let mut state = self.state.lock();
-        let taken = self.accept(inner, &mut state, now_ms, offer);
+        let taken = self.accept(queues, &mut state, now_ms, offer);
         let pushed = taken.map(|taken| {
             let position = taken.position;
             let is_duplicate = taken.is_duplicate;
-            let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, inner.journal()) else {
+            let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, queues.services.journal())
+            else {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
             };
             if !state.draft.is_empty() {
@@ -471,7 +476,7 @@ impl SharedQueue {
             }
             PushedInDraft { position, is_kept: true, is_held, is_duplicate }
         });
-        self.drive(inner, &mut state, now_ms, &mut wakers);
+        self.drive(queues, &mut state, now_ms, &mut wakers);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         pushed
@@ -483,7 +488,7 @@ const fn is_for_lack_of_room(event: &Event<Shared>) -> bool {
     matches!(fate, Fate::Trimmed | Fate::Evicted)
 }
 
-fn count(inner: &Inner, fate: Fate, messages: u64) {
+fn count(queues: &Queues, fate: Fate, messages: u64) {
     let reason = match fate {
         Fate::Expired => Reason::Expired,
         Fate::Trimmed => Reason::QueueOverflow,
@@ -491,12 +496,15 @@ fn count(inner: &Inner, fate: Fate, messages: u64) {
         Fate::Lost => Reason::Damaged,
         Fate::Acked | Fate::Removed | Fate::Void | Fate::Dead(_) => return,
     };
-    inner.drops.add(reason, messages);
+    queues.services.drops.add(reason, messages);
 }
 
 /// Writes deferred messages, and answers the waiting publishers after the commit.
-pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
-    let Some((journal, runtime)) = inner.journal().zip(inner.runtime()).filter(|_| !due.is_empty()) else { return };
+pub(super) fn write_deferred(queues: &Arc<Queues>, due: Vec<Unwritten>) {
+    let Some((journal, runtime)) = queues.services.journal().zip(queues.services.runtime()).filter(|_| !due.is_empty())
+    else {
+        return;
+    };
     let mut draft = Draft::default();
     let mut waiting = Vec::new();
     for one in due {
@@ -509,9 +517,9 @@ pub(super) fn write_deferred(inner: &Arc<Inner>, due: Vec<Unwritten>) {
         return;
     }
     let commit = journal.store().submit(draft);
-    let inner = Arc::clone(inner);
+    let queues = queues.handle();
     crate::system::spawn_on(runtime, async move {
-        let Some(journal) = inner.journal() else { return };
+        let Some(journal) = queues.services.journal() else { return };
         let answer = if journal.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };
         for confirmation in waiting {
             confirmation.confirm(answer);

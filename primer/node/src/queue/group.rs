@@ -152,7 +152,7 @@ impl Group {
     /// unless no other group exists.
     pub fn remove(self) {
         let mut wakers = Vec::new();
-        self.shared_queue.with(&self.node.inner, |state, _| {
+        self.shared_queue.with(&self.node.parts.queues, |state, _| {
             // The group may have been removed meanwhile, and another group may have its identifier.
             if state.machine.group_named(&self.name) == Some(self.group) {
                 state.remove_group(self.group, &mut wakers);
@@ -180,8 +180,8 @@ impl Group {
     }
 
     fn ask(&self, place: &Membership, messages: u32) {
-        self.shared_queue.with(&self.node.inner, |state, now_ms| {
-            if self.node.inner.is_stopping() {
+        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
+            if self.node.parts.services.is_stopping() {
                 return; // no deliveries while stopping
             }
             state.machine.pull(now_ms, self.group, place.consumer, messages);
@@ -189,8 +189,8 @@ impl Group {
     }
 
     fn set_credit_beyond(&self, place: &Membership, messages: u32) {
-        self.shared_queue.with(&self.node.inner, |state, _| {
-            if self.node.inner.is_stopping() {
+        self.shared_queue.with(&self.node.parts.queues, |state, _| {
+            if self.node.parts.services.is_stopping() {
                 return;
             }
             let has = state

@@ -8,7 +8,7 @@ use primer_core::{
 };
 
 use super::{record, shared_queue::QueueState};
-use crate::{clock::millis, inner::Inner, journal::Change};
+use crate::{clock::millis, journal::Change, queue::queues::Queues};
 
 /// Time without a consumer after which the store records a group as idle, in milliseconds. Most consumers return
 /// earlier.
@@ -43,11 +43,11 @@ impl QueueState {
 
     /// Removes groups that have had no consumer for too long, and records in the store since when the others have been
     /// idle.
-    pub(crate) fn look_at_groups(&mut self, name: &str, inner: &Inner) {
-        let now_ms = inner.clock.stamp().steady_ms; // steady time, because groups outlive the process
+    pub(crate) fn look_at_groups(&mut self, name: &str, queues: &Queues) {
+        let now_ms = queues.services.clock.stamp().steady_ms; // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
         let idle: Vec<Idle> = self.machine.idle_groups(now_ms).collect();
-        if self.replicated.is_some() && inner.lacks_members() {
+        if self.replicated.is_some() && queues.services.lacks_members() {
             // An absent node may have consumers.
             return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since_ms: now_ms, ..one }));
         }
@@ -85,14 +85,14 @@ mod tests {
 
     /// Advances the clock by `hours`.
     fn later(node: &Node, hours: u64) {
-        let now = node.inner.clock.stamp();
-        node.inner.clock.go_on_from(Stamp { steady_ms: now.steady_ms + hours * HOUR_MS, ..now });
+        let now = node.parts.services.clock.stamp();
+        node.parts.services.clock.go_on_from(Stamp { steady_ms: now.steady_ms + hours * HOUR_MS, ..now });
     }
 
     /// Runs the removal and returns the remaining groups.
     fn look(node: &Node, queue: &Queue) -> Vec<String> {
-        let shared_queue = node.inner.registry.get(queue.name()).unwrap();
-        shared_queue.with(&node.inner, |state, _| state.look_at_groups("jobs", &node.inner));
+        let shared_queue = node.parts.queues.registry.get(queue.name()).unwrap();
+        shared_queue.with(&node.parts.queues, |state, _| state.look_at_groups("jobs", &node.parts.queues));
         queue.info().groups.into_iter().map(|group| group.name).collect()
     }
 

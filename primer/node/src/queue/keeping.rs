@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     definition::Keeping,
-    inner::Inner,
     journal::{Change, CommitId},
+    queue::queues::Queues,
 };
 
 impl QueueState {
     /// Records the queue in the store, unless it is there already or belongs in memory only.
-    pub(crate) fn begin_keeping(&mut self, name: &str, inner: &Inner) {
-        let Some(journal) = inner.journal() else { return };
+    pub(crate) fn begin_keeping(&mut self, name: &str, queues: &Queues) {
+        let Some(journal) = queues.services.journal() else { return };
         if self.definition.sync == Keeping::Memory || self.kept.is_some() || self.is_ended {
             return;
         }
@@ -32,14 +32,14 @@ impl QueueState {
         let groups: Vec<(GroupId, Box<str>, GroupOptions)> =
             self.machine.groups().map(|(group, name, options)| (group, name.into(), options)).collect();
         for (group, name, options) in groups {
-            self.keep_group(inner, group, &name, options, 0);
+            self.keep_group(queues, group, &name, options, 0);
         }
     }
 
     /// Returns true if messages are to be written to the store. A queue that is on the disk stays there, even if its
     /// definition changes to memory only.
-    pub(crate) fn may_keep(&self, inner: &Inner) -> bool {
-        inner.journal().is_some() && (self.kept.is_some() || self.definition.sync != Keeping::Memory)
+    pub(crate) fn may_keep(&self, queues: &Queues) -> bool {
+        queues.services.journal().is_some() && (self.kept.is_some() || self.definition.sync != Keeping::Memory)
     }
 
     /// Records the queue's own definition in the store.
@@ -50,8 +50,8 @@ impl QueueState {
     }
 
     /// Records a group in the store.
-    pub(crate) fn keep_group(&mut self, inner: &Inner, group: GroupId, name: &str, options: GroupOptions, from: u64) {
-        let (Some(kept), Some(journal)) = (&mut self.kept, inner.journal()) else { return };
+    pub(crate) fn keep_group(&mut self, queues: &Queues, group: GroupId, name: &str, options: GroupOptions, from: u64) {
+        let (Some(kept), Some(journal)) = (&mut self.kept, queues.services.journal()) else { return };
         let id = journal.store().new_queue();
         kept.groups.insert(group, id);
         self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
@@ -72,17 +72,18 @@ impl QueueState {
 
     /// Records an identifier in the store. Also for a duplicate, which must not be acknowledged before the original is
     /// durable.
-    pub(super) fn keep_id(&mut self, inner: &Inner, now_ms: u64, id: &[u8], position: Position) {
+    pub(super) fn keep_id(&mut self, queues: &Queues, now_ms: u64, id: &[u8], position: Position) {
         if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
-            let until_steady_ms = inner.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX);
+            let until_steady_ms =
+                queues.services.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX);
             let value = record::IdRecord { until_steady_ms, position: position.0 }.to_bytes();
             self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
         }
     }
 
     /// Submits the draft. Returns its commit, or `None` if there is nothing to write.
-    pub(crate) fn submit(&mut self, inner: &Inner) -> Option<CommitId> {
-        let journal = inner.journal()?;
+    pub(crate) fn submit(&mut self, queues: &Queues) -> Option<CommitId> {
+        let journal = queues.services.journal()?;
         (!self.draft.is_empty()).then(|| journal.store().submit_messages(std::mem::take(&mut self.draft)))
     }
 }

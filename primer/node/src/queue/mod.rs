@@ -7,6 +7,7 @@ mod consumer;
 mod dead_letter;
 mod dead_letter_log;
 mod deferred;
+pub(crate) mod definitions;
 mod effects;
 mod envelope;
 mod group;
@@ -18,10 +19,11 @@ mod moving;
 mod options;
 mod publisher;
 mod push;
+pub(crate) mod queues;
 mod reading;
 pub(crate) mod record;
 mod registry;
-mod restore;
+pub(crate) mod restore;
 pub(crate) mod shared_queue;
 pub(crate) mod timers;
 
@@ -47,7 +49,6 @@ pub use self::{
     publisher::Publisher,
     push::{InTransit, Offered, Offering, PushError, QueueBackend, Receipt},
     registry::QueueError,
-    restore::FoundQueues,
 };
 pub(crate) use self::{
     consumer::QueueLease,
@@ -164,7 +165,7 @@ impl Queue {
     /// Returns the settings of the queue.
     #[must_use]
     pub fn definition(&self) -> Arc<Definition> {
-        Arc::clone(&self.shared_queue.state.lock().definition)
+        self.shared_queue.definition()
     }
 
     /// Replaces the settings of the queue. Messages, groups and consumers stay as they are.
@@ -183,8 +184,8 @@ impl Queue {
             };
             return Err(QueueError::Definition { name: self.name().to_owned(), why });
         }
-        self.node.inner.registry.redefine(&self.node.inner, &self.shared_queue, definition)?;
-        self.share_definition();
+        self.node.parts.queues.registry.redefine(&self.node.parts.queues, &self.shared_queue, definition)?;
+        definitions::share(&self.node.parts.queues, self.name(), &self.definition());
         Ok(())
     }
 
@@ -206,7 +207,9 @@ impl Queue {
             is_paused: state.machine.is_paused(),
             is_kept: state.kept.is_some(),
             counts: *state.machine.counts(),
-            has_trimmed: state.trimmed_at_ms.is_some_and(|at_ms| self.node.inner.clock.now_ms() < at_ms + 60_000),
+            has_trimmed: state
+                .trimmed_at_ms
+                .is_some_and(|at_ms| self.node.parts.services.clock.now_ms() < at_ms + 60_000),
             oldest: state.oldest(),
             groups: groups.collect(),
             leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),
@@ -244,7 +247,7 @@ impl Queue {
         primer_core::queue::name::check_group(name).map_err(|why| QueueError::Name { name: name.to_owned(), why })?;
         let group = self
             .shared_queue
-            .group(&self.node.inner, name, options, from_now, party)
+            .group(&self.node.parts.queues, name, options, from_now, party)
             .ok_or(QueueError::TooManyGroups)?;
         Ok(Group::new(self.node.clone(), Arc::clone(&self.shared_queue), group, name))
     }
@@ -269,10 +272,10 @@ impl Queue {
     }
 
     fn set_paused(&self, is_paused: bool) {
-        let inner = &self.node.inner;
-        self.shared_queue.with(inner, |state, _| {
-            self.shared_queue.make_known(inner, state);
-            state.set_paused(inner, is_paused);
+        let queues = &self.node.parts.queues;
+        self.shared_queue.with(queues, |state, _| {
+            self.shared_queue.make_known(queues, state);
+            state.set_paused(queues, is_paused);
         });
     }
 
@@ -296,11 +299,11 @@ impl Queue {
     #[must_use]
     pub fn is_surely_empty(&self) -> bool {
         let state = self.shared_queue.state.lock();
-        state.messages() == 0 && state.knows_all_messages(&self.node.inner)
+        state.messages() == 0 && state.knows_all_messages(&self.node.parts.queues)
     }
 
     fn purge_here(&self) -> usize {
-        self.shared_queue.with(&self.node.inner, |state, _| {
+        self.shared_queue.with(&self.node.parts.queues, |state, _| {
             // The ends of purged messages must not be among the hidden ones, or the next leader would deliver them.
             if let Some(replicated) = &mut state.replicated {
                 replicated.replica.reveal_ends();

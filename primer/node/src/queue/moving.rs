@@ -111,11 +111,11 @@ impl Queue {
 
     /// Moves one message. Returns `None` if a consumer holds the message, or if the message has no destination.
     fn move_one(&self, target: Option<&Self>, seen: &Seen, pending: &mut Vec<PendingMove>) -> Option<bool> {
-        let inner = &self.node.inner;
+        let queues = &self.node.parts.queues;
         let item = seen.envelope.item();
-        let origin = || inner.registry.get_or_make(inner, &item.dead()?.queue).ok();
+        let origin = || queues.registry.get_or_make(queues, &item.dead()?.queue).ok();
         let target = target.map_or_else(origin, |target| Some(target.shared_queue.clone()))?;
-        if inner.journal().is_some_and(|journal| journal.admits().is_err()) {
+        if queues.services.journal().is_some_and(|journal| journal.admits().is_err()) {
             return Some(false); // neither queue accepts messages, so the message keeps its place
         }
         let mut draft = Draft::default();
@@ -130,7 +130,7 @@ impl Queue {
             extra.dead = None;
         }
         let options = PushOptions { priority: item.priority, extra, ..PushOptions::default() };
-        let now_ms = inner.clock.now_ms();
+        let now_ms = queues.services.clock.now_ms();
         let time = Some(item.time_unix_ms);
         let message = &item.message;
         let push = PushInDraft {
@@ -141,23 +141,23 @@ impl Queue {
             is_held: false,
             deferral: None,
         };
-        let is_taken = target.push_in_draft(inner, now_ms, push, &mut draft);
+        let is_taken = target.push_in_draft(queues, now_ms, push, &mut draft);
         if is_taken.is_err() {
             let options = PushOptions { extra: item.extra(), ..options };
             let push = PushInDraft { options: &options, ..push };
-            if let Err(why) = self.shared_queue.push_in_draft(inner, now_ms, push, &mut draft) {
-                if inner.journal().is_none() {
-                    inner.drops.add(reason_of(why), 1);
+            if let Err(why) = self.shared_queue.push_in_draft(queues, now_ms, push, &mut draft) {
+                if queues.services.journal().is_none() {
+                    queues.services.drops.add(reason_of(why), 1);
                 }
                 // The store keeps its record, so the next start finds the message in its old place.
                 return Some(false);
             }
         }
-        let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(inner, 1);
+        let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(queues, 1);
         let position = seen.envelope.position();
-        let commit = inner.journal().map(|journal| journal.store().submit(draft));
+        let commit = queues.services.journal().map(|journal| journal.store().submit(draft));
         if let Some(commit) = commit {
-            inner.dead_letters.moved(commit, &self.shared_queue, position);
+            queues.dead_letters.moved(commit, &self.shared_queue, position);
         }
         pending.push(PendingMove { position, commit, copied });
         Some(is_taken.is_ok())
@@ -166,15 +166,15 @@ impl Queue {
     /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
     /// because the caller may give up. Returns `None` without a cluster.
     fn end_at_other_nodes(&self, pending: Vec<PendingMove>) -> Option<JoinHandle<()>> {
-        let inner = Arc::clone(&self.node.inner);
+        let queues = self.node.parts.queues.handle();
         let queue = Arc::clone(&self.shared_queue);
-        if !inner.replicator.is_on() || pending.is_empty() {
+        if !queues.replicator.is_on() || pending.is_empty() {
             return None;
         }
         Some(crate::system::spawn(async move {
             let mut safe = Vec::new();
             for PendingMove { position, commit, copied } in pending {
-                if let Some((journal, commit)) = inner.journal().zip(commit)
+                if let Some((journal, commit)) = queues.services.journal().zip(commit)
                     && !journal.store().ended(commit).await
                 {
                     continue;
@@ -185,8 +185,8 @@ impl Queue {
                 }
                 safe.push(position);
             }
-            queue.with(&inner, |state, now_ms| {
-                safe.iter().for_each(|position| state.end_move(&inner, position.0));
+            queue.with(&queues, |state, now_ms| {
+                safe.iter().for_each(|position| state.end_move(&queues, position.0));
                 // Without the summary in the store, other nodes would send the messages back after a restart.
                 state.keep_summary(now_ms, true);
             });
@@ -199,7 +199,7 @@ impl Queue {
         state
             .deferred
             .iter_mut()
-            .for_each(|deferred| super::effects::write_deferred(&self.node.inner, deferred.advance(0, true)));
+            .for_each(|deferred| super::effects::write_deferred(&self.node.parts.queues, deferred.advance(0, true)));
         let left = state.machine.remove_one(position);
         // The move in the draft replaces the event about the removal.
         drop(state.machine.take_events());

@@ -210,10 +210,10 @@ impl Queue {
 
     /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
     pub(crate) async fn push_dead(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
-        let inner = &self.node.inner;
+        let queues = &self.node.parts.queues;
         let priority = self.shared_queue.state.lock().definition.priority;
         let built = letters.into_iter().map(|(message, letter, why)| {
-            inner.dead_letters.log.note(inner.clock.now_ms(), &letter, why.as_deref());
+            queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
             let options = PushOptions {
                 priority,
                 extra: Extra { dead: Some(letter), ..Extra::default() },
@@ -230,9 +230,9 @@ impl Queue {
 
     /// Adds messages to the queue under one lock.
     pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
-        let inner = &self.node.inner;
+        let queues = &self.node.parts.queues;
         let definition = Arc::clone(&self.shared_queue.state.lock().definition);
-        let now_ms = inner.clock.now_ms();
+        let now_ms = queues.services.clock.now_ms();
         let topic = self.default_topic();
         let built: Vec<Result<(Stored, PushOptions), MessageError>> = messages
             .iter()
@@ -246,9 +246,9 @@ impl Queue {
     }
 
     fn begin_built(&self, built: Vec<Result<(Stored, PushOptions), MessageError>>) -> Vec<Result<Underway, PushError>> {
-        let inner = &self.node.inner;
-        let unix_ms = inner.clock.unix_ms();
-        self.shared_queue.with(inner, |state, now_ms| {
+        let queues = &self.node.parts.queues;
+        let unix_ms = queues.services.clock.unix_ms();
+        self.shared_queue.with(queues, |state, now_ms| {
             let mut begun = Vec::with_capacity(built.len());
             for one in built {
                 begun.push(
@@ -258,13 +258,14 @@ impl Queue {
             }
             let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
             let submit = if is_awaited { Store::submit_messages } else { Store::write };
-            let commit = inner.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
+            let commit =
+                queues.services.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
             let commit = commit.filter(|_| is_awaited);
             let mut notifier = Notifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
             let mut underway = |taken| {
                 let here = self.underway(taken, commit, &mut notifier);
-                match state.await_copies(inner, 1) {
+                match state.await_copies(queues, 1) {
                     Some(copied) => Underway::Copying(Box::new(here), copied),
                     None => here,
                 }
@@ -282,8 +283,8 @@ impl Queue {
         message: Stored,
         options: PushOptions,
     ) -> Result<Taken, PushError> {
-        let inner = &self.node.inner;
-        let ticket = state.may_keep(inner).then(Arc::<Ticket>::default);
+        let queues = &self.node.parts.queues;
+        let ticket = state.may_keep(queues).then(Arc::<Ticket>::default);
         let copy = ticket.is_some().then(|| message.clone());
         let offer = Offer {
             message,
@@ -295,9 +296,9 @@ impl Queue {
             accepts_under_replication: false,
             copy_of: None,
         };
-        let mut taken = self.shared_queue.accept(inner, state, now_ms, offer).map_err(|why| self.refused(why))?;
+        let mut taken = self.shared_queue.accept(queues, state, now_ms, offer).map_err(|why| self.refused(why))?;
         if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
-            (ticket, copy, taken.note.take(), inner.journal())
+            (ticket, copy, taken.note.take(), queues.services.journal())
         {
             content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &copy);
         }
@@ -338,7 +339,7 @@ impl Queue {
             let _ = copied.wait().await;
             underway = here;
         }
-        if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.node.inner.journal()) {
+        if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.node.parts.services.journal()) {
             // `finish_push` reads the outcome.
             let _ = journal.store().ended(*commit).await;
         }
@@ -358,20 +359,20 @@ impl Queue {
             }
             Underway::Waits { notifier, commit } => (notifier, commit),
         };
-        if let Some(journal) = self.node.inner.journal()
+        if let Some(journal) = self.node.parts.services.journal()
             && let Some(answer) = Accepted::by(journal, commit)
         {
             let has_failed = answer.is_err();
             notifier.answer_first(answer);
             if has_failed {
-                self.shared_queue.with(&self.node.inner, |state, _| state.machine.end_void());
+                self.shared_queue.with(&self.node.parts.queues, |state, _| state.machine.end_void());
             }
         }
         self.receipt(&mut notifier)
     }
 
     fn refused(&self, why: Refused) -> PushError {
-        self.node.inner.drops.add(crate::drops::reason_of(why), 1);
+        self.node.parts.services.drops.add(crate::drops::reason_of(why), 1);
         PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why }
     }
 
@@ -397,7 +398,7 @@ impl Queue {
     /// Drops the handle. Forgets the queue's name if the queue is empty and has no other handle.
     pub fn forget_unless_used(self) {
         let Self { node, shared_queue } = self;
-        node.inner.registry.forget(&node.inner, &shared_queue);
+        node.parts.queues.registry.forget(&node.parts.queues, &shared_queue);
     }
 }
 
@@ -420,8 +421,11 @@ impl QueueBackend<'_> {
     /// queue; `None` without a cluster. Left out are messages whose results still lack copies.
     #[must_use]
     pub fn known_everywhere(self) -> Option<Arc<Confirmation>> {
-        let inner = &self.queue.node.inner;
-        inner.replicator.is_on().then(|| self.queue.shared_queue.with(inner, |state, _| state.await_summary(inner)))?
+        let queues = &self.queue.node.parts.queues;
+        queues
+            .replicator
+            .is_on()
+            .then(|| self.queue.shared_queue.with(queues, |state, _| state.await_summary(queues)))?
     }
 
     /// Returns true at the first call for a queue that was created by the mere use of its name.
@@ -434,15 +438,15 @@ impl QueueBackend<'_> {
     /// Charges the queue to the party that created it, for as long as the queue exists. Each such queue holds a clone
     /// of `party`.
     pub fn begun_by(self, party: &Arc<Budget>) {
-        self.queue
-            .shared_queue
-            .with(&self.queue.node.inner, |state, _| state.begun_by = Some((Arc::clone(party), Charge::default())));
+        self.queue.shared_queue.with(&self.queue.node.parts.queues, |state, _| {
+            state.begun_by = Some((Arc::clone(party), Charge::default()));
+        });
     }
 
     /// Returns the present queue with the name of a deleted queue. Creates the queue if necessary.
     #[must_use]
     pub fn successor(self) -> Option<Queue> {
-        self.queue.node.inner.registry.await_changes();
+        self.queue.node.parts.queues.registry.await_changes();
         self.queue.node.queue(&self.queue.shared_queue.name).ok()
     }
 
@@ -452,9 +456,9 @@ impl QueueBackend<'_> {
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
     pub fn offer(self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
-        let inner = &self.queue.node.inner;
-        self.queue.shared_queue.with(inner, |state, now_ms| {
-            self.offer_locked(state, now_ms, inner.clock.unix_ms(), message.compact(), how)
+        let queues = &self.queue.node.parts.queues;
+        self.queue.shared_queue.with(queues, |state, now_ms| {
+            self.offer_locked(state, now_ms, queues.services.clock.unix_ms(), message.compact(), how)
         })
     }
 
@@ -465,7 +469,7 @@ impl QueueBackend<'_> {
     ) -> Vec<Result<Offered, Refused>> {
         let mut results = Vec::with_capacity(messages.len());
         self.queue.shared_queue.with_each(
-            &self.queue.node.inner,
+            &self.queue.node.parts.queues,
             messages,
             |state, (now_ms, unix_ms), (message, how)| {
                 results.push(self.offer_locked(state, now_ms, unix_ms, message.compact(), how));
@@ -542,12 +546,12 @@ impl QueueBackend<'_> {
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
     ) -> Result<Offered, Refused> {
-        let inner = &self.queue.node.inner;
-        self.queue.shared_queue.with(inner, |state, now_ms| {
+        let queues = &self.queue.node.parts.queues;
+        self.queue.shared_queue.with(queues, |state, now_ms| {
             let offer = Offer {
                 message: built.compact(),
                 options: message.push_options(built, &state.definition).tapped(true),
-                unix_ms: inner.clock.unix_ms(),
+                unix_ms: queues.services.clock.unix_ms(),
                 time_unix_ms: None,
                 ticket,
                 is_own: false,
@@ -565,13 +569,13 @@ impl QueueBackend<'_> {
         offer: Offer<'_>,
         deferral: Option<Deferral>,
     ) -> Result<Offered, Refused> {
-        let inner = &self.queue.node.inner;
-        let own = deferral.filter(|_| state.may_keep(inner)).map(|deferral| (deferral, Arc::default()));
-        let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(inner));
+        let queues = &self.queue.node.parts.queues;
+        let own = deferral.filter(|_| state.may_keep(queues)).map(|deferral| (deferral, Arc::default()));
+        let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(queues));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
         let Taken { position, accepted, note, is_at_once, is_duplicate } =
-            self.queue.shared_queue.accept(inner, state, now_ms, offer)?;
+            self.queue.shared_queue.accept(queues, state, now_ms, offer)?;
         Ok(match (note, own.zip(copy)) {
             (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
                 let due_ms = now_ms.saturating_add(delay_ms);
@@ -593,7 +597,7 @@ impl QueueBackend<'_> {
     /// confirmation stands for the last `messages` messages.
     #[must_use]
     pub fn await_copies(self, messages: u64) -> Option<Arc<Confirmation>> {
-        self.queue.shared_queue.await_copies(&self.queue.node.inner, messages)
+        self.queue.shared_queue.await_copies(&self.queue.node.parts.queues, messages)
     }
 
     /// Checks that the queue takes copies of a user's publishes to a topic, so that a frontend can refuse a publish
@@ -605,14 +609,14 @@ impl QueueBackend<'_> {
         if self.queue.shared_queue.state.lock().definition.overflow != Full::Reject {
             return Ok(());
         }
-        let inner = &self.queue.node.inner;
+        let queues = &self.queue.node.parts.queues;
         let party = PartyId::of_user(user);
         let messages = lens.len();
         let cost = lens.map(super::item::cost).sum();
-        self.queue.shared_queue.with(inner, |state, now_ms| {
-            state.check_memory(inner, party, cost)?;
-            if let Some(journal) = inner.journal().filter(|_| state.kept.is_some()) {
-                journal.admits_kept(&inner.budget)?;
+        self.queue.shared_queue.with(queues, |state, now_ms| {
+            state.check_memory(queues, party, cost)?;
+            if let Some(journal) = queues.services.journal().filter(|_| state.kept.is_some()) {
+                journal.admits_kept(&queues.services.budget)?;
             }
             if state.machine.admits(now_ms, party, messages, cost) {
                 return Ok(());

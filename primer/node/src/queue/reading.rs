@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     clock::Clock,
-    inner::Inner,
     journal::{Loaded, LoadedMessage, Whereabouts, content, want},
+    queue::queues::Queues,
 };
 
 /// Delay before a failed read is retried, in milliseconds.
@@ -20,27 +20,27 @@ const READ_AGAIN_MS: u64 = 200;
 
 impl SharedQueue {
     /// Starts to read the messages for which a consumer waits.
-    pub(super) fn load(self: &Arc<Self>, inner: &Arc<Inner>, state: &mut QueueState) {
+    pub(super) fn load(self: &Arc<Self>, queues: &Arc<Queues>, state: &mut QueueState) {
         if state.is_loading {
             return;
         }
         let stubs = state.machine.take_to_load();
-        let (Some(kept), Some(journal)) = (&state.kept, inner.journal()) else { return };
+        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
         if stubs.is_empty() {
             return;
         }
         state.is_loading = true;
         let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
-        let clock = inner.clock.clone();
+        let clock = queues.services.clock.clone();
         let me = Arc::clone(self);
-        let inner = Arc::clone(inner);
+        let queues = queues.handle();
         let mut last = None;
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
         journal.store().load_with(
             wants,
             move |index, one| decode(&clock, &one, &stubs[index], &mut last).map(Arc::new),
             move |loaded| {
-                me.with(&inner, |state, now_ms| {
+                me.with(&queues, |state, now_ms| {
                     state.is_loading = false;
                     let mut is_unreadable = false;
                     for one in loaded {
@@ -54,7 +54,7 @@ impl SharedQueue {
                     if is_unreadable {
                         // Delays the next read, which the machine requests when it dispatches.
                         state.is_loading = true;
-                        inner.timers.arm(now_ms + READ_AGAIN_MS, me.key);
+                        queues.timers.arm(now_ms + READ_AGAIN_MS, me.key);
                     }
                 });
             },

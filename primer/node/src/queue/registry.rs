@@ -20,8 +20,8 @@ use primer_core::{
 use super::shared_queue::{QueueKey, QueueState, SharedQueue};
 use crate::{
     definition::{Definition, DefinitionError, Patterns},
-    inner::Inner,
     journal::Change,
+    queue::queues::Queues,
 };
 
 /// Error of a queue that could not be created, changed or found. Nothing has changed.
@@ -145,7 +145,7 @@ impl Registry {
 
     /// Returns the queue with this name. A missing queue is created with the most specific matching definition, but is
     /// not listed before it is defined or receives a message.
-    pub(crate) fn get_or_make(&self, inner: &Arc<Inner>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
+    pub(crate) fn get_or_make(&self, queues: &Arc<Queues>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
         if let Some(known) = self.get(name).filter(|_| !name::is_internal(name)) {
             return Ok(known);
         }
@@ -154,7 +154,7 @@ impl Registry {
         let shared_queue = self.add(name, definition, false)?;
         shared_queue.is_begun.store(true, Ordering::Relaxed);
         if is_defined {
-            self.make_known(inner, &shared_queue);
+            self.make_known(queues, &shared_queue);
         }
         Ok(shared_queue)
     }
@@ -162,7 +162,7 @@ impl Registry {
     /// Creates a queue with this definition. Returns the existing queue if its definition is the same.
     pub(crate) fn make(
         &self,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         name: &str,
         definition: Definition,
     ) -> Result<Arc<SharedQueue>, QueueError> {
@@ -175,25 +175,25 @@ impl Registry {
                 return if is_same { Ok(known) } else { Err(QueueError::Exists(name.to_owned())) };
             }
             Some(waited_for) => {
-                self.change(inner, &waited_for, definition);
+                self.change(queues, &waited_for, definition);
                 return Ok(waited_for);
             }
             None => {
                 let shared_queue = self.add(name, definition.clone(), true)?;
                 if *shared_queue.state.lock().definition != definition {
-                    self.change(inner, &shared_queue, definition); // a consumer asked for the queue at the same moment
+                    self.change(queues, &shared_queue, definition); // a consumer asked for the queue at the same moment
                 }
                 shared_queue
             }
         };
-        self.make_known(inner, &shared_queue);
+        self.make_known(queues, &shared_queue);
         Ok(shared_queue)
     }
 
     /// Replaces the definition of a queue. Its messages stay.
     pub(crate) fn redefine(
         &self,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         shared_queue: &Arc<SharedQueue>,
         definition: Definition,
     ) -> Result<(), QueueError> {
@@ -202,22 +202,22 @@ impl Registry {
         if shared_queue.state.lock().is_ended {
             return Err(QueueError::Unknown(shared_queue.name.to_string()));
         }
-        self.change(inner, shared_queue, definition);
+        self.change(queues, shared_queue, definition);
         Ok(())
     }
 
     /// Applies a valid definition. The caller holds `changes`.
-    fn change(&self, inner: &Arc<Inner>, shared_queue: &Arc<SharedQueue>, definition: Definition) {
+    fn change(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>, definition: Definition) {
         // Filters in both definitions stay bound throughout, so that no publish is missed.
         let before = Arc::clone(&shared_queue.state.lock().definition);
         self.bind_to(shared_queue, &definition.bind);
         let gone: Vec<&String> = before.bind.iter().filter(|filter| !definition.bind.contains(filter)).collect();
         self.unbind_from(shared_queue, &gone);
-        shared_queue.with(inner, |state, _| {
+        shared_queue.with(queues, |state, _| {
             state.set_definition(definition, shared_queue.is_dead());
             state.is_own = true;
-            shared_queue.make_known(inner, state);
-            state.begin_keeping(&shared_queue.name, inner); // needed if it was in memory only
+            shared_queue.make_known(queues, state);
+            state.begin_keeping(&shared_queue.name, queues); // needed if it was in memory only
             state.keep_definition();
         });
     }
@@ -246,7 +246,7 @@ impl Registry {
     /// Returns the number of messages; `None` if `agrees` has returned false under the queue's lock.
     pub(crate) fn remove(
         &self,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         name: &str,
         agrees: impl FnOnce(&Arc<SharedQueue>, &mut QueueState, &mut Vec<Waker>) -> bool,
     ) -> Result<Option<usize>, QueueError> {
@@ -256,7 +256,7 @@ impl Registry {
             .filter(|shared_queue| shared_queue.is_known())
             .ok_or_else(|| QueueError::Unknown(name.to_owned()))?;
         let mut wakers = Vec::new();
-        let gone = shared_queue.with(inner, |state, _| {
+        let gone = shared_queue.with(queues, |state, _| {
             if !agrees(&shared_queue, state, &mut wakers) {
                 return None;
             }
@@ -288,21 +288,21 @@ impl Registry {
     /// Forgets an empty queue without a definition of its own once it has been unused for [`WAIT_MS`], because names
     /// may come from outside and each takes memory. `shared_queue` must be the caller's only handle. Returns true if
     /// the queue was forgotten.
-    pub(crate) fn forget_unused(&self, inner: &Arc<Inner>, shared_queue: &Arc<SharedQueue>, now_ms: u64) -> bool {
+    pub(crate) fn forget_unused(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>, now_ms: u64) -> bool {
         let idle_since_ms = {
             let mut state = shared_queue.state.lock();
             let is_idle =
-                Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.holds_nothing(inner, shared_queue, &state);
+                Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.holds_nothing(queues, shared_queue, &state);
             let since_ms = is_idle.then(|| state.idle_since_ms.unwrap_or(now_ms));
             state.idle_since_ms = since_ms;
             since_ms
         };
         idle_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(WAIT_MS))
-            && self.forget(inner, shared_queue)
+            && self.forget(queues, shared_queue)
     }
 
     /// Forgets such a queue at once. Used for a name that a client made up and pushed nothing to.
-    pub(crate) fn forget(&self, inner: &Arc<Inner>, shared_queue: &Arc<SharedQueue>) -> bool {
+    pub(crate) fn forget(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) -> bool {
         {
             // No new handle can appear while both maps are locked. `try_lock`, because the thread that holds the
             // queue's lock may be waiting for one of the maps.
@@ -313,12 +313,12 @@ impl Registry {
             else {
                 return false;
             };
-            if state.is_ended || !self.holds_nothing(inner, shared_queue, &state) {
+            if state.is_ended || !self.holds_nothing(queues, shared_queue, &state) {
                 return false;
             }
             state.is_ended = true;
             state.replicated = None;
-            if let (Some(kept), Some(journal)) = (state.kept.take(), inner.journal()) {
+            if let (Some(kept), Some(journal)) = (state.kept.take(), queues.services.journal()) {
                 // Before another queue can get this name. Two queues with the same name could not be restored after a
                 // crash.
                 let mut draft = std::mem::take(&mut state.draft);
@@ -328,15 +328,15 @@ impl Registry {
             by_name.remove(&shared_queue.name);
             by_key.remove(&shared_queue.key);
         }
-        shared_queue.with(inner, |_, _| ()); // releases its charge
+        shared_queue.with(queues, |_, _| ()); // releases its charge
         true
     }
 
     /// Returns true if the queue has nothing to lose, and a new queue with the same name would be identical.
-    fn holds_nothing(&self, inner: &Inner, shared_queue: &SharedQueue, state: &QueueState) -> bool {
+    fn holds_nothing(&self, queues: &Queues, shared_queue: &SharedQueue, state: &QueueState) -> bool {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
         // An absent node has yet to learn which messages are done.
-        let is_awaited = state.replicated.is_some() && inner.lacks_members();
+        let is_awaited = state.replicated.is_some() && queues.services.lacks_members();
         let is_unused = state.machine.is_unused() && state.messages() == 0;
         state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_said() && !is_awaited))
     }
@@ -386,8 +386,8 @@ impl Registry {
         Ok(shared_queue)
     }
 
-    fn make_known(&self, inner: &Arc<Inner>, shared_queue: &Arc<SharedQueue>) {
-        shared_queue.with(inner, |state, _| shared_queue.make_known(inner, state));
+    fn make_known(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) {
+        shared_queue.with(queues, |state, _| shared_queue.make_known(queues, state));
     }
 
     fn bind(&self, shared_queue: &Arc<SharedQueue>) {
@@ -443,12 +443,12 @@ mod tests {
     #[test]
     fn names_that_nobody_uses_are_forgotten() {
         let node = Node::still(1 << 20);
-        let registry = &node.inner.registry;
+        let registry = &node.parts.queues.registry;
         for number in 0..1_000 {
             let waited_for = node.queue(&format!("waited-for/{number}")).unwrap();
             drop(waited_for.consume(1).unwrap());
         }
-        assert!(node.inner.budget.used() > 1_000_000);
+        assert!(node.parts.services.budget.used() > 1_000_000);
         let held = node.queue("waited-for/0").unwrap();
         let worker = node.queue("waited-for/1").unwrap().consume(1).unwrap();
         node.create_queue("made", Definition::default()).unwrap();
@@ -456,13 +456,13 @@ mod tests {
             registry
                 .all()
                 .into_iter()
-                .filter(|shared_queue| registry.forget_unused(&node.inner, shared_queue, now_ms))
+                .filter(|shared_queue| registry.forget_unused(&node.parts.queues, shared_queue, now_ms))
                 .count()
         };
         assert_eq!((look(1), look(WAIT_MS)), (0, 0));
         assert_eq!(look(WAIT_MS + 1), 998);
         assert_eq!(registry.all().len(), 3);
-        assert!(node.inner.budget.used() < 10_000, "{}", node.inner.budget.used());
+        assert!(node.parts.services.budget.used() < 10_000, "{}", node.parts.services.budget.used());
         drop((held, worker));
         assert_eq!((look(2 * WAIT_MS), look(3 * WAIT_MS)), (0, 2));
         assert!(node.find_queue("made").is_some());

@@ -21,23 +21,19 @@ use crate::{
     clock::Clock,
     definition::Definition,
     drops::Reason,
-    inner::Inner,
     journal::{
         self, Change, Draft, Intervals, Journal, Outline, QueueId, QueueState, Run, Shown, StoreState, Stored, content,
     },
-    keyed::content::FoundRows,
-    log::stored::FoundBatches,
+    queue::queues::Queues,
 };
 
 /// Messages of queues, collected while the store is opened.
 #[derive(Debug, Default)]
-pub struct FoundQueues {
+pub(crate) struct FoundMessages {
     queues: HashMap<QueueId, FoundQueue>,
     /// Groups in the store, by their queues; `None` until the first queue needs them.
     groups: Option<BTreeMap<QueueId, Vec<QueueId>>>,
     left_out: u64,
-    pub(crate) of_logs: FoundBatches,
-    pub(crate) rows: FoundRows,
 }
 
 /// Queue whose messages are being found. They go straight into its machine, which keeps little for each of them.
@@ -118,24 +114,21 @@ impl FoundQueue {
     }
 }
 
-impl FoundQueues {
-    /// Returns the outline of a message of a queue, unless the message is delayed. This is the store's
-    /// [`Outliner`](journal::Outliner).
-    #[must_use]
-    pub fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
+impl FoundMessages {
+    /// Returns the outline of a message of a queue, unless the message is delayed.
+    pub(crate) fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
         name.first().filter(|kind| **kind == record::QUEUE)?;
         let note = note_of(stored).filter(|note| note.extra.due_unix_ms.is_none())?;
         Some(outline_of(stored, &note))
     }
 
-    /// Adds messages. Returns `false` if they belong to no queue, log or keyed table.
-    pub fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) -> bool {
+    /// Adds messages. Returns `false` if they belong to no queue.
+    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) -> bool {
         let is_queue = |id| state.queue(id).is_some_and(|queue| queue.name.first() == Some(&record::QUEUE));
         match shown {
             Shown::Run(run) if is_queue(run.queue) => self.found(state, run.queue).take(clock, state, run),
-            Shown::Run(_) => return false,
             Shown::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
-            Shown::Message(stored) => return self.of_logs.take(state, stored) || self.rows.take(state, stored),
+            _ => return false,
         }
         true
     }
@@ -156,7 +149,7 @@ impl FoundQueues {
     }
 
     /// Restores all queues. Call this before the first push.
-    pub(crate) fn restore(mut self, inner: &Arc<Inner>, journal: &Journal, state: &StoreState) {
+    pub(crate) fn restore(mut self, queues: &Arc<Queues>, journal: &Journal, state: &StoreState) {
         let mut draft = Draft::default();
         for (id, known) in state.queues() {
             let Some((&record::QUEUE, name)) = known.name.split_first() else { continue };
@@ -165,13 +158,13 @@ impl FoundQueues {
             let shared_queue = std::str::from_utf8(name).ok().and_then(|name| {
                 let definition = known.entries.get(record::DEFINITION);
                 let definition = definition.and_then(|json| serde_json::from_slice::<Definition>(json).ok());
-                inner.registry.restore(name, definition).ok()
+                queues.registry.restore(name, definition).ok()
             });
             match shared_queue.filter(|shared_queue| !shared_queue.is_known()) {
-                Some(shared_queue) => restore_one(inner, &shared_queue, state, (id, known), found),
+                Some(shared_queue) => restore_one(queues, &shared_queue, state, (id, known), found),
                 None => {
                     // The name is invalid or occurs twice, so the messages cannot be reached.
-                    inner.drops.add(Reason::Damaged, found.messages);
+                    queues.services.drops.add(Reason::Damaged, found.messages);
                     let with_groups = found.groups.values().map(|group| group.id).chain([id]);
                     with_groups.for_each(|id| draft.change(Change::Drop(id)));
                 }
@@ -180,7 +173,7 @@ impl FoundQueues {
         for orphan in self.groups.unwrap_or_else(|| groups_by_queue(state)).into_values().flatten() {
             draft.change(Change::Drop(orphan));
         }
-        inner.drops.add(Reason::Damaged, self.left_out);
+        queues.services.drops.add(Reason::Damaged, self.left_out);
         journal.store().note(draft);
     }
 }
@@ -215,16 +208,16 @@ fn take_groups(all: &mut Option<BTreeMap<QueueId, Vec<QueueId>>>, state: &StoreS
 }
 
 fn restore_one(
-    inner: &Arc<Inner>,
+    queues: &Arc<Queues>,
     shared_queue: &Arc<SharedQueue>,
     store: &StoreState,
     (kept_id, known): (QueueId, &QueueState),
     FoundQueue { mut machine, groups, messages, finished, mut replica }: FoundQueue,
 ) {
-    if inner.journal().is_some_and(|journal| journal.is_damaged) {
+    if queues.services.journal().is_some_and(|journal| journal.is_damaged) {
         let missing = count_missing(known, machine.next_position().0, messages);
         machine.count_lost(missing);
-        inner.drops.add(Reason::Damaged, missing);
+        queues.services.drops.add(Reason::Damaged, missing);
     }
     let groups = || groups.iter().filter_map(|(group, found)| Some((*group, found, store.queue(found.id)?)));
     // Groups may have settled messages that never reached the disk. A new message at such a position would be lost for
@@ -232,8 +225,8 @@ fn restore_one(
     let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
     let next = of_groups.fold(machine.next_position().0.max(known.next_free()), u64::max);
     machine.skip_to(Position(next));
-    let steady_ms = inner.clock.stamp().steady_ms;
-    shared_queue.with(inner, |state, now_ms| {
+    let steady_ms = queues.services.clock.stamp().steady_ms;
+    shared_queue.with(queues, |state, now_ms| {
         machine.set_terms(*state.machine.terms());
         state.machine = machine;
         let mut kept = StoredQueue::new(kept_id, next);
@@ -246,7 +239,7 @@ fn restore_one(
                 continue;
             };
             // A wall clock that is ahead must not end a group with its messages.
-            let since_ms = since_steady_ms + inner.clock.doubtful_off_ms();
+            let since_ms = since_steady_ms + queues.services.clock.doubtful_off_ms();
             if since_ms != since_steady_ms {
                 let value = IdleRecord { since_steady_ms: since_ms, has_worked }.to_bytes();
                 state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
@@ -278,7 +271,7 @@ fn restore_one(
         let was_replicated =
             !(replica.entry.is_empty() && replica.message_ids.is_empty() && replica.finished.is_empty());
         state.found_replica = was_replicated.then(|| Box::new(replica));
-        shared_queue.make_known(inner, state);
+        shared_queue.make_known(queues, state);
     });
 }
 

@@ -42,8 +42,8 @@ use crate::{
     budget::{Budget, Charge, KeptCharge},
     clock::millis,
     definition::{Definition, Keeping},
-    inner::Inner,
     journal::{self, Change, Draft, Promptness, QueueId, Ticket, Whereabouts},
+    queue::queues::Queues,
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
@@ -228,12 +228,12 @@ impl SharedQueue {
     }
 
     /// Runs `act` under the lock, processes the resulting events, and wakes the consumers concerned after unlocking.
-    pub(crate) fn with<R>(self: &Arc<Self>, inner: &Arc<Inner>, act: impl FnOnce(&mut QueueState, u64) -> R) -> R {
-        let now_ms = inner.clock.now_ms();
+    pub(crate) fn with<R>(self: &Arc<Self>, queues: &Arc<Queues>, act: impl FnOnce(&mut QueueState, u64) -> R) -> R {
+        let now_ms = queues.services.clock.now_ms();
         let mut wakers = Vec::new();
         let mut state = self.state.lock();
         let result = act(&mut state, now_ms);
-        self.drive(inner, &mut state, now_ms, &mut wakers);
+        self.drive(queues, &mut state, now_ms, &mut wakers);
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         result
@@ -242,26 +242,30 @@ impl SharedQueue {
     /// Runs `act` for each input as [`with`](Self::with) does, but locks once. Also passes the time of the wall clock.
     pub(crate) fn with_each<I>(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         inputs: impl IntoIterator<Item = I>,
         mut act: impl FnMut(&mut QueueState, (u64, u64), I),
     ) {
-        let now_ms = inner.clock.now_ms();
-        let unix_ms = inner.clock.unix_ms();
+        let now_ms = queues.services.clock.now_ms();
+        let unix_ms = queues.services.clock.unix_ms();
         let mut wakers = Vec::new();
         let mut state = self.state.lock();
         for input in inputs {
             act(&mut state, (now_ms, unix_ms), input);
-            self.drive(inner, &mut state, now_ms, &mut wakers);
+            self.drive(queues, &mut state, now_ms, &mut wakers);
         }
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
 
+    pub(crate) fn definition(&self) -> Arc<Definition> {
+        Arc::clone(&self.state.lock().definition)
+    }
+
     /// Marks the queue as existing. From now on it is listed and recorded in the store.
-    pub(crate) fn make_known(&self, inner: &Inner, state: &mut QueueState) {
+    pub(crate) fn make_known(&self, queues: &Queues, state: &mut QueueState) {
         if !self.is_known.swap(true, Ordering::AcqRel) {
-            state.begin_keeping(&self.name, inner);
+            state.begin_keeping(&self.name, queues);
         }
     }
 
@@ -269,26 +273,26 @@ impl SharedQueue {
     /// after the draft of the state.
     pub(crate) fn accept(
         &self,
-        inner: &Inner,
+        queues: &Queues,
         state: &mut QueueState,
         now_ms: u64,
         offer: Offer<'_>,
     ) -> Result<Taken, Refused> {
         let overflow = state.overflow_for(&offer, self.is_dead());
         let cost = super::item::cost(offer.message.len()) as u64;
-        state.make_room(inner, &offer, overflow)?;
-        self.make_known(inner, state);
-        self.replicate(inner, state, now_ms);
+        state.make_room(queues, &offer, overflow)?;
+        self.make_known(queues, state);
+        self.replicate(queues, state, now_ms);
         let message_id = match offer.copy_of {
             Some((message_id, _)) => Some(message_id),
-            None => state.next_message_id(inner, now_ms, !offer.accepts_under_replication)?,
+            None => state.next_message_id(queues, now_ms, !offer.accepts_under_replication)?,
         };
         let PushOptions { priority, delay_ms, ttl_ms, mut extra } = offer.options;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
-        extra.due_unix_ms = due_ms.and_then(|due_ms| inner.clock.to_steady_ms(due_ms));
+        extra.due_unix_ms = due_ms.and_then(|due_ms| queues.services.clock.to_steady_ms(due_ms));
         let at = match (&state.kept, offer.ticket) {
             (Some(_), Some(ticket)) => {
-                state.make_room_on_disk(inner, offer.is_own, overflow)?;
+                state.make_room_on_disk(queues, offer.is_own, overflow)?;
                 Whereabouts::With(Arc::clone(ticket))
             }
             _ => Whereabouts::Nowhere,
@@ -296,7 +300,7 @@ impl SharedQueue {
         let expires_at_ms = offer.message.expires_at_ms();
         let message = state.bounded(now_ms, offer.message, ttl_ms);
         let is_bounded = message.expires_at_ms() < expires_at_ms;
-        extra.expires_unix_ms = inner.clock.to_steady_ms(message.expires_at_ms()).filter(|_| is_bounded);
+        extra.expires_unix_ms = queues.services.clock.to_steady_ms(message.expires_at_ms()).filter(|_| is_bounded);
         let time_unix_ms = offer.time_unix_ms.unwrap_or(offer.unix_ms);
         let mut note = Vec::new();
         if state.kept.is_some() {
@@ -327,7 +331,7 @@ impl SharedQueue {
         let is_at_once = state.definition.sync != Keeping::Batch;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
         let has_id = id.is_some();
-        id.into_iter().for_each(|id| state.keep_id(inner, now_ms, &id, position));
+        id.into_iter().for_each(|id| state.keep_id(queues, now_ms, &id, position));
         if !is_duplicate && let Some(ticket) = offer.ticket.filter(|_| note.is_some()) {
             ticket.add();
             // A copy is finished by the consumers of another node.
@@ -335,7 +339,7 @@ impl SharedQueue {
             let may_finish_soon = has_consumers && !has_id && due_ms.is_none();
             if may_finish_soon
                 && let Some(kept) = &mut state.kept
-                && let Some(journal) = inner.journal()
+                && let Some(journal) = queues.services.journal()
             {
                 kept.promptness.on_arrival(now_ms, journal.store().delivery_wait(), position.0, ticket);
             }
@@ -346,23 +350,23 @@ impl SharedQueue {
     /// Returns a group, and adds it if it is missing.
     pub(crate) fn group(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         name: &str,
         options: Option<GroupOptions>,
         from_now: bool,
         party: PartyId,
     ) -> Option<GroupId> {
-        self.with(inner, |state, _| {
+        self.with(queues, |state, _| {
             let options = options.unwrap_or_else(|| state.definition.group());
             let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
             if needs_place && state.has_share_of_groups(party) {
-                state.remove_unused_group(&self.name, inner.clock.stamp().steady_ms, Some(party))?;
+                state.remove_unused_group(&self.name, queues.services.clock.stamp().steady_ms, Some(party))?;
             }
             let added = state.machine.add_group(name, options, from_now);
             let (group, is_new) = match added {
                 Some(added) => added,
                 None => {
-                    state.remove_unused_group(&self.name, inner.clock.stamp().steady_ms, None)?;
+                    state.remove_unused_group(&self.name, queues.services.clock.stamp().steady_ms, None)?;
                     state.machine.add_group(name, options, from_now)?
                 }
             };
@@ -371,8 +375,8 @@ impl SharedQueue {
                 if party != PartyId::NOBODY {
                     state.group_creators.insert(group, party);
                 }
-                state.keep_group(inner, group, name, options, from);
-                state.share_group(inner, group);
+                state.keep_group(queues, group, name, options, from);
+                state.share_group(queues, group);
                 if from_now && let Some(replicated) = &mut state.replicated {
                     replicated.replica.skip_unseen(name);
                 }
@@ -400,19 +404,19 @@ impl SharedQueue {
     /// of a removed one. While the node is stopping, the consumer's stream ends at once.
     pub(crate) fn attach(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         group: GroupId,
         name: &str,
         options: ConsumeOptions,
     ) -> Option<(ConsumerId, Arc<Inbox>)> {
-        self.with(inner, |state, _| {
+        self.with(queues, |state, _| {
             if state.is_ended || state.machine.group_named(name) != Some(group) {
                 return None;
             }
             let consumer = state.machine.attach(group, Credit::default())?;
             let inbox = Arc::new(Inbox::new(options, false));
             state.inboxes.insert((group, consumer), Arc::clone(&inbox));
-            if inner.is_stopping() {
+            if queues.services.is_stopping() {
                 inbox.close(&mut Vec::new());
             } else {
                 state.fit_consumer(group, consumer, &inbox);
@@ -425,30 +429,30 @@ impl SharedQueue {
 impl QueueState {
     /// Checks that the queue and the node take a message; see [`Offer::is_own`]. A queue that may trim does so before
     /// the memory runs out.
-    fn make_room(&mut self, inner: &Inner, offer: &Offer<'_>, overflow: Overflow) -> Result<(), Refused> {
+    fn make_room(&mut self, queues: &Queues, offer: &Offer<'_>, overflow: Overflow) -> Result<(), Refused> {
         let is_own = offer.is_own;
         if self.is_ended {
             return Err(Refused::Deleted);
         }
-        if inner.is_stopping() && !is_own {
+        if queues.services.is_stopping() && !is_own {
             return Err(Refused::Stopping);
         }
         // A follower that is short of memory refuses a copy, which stops no device. Dead letters wait for a person.
         let is_copy_at_follower = offer.copy_of.is_some() && self.machine.role() == Role::Follower;
         let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
         if may_trim && offer.copy_of.is_some() {
-            self.machine.trim_excess(overflow, inner.clock.now_ms());
+            self.machine.trim_excess(overflow, queues.services.clock.now_ms());
         }
         // Copies can come faster than the disk takes them. The leader of a stored queue refuses them as well.
         let is_stored_copy = offer.copy_of.is_some() && self.kept.is_some();
-        if may_trim && !is_stored_copy && self.crowds_others(&inner.budget) {
-            self.make_way(&inner.budget, offer.message.len());
-            if inner.budget.free() > offer.message.len() {
+        if may_trim && !is_stored_copy && self.crowds_others(&queues.services.budget) {
+            self.make_way(&queues.services.budget, offer.message.len());
+            if queues.services.budget.free() > offer.message.len() {
                 return Ok(());
             }
         }
         let party = PartyId::of_user(offer.options.extra.user.as_deref());
-        if is_own { Ok(()) } else { self.check_memory(inner, party, offer.message.len()) }
+        if is_own { Ok(()) } else { self.check_memory(queues, party, offer.message.len()) }
     }
 
     fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
@@ -458,15 +462,15 @@ impl QueueState {
     }
 
     /// Checks that the store takes a message. A queue that the store cannot evict has only a share of the disk.
-    fn make_room_on_disk(&mut self, inner: &Inner, is_own: bool, overflow: Overflow) -> Result<(), Refused> {
-        let Some(journal) = inner.journal() else { return Ok(()) };
+    fn make_room_on_disk(&mut self, queues: &Queues, is_own: bool, overflow: Overflow) -> Result<(), Refused> {
+        let Some(journal) = queues.services.journal() else { return Ok(()) };
         if is_own || self.machine.may_evict() {
             return journal.admits();
         }
-        let admitted = journal.admits_kept(&inner.budget);
+        let admitted = journal.admits_kept(&queues.services.budget);
         if admitted.is_err() && overflow == Overflow::DropOldest && journal.admits().is_ok() {
             // A short queue has not filled the disk, and fits into what the share leaves free.
-            let is_large = self.machine.bytes() > inner.budget.stored() / SMALL_PART as u64;
+            let is_large = self.machine.bytes() > queues.services.budget.stored() / SMALL_PART as u64;
             if is_large && self.trimmed_bytes == 0 {
                 self.thin_out();
             }
@@ -499,15 +503,16 @@ impl QueueState {
     }
 
     /// Checks that the node has the memory for `bytes` more of a party in this queue.
-    pub(super) fn check_memory(&self, inner: &Inner, party: PartyId, bytes: usize) -> Result<(), Refused> {
+    pub(super) fn check_memory(&self, queues: &Queues, party: PartyId, bytes: usize) -> Result<(), Refused> {
         // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
         // queue that one user has filled, but not with the last bytes.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
-        let is_large = || has() > inner.budget.limit() / SMALL_PART;
+        let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
         let is_anothers = || self.machine.is_filled_by_another(party);
-        let has_reserve = || inner.budget.free() > inner.budget.limit() / SMALL_PART && is_anothers();
-        let is_too_much = || inner.budget.lacks_room_to_keep() && is_large() && !has_reserve();
-        if inner.budget.free() <= bytes || is_too_much() {
+        let has_reserve =
+            || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
+        let is_too_much = || queues.services.budget.lacks_room_to_keep() && is_large() && !has_reserve();
+        if queues.services.budget.free() <= bytes || is_too_much() {
             return Err(Refused::MemoryFull);
         }
         Ok(())
@@ -539,13 +544,15 @@ impl QueueState {
     }
 
     /// Pauses or resumes the queue, also in the store and at other nodes.
-    pub(crate) fn set_paused(&mut self, inner: &Inner, is_paused: bool) {
+    pub(crate) fn set_paused(&mut self, queues: &Queues, is_paused: bool) {
         if is_paused {
             self.machine.pause();
         } else {
             self.machine.resume();
         }
-        self.replicated.iter_mut().for_each(|one| one.replica.set_paused(inner.clock.cluster_ms(), is_paused));
+        self.replicated
+            .iter_mut()
+            .for_each(|one| one.replica.set_paused(queues.services.clock.cluster_ms(), is_paused));
         self.keep_paused();
     }
 

@@ -16,8 +16,8 @@ use tokio::{
 use super::shared_queue::QueueKey;
 use crate::{
     clock::Clock,
-    inner::Inner,
     journal::{Journal, Positions},
+    queue::queues::Queues,
     room,
 };
 
@@ -65,7 +65,7 @@ impl Timers {
 
 /// Runs until the node stops or all of its handles are dropped. The task holds the node only while it works, and not
 /// while it waits.
-pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
+pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_look = Instant::now();
     let mut answered = 0;
@@ -83,40 +83,43 @@ pub(crate) async fn run(node: Weak<Inner>, timers: Arc<Timers>, clock: Clock) {
         if next.elapsed() > STALL {
             sleep(STALL).await;
         }
-        let Some(inner) = node.upgrade().filter(|inner| !inner.is_stopping()) else { return };
-        look_at_due(&inner).await;
-        inner.dead_letters.complete(&inner);
+        let Some(queues) = weak.upgrade().map(|queues| queues.handle()).filter(|queues| !queues.services.is_stopping())
+        else {
+            return;
+        };
+        look_at_due(&queues).await;
+        queues.dead_letters.complete(&queues);
         if Instant::now() >= next_look {
-            inner.journal().into_iter().for_each(Journal::look_at_clock);
-            count_missed_time(&inner, &mut counted_ms);
-            make_room(&inner, &mut answered);
-            handle_damage(&inner);
+            queues.services.journal().into_iter().for_each(Journal::look_at_clock);
+            count_missed_time(&queues, &mut counted_ms);
+            make_room(&queues, &mut answered);
+            handle_damage(&queues);
             next_look = Instant::now() + CLOCK_INTERVAL;
         }
         if Instant::now() >= next_sweep {
-            sweep(&inner).await;
+            sweep(&queues).await;
             next_sweep = Instant::now() + SWEEP_INTERVAL;
         }
     }
 }
 
 /// Corrects the expiry of restored messages once the node [learns](Clock::newly_missed_ms) how long it was off.
-fn count_missed_time(inner: &Arc<Inner>, counted_ms: &mut i64) {
-    let Some(by_ms) = inner.clock.newly_missed_ms(counted_ms) else { return };
-    for shared_queue in inner.registry.all() {
-        shared_queue.with(inner, |state, _| {
+fn count_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
+    let Some(by_ms) = queues.services.clock.newly_missed_ms(counted_ms) else { return };
+    for shared_queue in queues.registry.all() {
+        shared_queue.with(queues, |state, _| {
             let restored_below = state.kept.as_ref().map_or(0, |kept| kept.restored_below);
             state.machine.hasten_expiry(by_ms, primer_core::queue::Position(restored_below));
         });
     }
 }
 
-async fn look_at_due(inner: &Arc<Inner>) {
+async fn look_at_due(queues: &Arc<Queues>) {
     for looks in 1.. {
-        let due = inner.timers.deadlines.lock().pop_due(inner.clock.now_ms());
-        let Some(shared_queue) = due.map(|key| inner.registry.by_key(key)) else { return };
+        let due = queues.timers.deadlines.lock().pop_due(queues.services.clock.now_ms());
+        let Some(shared_queue) = due.map(|key| queues.registry.by_key(key)) else { return };
         if let Some(shared_queue) = shared_queue {
-            shared_queue.with(inner, |state, now_ms| {
+            shared_queue.with(queues, |state, now_ms| {
                 state.armed_ms = u64::MAX;
                 state.is_loading = false;
                 state.machine.on_time(now_ms);
@@ -128,22 +131,22 @@ async fn look_at_due(inner: &Arc<Inner>) {
     }
 }
 
-async fn sweep(inner: &Arc<Inner>) {
-    inner.dead_letters.repeat_failed(inner);
-    inner.dead_letters.log.sum_up(inner.clock.now_ms());
-    for (index, shared_queue) in inner.registry.all().into_iter().enumerate() {
+async fn sweep(queues: &Arc<Queues>) {
+    queues.dead_letters.repeat_failed(queues);
+    queues.dead_letters.log.sum_up(queues.services.clock.now_ms());
+    for (index, shared_queue) in queues.registry.all().into_iter().enumerate() {
         if index % SLICE == SLICE - 1 {
             tokio::task::yield_now().await;
         }
-        if inner.registry.forget_unused(inner, &shared_queue, inner.clock.now_ms()) {
+        if queues.registry.forget_unused(queues, &shared_queue, queues.services.clock.now_ms()) {
             continue;
         }
-        shared_queue.with(inner, |state, now_ms| {
+        shared_queue.with(queues, |state, now_ms| {
             if state.kept.is_some() {
                 state.machine.end_void();
                 state.machine.chill();
             }
-            state.look_at_groups(&shared_queue.name, inner);
+            state.look_at_groups(&shared_queue.name, queues);
             state.machine.expire(now_ms);
             state.machine.give_back_memory();
         });
@@ -152,28 +155,28 @@ async fn sweep(inner: &Arc<Inner>) {
 
 /// Evicts messages from queues when the store's budget is used up. If the node has a frontend, the frontend does this
 /// instead, because it has messages of its own in the store.
-fn make_room(inner: &Arc<Inner>, answered: &mut u64) {
-    let Some(journal) = inner.journal().filter(|_| inner.frontend().is_none()) else { return };
+fn make_room(queues: &Arc<Queues>, answered: &mut u64) {
+    let Some(journal) = queues.services.journal().filter(|_| !queues.services.has_frontend()) else { return };
     let asked = journal.store().room();
     if asked.number > *answered {
-        let freed = room::make_room(&asked, room::queues(inner));
+        let freed = room::make_room(&asked, room::holders(queues));
         journal.store().evicted(asked.number, freed);
         *answered = asked.number;
     }
 }
 
 /// Lets the queues give up the messages that the store has lost. A frontend does this instead, as with evictions.
-fn handle_damage(inner: &Arc<Inner>) {
-    let journal = inner.journal().filter(|_| inner.frontend().is_none());
+fn handle_damage(queues: &Arc<Queues>) {
+    let journal = queues.services.journal().filter(|_| !queues.services.has_frontend());
     if let Some(lost) = journal.and_then(|journal| journal.store().take_lost()) {
-        lose(inner, &lost);
+        lose(queues, &lost);
     }
 }
 
 /// Removes the lost messages from their queues. A replica fetches them from other nodes.
-pub(crate) fn lose(inner: &Arc<Inner>, lost: &Positions) {
-    for shared_queue in inner.registry.all() {
-        shared_queue.with(inner, |state, _| {
+pub(crate) fn lose(queues: &Arc<Queues>, lost: &Positions) {
+    for shared_queue in queues.registry.all() {
+        shared_queue.with(queues, |state, _| {
             let Some(positions) = state.kept.as_ref().and_then(|kept| lost.get(&kept.id)) else { return };
             positions.iter().for_each(|(first, last)| state.machine.lose_all(first..last + 1));
         });

@@ -12,7 +12,7 @@ use super::{Outcome, QueueSummary, answers::by_fate, visit_all};
 use crate::{
     Node,
     cluster::{Call, Replies},
-    inner::Inner,
+    inner::NodeParts,
     queue::QueueInfo,
 };
 
@@ -29,11 +29,11 @@ struct AskCounts {
 
 impl Call for AskCounts {
     const CHANNEL: &'static str = "$cluster/queues/counts";
-    type State = Inner;
+    type State = NodeParts;
     type Reply = Vec<ByFate>;
 
-    async fn answer(self, inner: &Arc<Inner>) -> Option<Self::Reply> {
-        Some(self.at_this_node(&Node { inner: Arc::clone(inner) }).await)
+    async fn answer(self, parts: &Arc<NodeParts>) -> Option<Self::Reply> {
+        Some(self.at_this_node(&Node { parts: Arc::clone(parts) }).await)
     }
 }
 
@@ -60,7 +60,7 @@ impl AskCounts {
 
 /// Lets this node answer the other nodes.
 pub(crate) fn serve(node: &Node) {
-    node.backend().channels().serve_call::<AskCounts>(&node.inner);
+    node.backend().channels().serve_call::<AskCounts>(&node.parts);
 }
 
 /// Replaces the local counters of queues by those of the cluster, or of the node `only`. Returns the missing nodes.
@@ -93,7 +93,7 @@ pub(super) async fn total(node: &Node, only: Option<&str>) -> Outcome<(ByFate, V
 
 async fn ask(node: &Node, names: Option<Vec<String>>, only: Option<&str>) -> Outcome<Replies<Vec<ByFate>>> {
     let call = AskCounts { names, with_copies: only.is_some() };
-    node.backend().gather(call, &node.inner, only).await
+    node.backend().gather(call, &node.parts, only).await
 }
 
 fn sum(replies: &Replies<Vec<ByFate>>, index: usize) -> ByFate {

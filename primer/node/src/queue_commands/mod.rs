@@ -2,7 +2,6 @@
 //! durable on return.
 
 mod answers;
-pub(crate) mod common_queues;
 pub(crate) mod counts;
 mod requests;
 
@@ -174,7 +173,7 @@ async fn browse(node: Node, request: BrowseQueue, call: Call) -> Outcome<Browsed
     }
     let mut page = Filling::new(call.room);
     for seen in &messages {
-        if !page.add(QueuedMessage::of(seen, payload_max, &node.inner.clock)) {
+        if !page.add(QueuedMessage::of(seen, payload_max, &node.parts.services.clock)) {
             next = Some(browse.from.resumed_at(seen.envelope.position()));
             break;
         }
@@ -194,7 +193,8 @@ async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> O
 
 async fn totals(node: Node, request: GetTotals) -> Outcome<QueueTotals> {
     let (counts, missing) = counts::total(&node, request.node.as_deref()).await?;
-    let mut totals = QueueTotals { counts, missing, uptime_ms: node.inner.clock.now_ms(), ..QueueTotals::default() };
+    let mut totals =
+        QueueTotals { counts, missing, uptime_ms: node.parts.services.clock.now_ms(), ..QueueTotals::default() };
     visit_all(&node, |info| totals.add(info)).await;
     Ok(totals)
 }
@@ -215,7 +215,7 @@ fn existing(node: &Node, name: &str) -> Outcome<Queue> {
 
 /// Returns a queue, also one that is deleted or not yet known here.
 fn registered(node: &Node, name: &str) -> Option<Queue> {
-    node.inner.registry.get(name).map(|queue| Queue::new(node.clone(), queue))
+    node.parts.queues.registry.get(name).map(|queue| Queue::new(node.clone(), queue))
 }
 
 /// Waits until the figures of these queues have all acknowledged messages, also at a node that does not hold them.

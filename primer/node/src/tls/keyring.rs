@@ -6,7 +6,7 @@
 use std::{fmt, net::IpAddr, sync::Weak};
 
 use super::keys::Secret;
-use crate::{cluster::NodeId, inner::Inner, node::Node, table::TableError};
+use crate::{cluster::NodeId, inner::NodeParts, node::Node, table::TableError};
 
 /// Shared table of the secrets, each under its number and the node that has made it. The rotations on two sides of a
 /// cut therefore both stay, and all nodes agree on the newest.
@@ -20,7 +20,7 @@ pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool) + Send + Sync>;
 pub(super) struct Keyring {
     /// Secret from the configuration or from the invitation.
     pub(super) given: Secret,
-    pub(super) node: Weak<Inner>,
+    pub(super) node: Weak<NodeParts>,
     pub(super) audit: Audit,
 }
 
@@ -49,7 +49,7 @@ impl Keyring {
     }
 
     fn node(&self) -> Option<Node> {
-        self.node.upgrade().map(|inner| Node { inner })
+        self.node.upgrade().map(|parts| Node { parts })
     }
 }
 

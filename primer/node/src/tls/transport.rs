@@ -83,7 +83,7 @@ impl TlsTransport {
     pub fn listen(node: &Node, address: SocketAddr, secret: Secret, audit: Audit) -> io::Result<Self> {
         let key = key_of(node)?;
         keyring::forget_others(node, &secret).map_err(io::Error::other)?;
-        Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.inner), audit })
+        Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.parts), audit })
     }
 
     fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {

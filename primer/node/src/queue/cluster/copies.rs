@@ -16,9 +16,9 @@ use primer_mesh::{
 use super::{outbox::Outbox, replicated::Machine};
 use crate::{
     cluster::Forwarded,
-    inner::Inner,
     journal::{self, Whereabouts, content},
     limits::{COPIES_BUFFER_BYTES, COPIES_DISK_PERCENT, COPY_HEAD_BYTES},
+    queue::queues::Queues,
     queue::{
         item::{Item, PushOptions, Shared},
         reading, record,
@@ -37,7 +37,7 @@ impl Encoder {
     /// Encodes a message. Deadlines travel as the time left.
     pub(super) fn encode(
         &mut self,
-        inner: &Inner,
+        queues: &Queues,
         now_ms: u64,
         item: &Item,
         message_id: Option<MessageId>,
@@ -49,7 +49,7 @@ impl Encoder {
         Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
         let mut content = self.take_encoded();
         let note = content.split_to(note_len);
-        let due_ms = item.due_unix_ms().map(|due| inner.clock.from_steady_ms(Some(due)));
+        let due_ms = item.due_unix_ms().map(|due| queues.services.clock.from_steady_ms(Some(due)));
         QueueMessage { note, content, delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms), window_ms: 0 }
     }
 
@@ -81,7 +81,7 @@ impl SharedQueue {
     /// wait. A page from the store takes a permit of the outbox until the page is sent.
     pub(super) fn send_copies(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         now_ms: u64,
         to: NodeId,
@@ -90,33 +90,33 @@ impl SharedQueue {
     ) -> bool {
         let Some(replicated) = &mut state.replicated else { return false };
         let mut encoder = Encoder::default();
-        let encode = |item: &Shared, message_id| encoder.encode(inner, now_ms, &item.0, message_id);
+        let encode = |item: &Shared, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
         let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
         if let Some(Unsent::Stored(from)) = unsent
-            && let Some((kept, journal)) = state.kept.as_ref().zip(inner.journal())
+            && let Some((kept, journal)) = state.kept.as_ref().zip(queues.services.journal())
             && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
         {
             replicated.permits.insert(to, permit);
             let stubs = replicated.begin_load(&state.machine, to, from);
             let wants = stubs.iter().map(|stub| journal::want(kept.id, stub)).collect();
             let me = Arc::clone(self);
-            let inner = Arc::clone(inner);
-            journal.store().load(wants, move |loaded| me.end_load(&inner, to, &stubs, &loaded));
+            let queues = queues.handle();
+            journal.store().load(wants, move |loaded| me.end_load(&queues, to, &stubs, &loaded));
         }
         unsent.is_some()
     }
 
-    fn end_load(self: &Arc<Self>, inner: &Arc<Inner>, to: NodeId, stubs: &[Stub], loaded: &[journal::Loaded]) {
+    fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[journal::Loaded]) {
         let results = stubs.iter().zip(loaded).map(|(stub, one)| {
-            let result = match reading::read(&inner.clock, one, stub) {
+            let result = match reading::read(&queues.services.clock, one, stub) {
                 Some(item) => Loaded::Message(Shared(Arc::new(item))),
                 None if one.is_unreadable => Loaded::Unreadable,
                 None => Loaded::Damaged,
             };
             (stub.position, result)
         });
-        self.with(inner, |state, now_ms| {
+        self.with(queues, |state, now_ms| {
             if let Some(replicated) = &mut state.replicated {
                 replicated.end_load(now_ms, &mut state.machine, to, results);
             }
@@ -126,7 +126,7 @@ impl SharedQueue {
     /// Carries out the update of a part, and adds its messages to the queue.
     pub(super) fn receive_copies(
         &self,
-        inner: &Inner,
+        queues: &Queues,
         state: &mut QueueState,
         now_ms: u64,
         from: NodeId,
@@ -136,13 +136,13 @@ impl SharedQueue {
         let Some(received) = state.replicated.as_mut().and_then(|one| one.handle_update(now_ms, from, part)) else {
             return;
         };
-        state.apply(inner, &received.changes, wakers);
+        state.apply(queues, &received.changes, wakers);
         if let Some(replicated) = state.replicated.as_ref().filter(|_| received.is_from_leader) {
             replicated.adopt_occupancy(&mut state.machine);
         }
         let is_in_use = state.machine.groups().next().is_some() || state.messages() > 0;
         if received.proves_existence && is_in_use {
-            self.make_known(inner, state);
+            self.make_known(queues, state);
         }
         if !received.changes.takes_copies {
             return;
@@ -150,8 +150,8 @@ impl SharedQueue {
         Machine::handle_finished_ids(now_ms, &mut state.machine, &part.finished_ids);
         let is_backlog = part.update.as_ref().is_some_and(|update| update.is_backlog);
         for copy in &part.copies {
-            match self.hold(inner, state, now_ms, from, copy) {
-                Ok(true) if is_backlog => inner.replicator.count_merged(&self.name),
+            match self.hold(queues, state, now_ms, from, copy) {
+                Ok(true) if is_backlog => queues.replicator.count_merged(&self.name),
                 Ok(_) => {}
                 Err(why) => {
                     tracing::debug!(queue = &*self.name, "Refused a copy: {why}");
@@ -165,7 +165,7 @@ impl SharedQueue {
     /// Adds a message of another node to the queue. Returns false for a known message.
     fn hold(
         &self,
-        inner: &Inner,
+        queues: &Queues,
         state: &mut QueueState,
         now_ms: u64,
         from: NodeId,
@@ -188,7 +188,7 @@ impl SharedQueue {
             return Ok(false);
         };
         let is_last_resort = replicated.is_last_resort();
-        let journal = inner.journal().filter(|_| state.may_keep(inner));
+        let journal = queues.services.journal().filter(|_| state.may_keep(queues));
         if !is_last_resort && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
@@ -207,7 +207,7 @@ impl SharedQueue {
             copy_of: Some((message_id, copy.window_ms)),
             accepts_under_replication: true,
         };
-        let taken = self.accept(inner, state, now_ms, offer)?;
+        let taken = self.accept(queues, state, now_ms, offer)?;
         if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {
             content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &message);
             if is_acknowledged {

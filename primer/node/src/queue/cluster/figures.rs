@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use primer_core::queue::GroupFigures;
 use primer_mesh::queue::{replicated::stats::count, wire::Figures};
 
-use crate::{clock::time_of, inner::Inner, queue::shared_queue::QueueState};
+use crate::{clock::time_of, queue::queues::Queues, queue::shared_queue::QueueState};
 
 impl QueueState {
     /// Returns the figures of the leader; `None` if the local node has all messages.
@@ -19,11 +19,11 @@ impl QueueState {
     }
 
     /// Returns true if [`messages`](Self::messages) rests on the word of a holder.
-    pub(crate) fn knows_all_messages(&self, inner: &Inner) -> bool {
-        let Some(cluster) = inner.cluster().filter(|one| !one.has_ended() && !self.definition.local) else {
+    pub(crate) fn knows_all_messages(&self, queues: &Queues) -> bool {
+        let Some(cluster) = queues.services.cluster().filter(|one| !one.has_ended() && !self.definition.local) else {
             return true;
         };
-        let now_ms = inner.clock.now_ms();
+        let now_ms = queues.services.clock.now_ms();
         cluster.is_awake(now_ms)
             && self.replicated.as_ref().is_some_and(|one| one.knows_all_messages(now_ms, &cluster.membership()))
     }

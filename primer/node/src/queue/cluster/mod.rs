@@ -7,10 +7,11 @@
 mod changes;
 mod copies;
 mod figures;
+pub(crate) mod handover;
 mod outbox;
 mod proxies;
-mod queries;
+pub(crate) mod queries;
 pub(crate) mod replicated;
 pub(crate) mod replicator;
 mod stopping;
-mod task;
+pub(crate) mod task;

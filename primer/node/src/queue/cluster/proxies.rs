@@ -14,7 +14,7 @@ use primer_mesh::{
 use super::copies;
 use crate::{
     drops::Reason,
-    inner::Inner,
+    queue::queues::Queues,
     queue::{
         inbox::{Answer, Dispatcher, Parcel},
         item::Shared,
@@ -24,10 +24,10 @@ use crate::{
 
 impl QueueState {
     /// Returns true if a local consumer gets messages now.
-    pub(crate) fn is_active(&mut self, inner: &Inner, group: GroupId, consumer: ConsumerId) -> bool {
+    pub(crate) fn is_active(&mut self, queues: &Queues, group: GroupId, consumer: ConsumerId) -> bool {
         let Some(replicated) = &mut self.replicated else { return true };
-        let now_ms = inner.clock.now_ms();
-        let Some(cluster) = inner.cluster().filter(|cluster| cluster.is_awake(now_ms)) else { return false };
+        let now_ms = queues.services.clock.now_ms();
+        let Some(cluster) = queues.services.cluster().filter(|cluster| cluster.is_awake(now_ms)) else { return false };
         replicated.knows_consumers(now_ms, cluster.membership().queues())
             && self.machine.credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
@@ -36,7 +36,7 @@ impl QueueState {
     /// waiting.
     pub(super) fn send_dispatches(
         &mut self,
-        inner: &Inner,
+        queues: &Queues,
         now_ms: u64,
         to: NodeId,
         room: usize,
@@ -46,7 +46,7 @@ impl QueueState {
         replicated.send_consumers(&self.machine, &self.inboxes, to, part);
         let mut encoder = copies::Encoder::default();
         replicated.send_dispatches(&self.inboxes, to, room, part, |item, message_id| {
-            encoder.encode(inner, now_ms, &item.0, message_id)
+            encoder.encode(queues, now_ms, &item.0, message_id)
         })
     }
 
@@ -71,7 +71,7 @@ impl QueueState {
     /// Gives a delivery of another node to its local consumer.
     fn receive_dispatch(
         &mut self,
-        inner: &Inner,
+        queues: &Queues,
         now_ms: u64,
         node: NodeId,
         writer: u64,
@@ -83,7 +83,7 @@ impl QueueState {
         let (Some((&(group, consumer), inbox)), Some((item, message_id))) =
             (found, copies::decode(now_ms, &dispatch.message))
         else {
-            return inner.drops.add(Reason::Abandoned, u64::from(dispatch.lease.is_none()));
+            return queues.services.drops.add(Reason::Abandoned, u64::from(dispatch.lease.is_none()));
         };
         let parcel = Parcel::of_dispatch(node, writer, dispatch, Shared(Arc::new(item)), message_id);
         inbox.dispatched_elsewhere.fetch_add(1, Ordering::Relaxed);
@@ -99,7 +99,7 @@ impl SharedQueue {
     /// Carries out the verdicts, the consumers and the deliveries of a part.
     pub(super) fn receive_dispatches(
         self: &Arc<Self>,
-        inner: &Arc<Inner>,
+        queues: &Arc<Queues>,
         state: &mut QueueState,
         now_ms: u64,
         from: NodeId,
@@ -114,14 +114,14 @@ impl SharedQueue {
             let Some((receipt, answer)) = lease else { continue };
             let reason = verdict.reason.as_deref().map(Box::from);
             if state.answer(now_ms, receipt, None, answer, reason).is_ok() && verdict.reason.is_some() {
-                self.drive(inner, state, now_ms, wakers); // each call has one reason
+                self.drive(queues, state, now_ms, wakers); // each call has one reason
             }
         }
         if let Some((replicated, consumers)) = state.replicated.as_mut().zip(part.consumers) {
             replicated.handle_consumers(now_ms, &mut state.machine, from, consumers.all);
         }
         for dispatch in part.dispatches.iter().filter(|dispatch| dispatch.receiver == own) {
-            state.receive_dispatch(inner, now_ms, from, part.writer, dispatch, wakers);
+            state.receive_dispatch(queues, now_ms, from, part.writer, dispatch, wakers);
         }
     }
 }

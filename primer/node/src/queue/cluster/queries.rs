@@ -19,9 +19,9 @@ use super::copies;
 use crate::{
     clock::{time_of, unix_ms_of},
     cluster::{Cluster, NoReply, NodeId},
-    inner::Inner,
     limits::QUERY_PATIENCE,
     node::Node,
+    queue::queues::Queues,
     queue::{Browse, BrowseFrom, Envelope, Moved, Page, Queue, Seen, at_leader::AtLeader},
 };
 
@@ -31,9 +31,9 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 const CALL: &str = "$cluster/queues/query";
 
 /// Lets a node answer the queries of other nodes.
-pub(super) fn serve(node: &Node) {
-    let weak = Arc::downgrade(&node.inner);
-    node.backend().channels().serve_bytes(CALL, move |body| Some(reply_to(Node { inner: weak.upgrade()? }, body)));
+pub(crate) fn serve(node: &Node) {
+    let weak = Arc::downgrade(&node.parts);
+    node.backend().channels().serve_bytes(CALL, move |body| Some(reply_to(Node { parts: weak.upgrade()? }, body)));
 }
 
 async fn reply_to(node: Node, body: Bytes) -> Option<Vec<u8>> {
@@ -49,7 +49,7 @@ impl Queue {
     /// Returns a page of the leader's messages.
     pub(in crate::queue) async fn browse_at_leader(&self, browse: &Browse) -> AtLeader<Page> {
         self.ask_leader(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
-            let now_ms = self.node.inner.clock.now_ms();
+            let now_ms = self.node.parts.services.clock.now_ms();
             let messages = messages.iter().filter_map(|one| decode_seen(now_ms, one)).collect();
             Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
         })
@@ -71,10 +71,12 @@ impl Queue {
 
     /// Asks the leader, or waits for the next one if the local node lacks messages.
     async fn ask_leader(&self, operation: Operation) -> AtLeader<Reply> {
-        let inner = &self.node.inner;
+        let queues = &self.node.parts.queues;
         let deadline = Instant::now() + QUERY_PATIENCE;
         while Instant::now() < deadline {
-            let Some(cluster) = inner.cluster().filter(|_| inner.replicator.is_on()) else { return AtLeader::Here };
+            let Some(cluster) = queues.services.cluster().filter(|_| queues.replicator.is_on()) else {
+                return AtLeader::Here;
+            };
             let route = self.shared_queue.state.lock().replicated.as_ref().map(|one| one.route(&cluster.membership()));
             let (leader, has_all) = match route {
                 None | Some(Route::Here) => return AtLeader::Here,
@@ -136,7 +138,7 @@ impl Queue {
                 reply.next = Some(browse.from.resumed_at(seen.envelope.position()).into());
                 break;
             }
-            let one = encode_seen(&self.node.inner, &seen);
+            let one = encode_seen(&self.node.parts.queues, &seen);
             bytes += one.encoded_len();
             reply.messages.push(one);
         }
@@ -144,11 +146,11 @@ impl Queue {
     }
 }
 
-fn encode_seen(inner: &Inner, Seen { envelope, standing }: &Seen) -> SeenMessage {
-    let now_ms = inner.clock.now_ms();
+fn encode_seen(queues: &Queues, Seen { envelope, standing }: &Seen) -> SeenMessage {
+    let now_ms = queues.services.clock.now_ms();
     SeenMessage {
         position: envelope.position().0,
-        message: copies::Encoder::default().encode(inner, now_ms, envelope.item(), None),
+        message: copies::Encoder::default().encode(queues, now_ms, envelope.item(), None),
         is_leased: *standing == Standing::Leased,
         wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
     }

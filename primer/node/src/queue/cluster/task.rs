@@ -19,42 +19,39 @@ use primer_mesh::{
 };
 
 use super::{
+    handover,
     outbox::Outbox,
-    queries,
     replicated::{Holds, Unsynced},
     replicator::{REMOVED, Replicator, Work},
 };
 use crate::{
     cluster::{Cluster, CopySync, NodeId, Redundancy, Responder, UnderReplicated},
     drops::Reason,
-    inner::Inner,
     journal::{CommitId, Journal},
     limits::COPIES_DISK_PERCENT,
-    node::Node,
+    queue::queues::Queues,
     queue::shared_queue::{QueueKey, QueueState, SharedQueue},
 };
 
 /// Share of the disk limit below which a full node has room again, in percent.
 const ROOM_PERCENT: u64 = 50;
 
-impl Node {
-    /// Gives all queues replicas from now on.
-    pub(crate) fn replicate_queues(&self, cluster: &Cluster, redundancy: Redundancy) {
-        // Only the first call has an effect.
-        let _ = self.inner.replicator.redundancy.set(redundancy);
-        let replicator = Arc::clone(&self.inner.replicator);
-        self.backend()
-            .channels()
-            .serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
-        queries::serve(self);
-        Task::new(cluster).tell_disk_state(&self.inner);
-        self.inner.replicator.is_on.store(true, Ordering::Release);
-    }
+/// Gives all queues replicas from now on.
+pub(crate) fn begin_replication(queues: &Queues, cluster: &Cluster, redundancy: Redundancy) {
+    // Only the first call has an effect.
+    let _ = queues.replicator.redundancy.set(redundancy);
+    let replicator = Arc::clone(&queues.replicator);
+    queues
+        .services
+        .channels
+        .serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
+    Task::new(cluster).tell_disk_state(queues);
+    queues.replicator.is_on.store(true, Ordering::Release);
+}
 
-    /// Starts the task, which ends with the cluster or with the last handle of the node.
-    pub(crate) fn run_replication(&self, cluster: &Cluster) {
-        crate::system::spawn(Task::new(cluster).run(Arc::downgrade(&self.inner), Arc::clone(&self.inner.replicator)));
-    }
+/// Starts the task, which ends with the cluster or with the last handle of the node.
+pub(crate) fn run_replication(queues: &Arc<Queues>, cluster: &Cluster) {
+    crate::system::spawn(Task::new(cluster).run(Arc::downgrade(queues), Arc::clone(&queues.replicator)));
 }
 
 #[derive(Debug)]
@@ -79,13 +76,13 @@ impl Task {
         }
     }
 
-    async fn run(mut self, node: Weak<Inner>, replicator: Arc<Replicator>) {
-        while let Some(node) = node.upgrade().map(|inner| Node { inner }) {
+    async fn run(mut self, weak: Weak<Queues>, replicator: Arc<Replicator>) {
+        while let Some(queues) = weak.upgrade().map(|queues| queues.handle()) {
             if self.cluster.has_ended() {
-                return node.end_replication();
+                return handover::end_replication(&queues);
             }
-            self.tick(&node.inner);
-            drop(node);
+            self.tick(&queues);
+            drop(queues);
             if let Some(pause) = self.schedule.pause_ms().map(Duration::from_millis) {
                 // New work and the end of the pause both lead to the next tick.
                 let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
@@ -94,56 +91,57 @@ impl Task {
         }
     }
 
-    fn tick(&mut self, inner: &Arc<Inner>) {
-        let now_ms = inner.clock.now_ms();
-        let Work { packets, changed, moved } = std::mem::take(&mut *inner.replicator.work.lock());
+    fn tick(&mut self, queues: &Arc<Queues>) {
+        let now_ms = queues.services.clock.now_ms();
+        let Work { packets, changed, moved } = std::mem::take(&mut *queues.replicator.work.lock());
         self.schedule.add(changed);
         let view = Arc::clone(self.cluster.membership().queues());
         if !Arc::ptr_eq(&view, &self.view) {
             self.view = view;
             self.outboxes.values().for_each(Outbox::restart);
-            self.schedule.restart(inner.registry.all().iter().map(|queue| queue.key.0));
+            self.schedule.restart(queues.registry.all().iter().map(|queue| queue.key.0));
         }
         if self.schedule.tick(now_ms) {
-            self.tell_disk_state(inner);
+            self.tell_disk_state(queues);
             let peers = self.cluster.peers();
             self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
         }
         for (queue, position) in moved {
-            let Some(queue) = inner.registry.by_key(QueueKey(queue)) else { continue };
-            queue.with(inner, |state, _| state.end_move(inner, position));
+            let Some(queue) = queues.registry.by_key(QueueKey(queue)) else { continue };
+            queue.with(queues, |state, _| state.end_move(queues, position));
         }
         let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
-        self.clear_refused(inner);
-        Self::receive(inner, packets);
+        self.clear_refused(queues);
+        Self::receive(queues, packets);
         for _ in 0..QUEUES_PER_TURN_MAX {
             let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
-            inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
+            queues.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(queues, queue));
         }
-        self.schedule.add(std::mem::take(&mut inner.replicator.work.lock().changed));
+        self.schedule.add(std::mem::take(&mut queues.replicator.work.lock().changed));
         for key in self.schedule.take_due() {
-            inner.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(inner, queue));
+            queues.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(queues, queue));
         }
-        inner.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
+        queues.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
         if !self.schedule.is_behind() && self.view.others().next().is_some() {
-            inner.replicator.handle_queues_in_step();
+            queues.replicator.handle_queues_in_step();
         }
         responders.into_iter().for_each(Responder::confirm);
-        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &inner.replicator, now_ms));
+        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &queues.replicator, now_ms));
     }
 
     /// Tells all nodes when the local disk becomes full or unwritable, or recovers.
-    fn tell_disk_state(&self, inner: &Inner) {
+    fn tell_disk_state(&self, queues: &Queues) {
         let view = Arc::clone(self.cluster.membership().sessions());
         let (was_full, was_unwritable) =
             view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
-        let is_hung = inner.journal().is_some_and(Journal::look_for_hang);
+        let is_hung = queues.services.journal().is_some_and(Journal::look_for_hang);
         let is_full = is_hung
-            || inner
+            || queues
+                .services
                 .journal()
                 .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
-        let is_unwritable = is_hung || inner.journal().is_some_and(|one| one.takes_writes().is_err());
+        let is_unwritable = is_hung || queues.services.journal().is_some_and(|one| one.takes_writes().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
         }
@@ -151,28 +149,28 @@ impl Task {
 
     /// Removes the messages of failed commits before the store takes the next copies. Until then they count as seen, so
     /// that other nodes would send the later messages first.
-    fn clear_refused(&mut self, inner: &Arc<Inner>) {
-        let Some(journal) = inner.journal().filter(|journal| journal.admits().is_ok()) else { return };
+    fn clear_refused(&mut self, queues: &Arc<Queues>) {
+        let Some(journal) = queues.services.journal().filter(|journal| journal.admits().is_ok()) else { return };
         let failed = journal.store().last_failed();
         if std::mem::replace(&mut self.cleared, failed) != failed {
-            for queue in inner.registry.all() {
-                queue.with(inner, |state, _| state.machine.end_void());
+            for queue in queues.registry.all() {
+                queue.with(queues, |state, _| state.machine.end_void());
             }
         }
     }
 
-    fn receive(inner: &Arc<Inner>, packets: Vec<Packet>) {
+    fn receive(queues: &Arc<Queues>, packets: Vec<Packet>) {
         let mut wakers = Vec::new();
         for Packet { from, parts } in packets {
             for part in parts {
-                let Ok(queue) = inner.registry.get_or_add(&part.queue) else { continue };
-                queue.with(inner, |state, now_ms| {
-                    queue.replicate(inner, state, now_ms);
-                    state.place(inner, now_ms);
-                    queue.receive_copies(inner, state, now_ms, NodeId(from), &part, &mut wakers);
-                    let commit = state.commit_to_confirm(inner, &part);
-                    state.sync_first(inner, queue.key, commit, Holds::Updates);
-                    queue.receive_dispatches(inner, state, now_ms, NodeId(from), part, &mut wakers);
+                let Ok(queue) = queues.registry.get_or_add(&part.queue) else { continue };
+                queue.with(queues, |state, now_ms| {
+                    queue.replicate(queues, state, now_ms);
+                    state.place(queues, now_ms);
+                    queue.receive_copies(queues, state, now_ms, NodeId(from), &part, &mut wakers);
+                    let commit = state.commit_to_confirm(queues, &part);
+                    state.sync_first(queues, queue.key, commit, Holds::Updates);
+                    queue.receive_dispatches(queues, state, now_ms, NodeId(from), part, &mut wakers);
                 });
             }
         }
@@ -180,30 +178,30 @@ impl Task {
     }
 
     /// Lets one queue act, and adds its parts to the outboxes.
-    fn poll(&mut self, inner: &Arc<Inner>, queue: &Arc<SharedQueue>) {
+    fn poll(&mut self, queues: &Arc<Queues>, queue: &Arc<SharedQueue>) {
         let mut guard = queue.state.lock();
         let state = &mut *guard;
-        let now_ms = inner.clock.now_ms();
+        let now_ms = queues.services.clock.now_ms();
         let mut wakers = Vec::new();
         let is_awake = self.cluster.is_awake(now_ms);
         let mut is_waiting = !is_awake;
-        state.place(inner, now_ms);
+        state.place(queues, now_ms);
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = true;
             is_waiting |= replicated.end_lost_consumers(now_ms);
             replicated.release_permits();
         }
         if is_awake {
-            is_waiting |= self.elect(inner, queue, state, now_ms);
-            state.answer_waiters(inner, now_ms);
+            is_waiting |= self.elect(queues, queue, state, now_ms);
+            state.answer_waiters(queues, now_ms);
         }
-        let holds = state.holds(inner);
-        queue.drive(inner, state, now_ms, &mut wakers);
-        let may_lack_copies = state.redundancy(inner).under_replicated == UnderReplicated::Accept;
+        let holds = state.holds(queues);
+        queue.drive(queues, state, now_ms, &mut wakers);
+        let may_lack_copies = state.redundancy(queues).under_replicated == UnderReplicated::Accept;
         let message_bytes = state.machine.bytes().checked_div(state.machine.len() as u64);
         let known = state.replicated.as_mut().map(|replicated| {
             replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
-            replicated.review_hidden_ends(now_ms, &state.machine, inner.replicator.is_under_replicated());
+            replicated.review_hidden_ends(now_ms, &state.machine, queues.replicator.is_under_replicated());
             replicated.share_figures(&state.machine);
             (Arc::clone(replicated.view()), replicated.writer())
         });
@@ -213,8 +211,8 @@ impl Task {
             let outbox = self.outboxes.entry(to).or_default();
             let mut part = Part::default();
             let room = outbox.room(now_ms);
-            let has_copies = holds.is_none() && queue.send_copies(inner, state, now_ms, to, outbox, &mut part);
-            let has_rest = state.send_dispatches(inner, now_ms, to, room, &mut part) || has_copies;
+            let has_copies = holds.is_none() && queue.send_copies(queues, state, now_ms, to, outbox, &mut part);
+            let has_rest = state.send_dispatches(queues, now_ms, to, room, &mut part) || has_copies;
             if has_rest && room == 0 {
                 outbox.line_up(queue.key.0);
             }
@@ -237,13 +235,13 @@ impl Task {
     }
 
     /// Moves leader and token, and drops surplus copies. Returns true while groups wait for the token.
-    fn elect(&self, inner: &Arc<Inner>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
+    fn elect(&self, queues: &Arc<Queues>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
         let name = &*queue.name;
         let Some(replicated) = &mut state.replicated else { return false };
-        let is_removed = |node: NodeId| inner.tables.value(REMOVED, &node.to_string()).is_some();
+        let is_removed = |node: NodeId| queues.tables.value(REMOVED, &node.to_string()).is_some();
         let election = replicated.elect(now_ms, &state.machine, is_removed);
         if election.is_adopted {
-            inner.replicator.counters.lock().adopted += 1;
+            queues.replicator.counters.lock().adopted += 1;
         }
         if let Some(token_holder) = election.silent_token_holder {
             tracing::warn!(
@@ -254,8 +252,8 @@ impl Task {
         }
         if election.has_token_moved {
             state.keep_summary(now_ms, true);
-            let commit = state.submit(inner);
-            state.sync_first(inner, queue.key, commit, Holds::Everything);
+            let commit = state.submit(queues);
+            state.sync_first(queues, queue.key, commit, Holds::Everything);
         }
         if let Some(messages @ 1..) = state.replicated.as_mut().map(|one| one.drop_surplus(now_ms, &mut state.machine))
         {
@@ -267,34 +265,34 @@ impl Task {
 
 impl QueueState {
     /// Returns the commit that has to be durable before a part is confirmed.
-    fn commit_to_confirm(&mut self, inner: &Inner, part: &Part) -> Option<CommitId> {
+    fn commit_to_confirm(&mut self, queues: &Queues, part: &Part) -> Option<CommitId> {
         if part.update.as_ref().is_some_and(|update| update.wants_stored) {
             // This commit also stands for the copies of earlier drafts.
-            return inner.journal().map(|journal| journal.store().submit(std::mem::take(&mut self.draft)));
+            return queues.services.journal().map(|journal| journal.store().submit(std::mem::take(&mut self.draft)));
         }
-        let syncs_copies = !part.copies.is_empty() && self.redundancy(inner).copy_sync == CopySync::Batch;
-        syncs_copies.then(|| self.submit(inner))?
+        let syncs_copies = !part.copies.is_empty() && self.redundancy(queues).copy_sync == CopySync::Batch;
+        syncs_copies.then(|| self.submit(queues))?
     }
 
     /// Holds the next parts back until a commit is durable.
-    fn sync_first(&mut self, inner: &Arc<Inner>, key: QueueKey, commit: Option<CommitId>, holds: Holds) {
+    fn sync_first(&mut self, queues: &Arc<Queues>, key: QueueKey, commit: Option<CommitId>, holds: Holds) {
         let (Some(commit), Some(replicated)) = (commit, &mut self.replicated) else { return };
         let unsynced = replicated.unsynced.get_or_insert(Unsynced { first: commit, last: commit, holds });
         unsynced.last = commit;
         unsynced.holds = unsynced.holds.max(holds);
-        let inner = Arc::clone(inner);
+        let queues = queues.handle();
         crate::system::spawn(async move {
-            if let Some(journal) = inner.journal() {
+            if let Some(journal) = queues.services.journal() {
                 journal.store().ended(commit).await;
             }
-            inner.replicator.add(|work| work.changed.push(key.0));
+            queues.replicator.add(|work| work.changed.push(key.0));
         });
     }
 
     /// Returns the share of the parts that is held back. Removes copies refused by the disk.
-    fn holds(&mut self, inner: &Inner) -> Option<Holds> {
+    fn holds(&mut self, queues: &Queues) -> Option<Holds> {
         let replicated = self.replicated.as_mut()?;
-        let store = inner.journal()?.store();
+        let store = queues.services.journal()?.store();
         let ended = replicated.unsynced.take_if(|unsynced| store.outcome(unsynced.last).is_some());
         if ended.is_some_and(|ended| store.last_failed() >= Some(ended.first)) {
             self.machine.end_void();
@@ -302,18 +300,18 @@ impl QueueState {
         replicated.unsynced.map(|unsynced| unsynced.holds)
     }
 
-    fn answer_waiters(&mut self, inner: &Inner, now_ms: u64) {
-        let redundancy = self.redundancy(inner);
+    fn answer_waiters(&mut self, queues: &Queues, now_ms: u64) {
+        let redundancy = self.redundancy(queues);
         let Some(replicated) = &mut self.replicated else { return };
         while let Some((waiter, copied)) = replicated.next_settled(now_ms, redundancy) {
             match copied {
                 Copied::Fully => {}
-                Copied::Partly => inner.replicator.count_under_replicated(waiter.messages),
-                Copied::Refused => inner.drops.add(Reason::TooFewCopies, waiter.messages),
+                Copied::Partly => queues.replicator.count_under_replicated(waiter.messages),
+                Copied::Refused => queues.services.drops.add(Reason::TooFewCopies, waiter.messages),
             }
             waiter.token.confirm(if copied == Copied::Refused { Err(Refused::TooFewCopies) } else { Ok(()) });
         }
-        if let Some(cluster) = inner.cluster() {
+        if let Some(cluster) = queues.services.cluster() {
             replicated.slow_nodes(now_ms).for_each(|node| cluster.note_long_wait(node));
         }
     }

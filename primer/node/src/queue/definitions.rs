@@ -1,0 +1,159 @@
+//! Definitions of queues, which all nodes of a cluster know by the shared table [`QUEUE_DEFINITIONS`].
+//!
+//! Each queue stores its own definition as well, so a node that has never been in a cluster has no such table. The
+//! number of queues bounds the table, and not the usual limit of a table.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use primer_mesh::{
+    link::endpoint::content::QUEUE_DEFINITIONS,
+    queue::{Summary, wire::Message},
+};
+
+use crate::{
+    cluster::Cluster,
+    definition::Definition,
+    queue::queues::Queues,
+    queue::{QueueError, cluster::replicator::DELETED},
+    table::Table,
+};
+
+/// Gives a queue this definition at all nodes.
+pub(crate) fn share(queues: &Arc<Queues>, name: &str, definition: &Definition) {
+    let value = serde_json::to_vec(definition).ok();
+    if definition_in_cluster(queues, name) != value {
+        write_definition(queues, name, value.as_deref());
+    }
+}
+
+/// Gives the cluster the definitions from before the cluster, and takes over those that the table has.
+pub(crate) fn announce_definitions(queues: &Arc<Queues>, cluster: &Cluster) {
+    let table = queues.tables.open_shared(QUEUE_DEFINITIONS);
+    let own = own_definitions(queues);
+    own.iter().for_each(|(name, value)| table.share_if_new(name, value));
+    let shared: BTreeMap<String, Vec<u8>> = table.entries("").into_iter().collect();
+    let names: BTreeSet<&String> = own.keys().chain(shared.keys()).collect();
+    for name in names.into_iter().filter(|name| own.get(*name) != shared.get(*name)) {
+        follow_definition(queues, cluster, name);
+    }
+}
+
+/// Makes a queue follow its row in the cluster: creates, redefines or deletes the queue.
+pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &str) {
+    // The feed has chosen the last writer. Each call reads the present row under this lock, so the queue ends with
+    // the winner in whatever order the calls come.
+    let _order_guard = queues.definition_order.lock();
+    // A deletion that is forgotten leaves no row, and says nothing about a later queue with the name.
+    let Some((value, _)) = cluster.table_row(QUEUE_DEFINITIONS, name) else { return };
+    let Some(value) = value else { return follow_deletion(queues, name) };
+    let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
+    let applied = match queues.find(name) {
+        Some(queue) if *queue.definition() == definition => Ok(()),
+        Some(queue) => queues.registry.redefine(queues, &queue, definition),
+        None => queues.registry.make(queues, name, definition).map(drop),
+    };
+    if let Err(error) = applied {
+        tracing::warn!("Cannot apply the definition of the queue {name:?} from another node: {error}");
+    }
+}
+
+/// Deletes a queue, and leaves a tombstone for the other nodes. Returns the number of messages.
+pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usize, QueueError> {
+    let mut tombstone = None;
+    let deleted = queues.replicator.is_on().then(|| queues.tables.open_shared(DELETED));
+    let messages = queues.registry.remove(queues, name, |_, state, _| {
+        tombstone = state
+            .replicated
+            .as_ref()
+            .map(|one| one.replica.tombstone(queues.services.clock.cluster_ms()).encode_to_vec());
+        // Under the lock, because the next queue with the name begins with the tombstone.
+        deleted.iter().for_each(|table| table.take_in(name, tombstone.as_deref()));
+        true
+    })?;
+    if let Some(deleted) = deleted {
+        if deleted.check(name, tombstone.as_deref()).is_err() {
+            forget_older_half(&deleted);
+        }
+        if let Err(error) = deleted.set(name, tombstone.as_deref()) {
+            tracing::warn!("A node that is off can bring back the deleted queue {name:?}: {error}");
+        }
+    }
+    write_definition(queues, name, None);
+    renew_replica(queues, name);
+    Ok(messages.unwrap_or(0))
+}
+
+/// Deletes what another node has deleted. Messages and groups that the other node did not know keep the queue.
+pub(crate) fn follow_deletion(queues: &Arc<Queues>, name: &str) {
+    if definition_in_cluster(queues, name).is_some() {
+        return; // created again
+    }
+    queues.tables.open_shared(DELETED).take_row(name);
+    let removed = queues.registry.remove(queues, name, |queue, state, wakers| {
+        let now_ms = queues.services.clock.now_ms();
+        queue.replicate(queues, state, now_ms);
+        queue.merge_tombstone(queues, state, wakers);
+        queue.drive(queues, state, now_ms, wakers);
+        state.machine.is_empty() && (state.definition.local || state.machine.groups().next().is_none())
+    });
+    match (removed, queues.registry.get(name)) {
+        (Ok(Some(_)), _) => {
+            tracing::info!("Deleted the queue {name:?}, as at another node");
+            renew_replica(queues, name);
+        }
+        (Ok(None), Some(queue)) if queue.state.lock().definition.local => {
+            tracing::warn!("The local queue {name:?} has messages here, and stays: purge it at each node before `rm`");
+            let queues = queues.handle();
+            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+                // In a task, because the caller has locked `definition_order`.
+                crate::system::spawn_on(&runtime, async move { share(&queues, &queue.name, &queue.definition()) });
+            }
+        }
+        (Ok(None), Some(queue)) => drop(queues.registry.redefine(queues, &queue, queues.registry.defined_as(name))),
+        _ => {}
+    }
+}
+
+/// Changes or deletes a definition at all nodes, after this node has done so.
+fn write_definition(queues: &Arc<Queues>, name: &str, value: Option<&[u8]>) {
+    if let Some(cluster) = queues.services.cluster() {
+        queues.tables.open_shared(QUEUE_DEFINITIONS).share(name, value);
+        // A change by another node may have arrived since this node has made its own.
+        follow_definition(queues, cluster, name);
+    } else if let Some(table) = queues.tables.find_shared(QUEUE_DEFINITIONS)
+        && let Err(error) = table.set(name, value)
+    {
+        tracing::warn!("The queue {name:?} can get its former definition when the node joins a cluster: {error}");
+    }
+}
+
+fn definition_in_cluster(queues: &Arc<Queues>, name: &str) -> Option<Vec<u8>> {
+    let (value, _) = queues.services.cluster()?.table_row(QUEUE_DEFINITIONS, name)?;
+    value.map(Vec::from)
+}
+
+/// Returns the definitions that a command or the program has set. Queues with the definition of their pattern exist
+/// at other nodes as soon as they are needed.
+fn own_definitions(queues: &Arc<Queues>) -> BTreeMap<String, Vec<u8>> {
+    let all = queues.registry.page(None, usize::MAX).into_iter();
+    let own = all.filter(|queue| *queue.definition() != queues.registry.defined_as(&queue.name));
+    own.filter_map(|queue| Some((queue.name.to_string(), serde_json::to_vec(&*queue.definition()).ok()?))).collect()
+}
+
+/// Begins new rounds for a deleted queue, because other nodes count on its former replica.
+fn renew_replica(queues: &Arc<Queues>, name: &str) {
+    if queues.replicator.is_on()
+        && let Ok(queue) = queues.registry.get_or_add(name)
+    {
+        queue.with(queues, |state, now_ms| queue.replicate(queues, state, now_ms));
+    }
+}
+
+fn forget_older_half(tombstones: &Table) {
+    let mut all = tombstones.entries("");
+    all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_ms));
+    all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));
+}
