@@ -13,13 +13,14 @@ use parking_lot::Mutex;
 use primer_core::address::{REPLY, Target};
 use tokio::sync::oneshot;
 
-use crate::publish;
 use crate::{
-    Node,
     cluster::NodeId,
-    inner::NodeParts,
     message::Message,
     queue::{Envelope, PushError, Queue},
+};
+use crate::{
+    queue::{item::Item, queues::Queues},
+    services::Services,
 };
 
 /// Calls that wait for an answer.
@@ -54,9 +55,10 @@ pub enum CallError {
 }
 
 /// Registration of a waiting call. Dropping the registration removes the call.
-struct Waiting<'c> {
+pub(crate) struct Waiting<'c> {
     calls: &'c Calls,
     topic: Box<str>,
+    number: u64,
 }
 
 impl Drop for Waiting<'_> {
@@ -65,7 +67,24 @@ impl Drop for Waiting<'_> {
     }
 }
 
+impl Waiting<'_> {
+    /// Gives a request the response topic and the correlation data of the call.
+    pub(crate) fn ask(&self, request: Message) -> Message {
+        request.answered_at(&self.topic, &self.number.to_be_bytes())
+    }
+}
+
 impl Calls {
+    /// Registers a call, and returns the receiver of its answer.
+    pub(crate) fn begin(&self, services: &Services) -> (Waiting<'_>, oneshot::Receiver<Envelope>) {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let node = services.cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
+        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", services.clock.unix_ms()).into();
+        let (tell, told) = oneshot::channel();
+        self.waiting.lock().insert(topic.clone(), tell);
+        (Waiting { calls: self, topic, number }, told)
+    }
+
     /// Passes an answer to the waiting call. Returns true if the call still waited.
     pub(crate) fn answer(&self, topic: &str, answer: Envelope) -> bool {
         let waiting = self.waiting.lock().remove(topic);
@@ -84,14 +103,8 @@ impl Queue {
     /// This method is not cancel safe: once the future has been polled, a consumer may get the message even if the
     /// future is dropped.
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
-        let calls = &self.node().parts.calls;
-        let number = calls.next.fetch_add(1, Ordering::Relaxed);
-        let node = self.node().cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
-        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", self.node().parts.services.clock.unix_ms()).into();
-        let (tell, told) = oneshot::channel();
-        calls.waiting.lock().insert(topic.clone(), tell);
-        let waiting = Waiting { calls, topic };
-        let message = message.into().answered_at(&waiting.topic, &number.to_be_bytes()).within(timeout);
+        let (waiting, told) = self.node().parts.calls.begin(&self.node().parts.services);
+        let message = waiting.ask(message.into()).within(timeout);
         let answer = async {
             self.push(message).await?;
             Ok(told.await.ok())
@@ -105,24 +118,24 @@ impl Queue {
 }
 
 /// Answers a message that has a response topic.
-pub(crate) fn reply(node: &Node, asked: &Envelope, payload: &[u8]) {
+pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
     let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
     let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
     let mut message = Message::new(payload).topic(topic);
     if let Some(data) = asked.correlation_data() {
         message = message.correlation_data(data);
     }
-    // No acknowledgement depends on the confirmation.
-    let _ = publish::publish_now(node, &message, None);
+    if let Some(node) = queues.node.upgrade() {
+        node.publish_unawaited(&message);
+    }
 }
 
 /// Passes a message published to a response topic to its waiting call, at the node that the topic names.
-pub(crate) fn deliver(parts: &NodeParts, message: &primer_core::message::Message) -> bool {
+pub(crate) fn deliver(calls: &Calls, services: &Services, message: &primer_core::message::Message) -> bool {
     let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
-    if let Some((cluster, node)) = parts.services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node)
-    {
+    if let Some((cluster, node)) = services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
         return cluster.send_reply(node, message);
     }
-    let item = crate::queue::item::Item::plain(message.clone(), parts.services.clock.unix_ms());
-    parts.calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
+    let item = Item::plain(message.clone(), services.clock.unix_ms());
+    calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
 }

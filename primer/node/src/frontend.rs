@@ -90,7 +90,7 @@ impl<'n> Backend<'n> {
     pub fn commands(self, name: &str) -> Option<Arc<dyn Commands>> {
         match name {
             queue_commands::HANDLER => Some(Arc::new(queue_commands::router(self.node.clone()))),
-            log::commands::HANDLER => Some(Arc::new(log::commands::router(self.node.clone()))),
+            log::commands::HANDLER => Some(Arc::new(log::commands::router(self.node.parts.log_host.handle()))),
             _ => self.node.parts.commands.get(name),
         }
     }
@@ -109,7 +109,7 @@ impl<'n> Backend<'n> {
             self.node.queue(&name)?;
         }
         let queues = &self.node.parts.queues;
-        log::run(self.node);
+        log::run(&self.node.parts.log_host);
         crate::system::spawn_on(
             &runtime,
             queue::run(Arc::downgrade(queues), Arc::clone(&queues.timers), queues.services.clock.clone()),
@@ -156,7 +156,7 @@ impl<'n> Backend<'n> {
 
     /// Passes an answer from a frontend to the waiting call. Returns true if the call still waited.
     pub fn answer(self, message: &primer_core::message::Message) -> bool {
-        crate::calls::deliver(&self.node.parts, message)
+        crate::calls::deliver(&self.node.parts.calls, &self.node.parts.services, message)
     }
 
     /// Restores the queues of the store before anything is pushed. For frontends, which open the store themselves.
@@ -164,7 +164,7 @@ impl<'n> Backend<'n> {
         self.node.parts.tables.restore(state);
         *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
         if let Some(journal) = self.node.parts.services.journal() {
-            log::restore(self.node, std::mem::take(&mut found.of_logs), state);
+            log::restore(&self.node.parts.log_host, std::mem::take(&mut found.of_logs), state);
             self.node.parts.services.drops.add(crate::drops::Reason::Damaged, found.rows.left_out);
             std::mem::take(&mut found.rows).restore(
                 &self.node.parts.keyed,

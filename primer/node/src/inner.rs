@@ -1,18 +1,19 @@
 //! The parts of a node, which live as long as any of its handles.
 
-use std::sync::{Arc, OnceLock, Weak, atomic::AtomicBool};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 
 use crate::{
     calls::Calls, cluster::Cluster, commands::CommandHandlers, ingress::Ingress, keyed::content::KeyedTables,
-    log::logs::Logs, publish::Frontend, queue::queues::Queues, services::Services, subscription::Subscriptions,
+    log::host::LogHost, publish::Frontend, queue::queues::Queues, services::Services, subscription::Subscriptions,
     table::Tables,
 };
 
 /// Owner of all parts of a node. Contains no handles, so that it is freed with the last handle.
 #[derive(Debug)]
 pub(crate) struct NodeParts {
+    pub(crate) log_host: Arc<LogHost>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) subscriptions: Arc<Subscriptions>,
     pub(crate) calls: Calls,
@@ -24,9 +25,6 @@ pub(crate) struct NodeParts {
     ingress: OnceLock<Arc<dyn Ingress>>,
     frontend: OnceLock<Arc<dyn Frontend>>,
     pub(crate) services: Arc<Services>,
-    pub(crate) logs: OnceLock<Arc<Logs>>,
-    /// True if any log is bound to topics.
-    pub(crate) has_bound_logs: AtomicBool,
 }
 
 impl NodeParts {
@@ -34,8 +32,10 @@ impl NodeParts {
         Arc::new_cyclic(|node| {
             let services = Arc::new(Services::new(Weak::<Self>::clone(node), memory_bytes_max));
             let tables = Arc::new(Tables::new(Arc::clone(&services)));
+            let queues = Arc::new(Queues::new(Arc::clone(&services), Arc::clone(&tables), Weak::<Self>::clone(node)));
             Self {
-                queues: Arc::new(Queues::new(Arc::clone(&services), Arc::clone(&tables))),
+                log_host: Arc::new(LogHost::new(Arc::clone(&services), Arc::clone(&tables), Arc::clone(&queues))),
+                queues,
                 subscriptions: Arc::default(),
                 calls: Calls::default(),
                 tables,
@@ -45,8 +45,6 @@ impl NodeParts {
                 ingress: OnceLock::new(),
                 frontend: OnceLock::new(),
                 services,
-                logs: OnceLock::new(),
-                has_bound_logs: AtomicBool::new(false),
             }
         })
     }
@@ -73,13 +71,13 @@ impl NodeParts {
 
     pub(crate) fn begin_stop(&self) {
         self.services.set_stopping();
-        self.logs.get().into_iter().for_each(|logs| logs.end());
+        self.log_host.end();
         self.services.cluster().into_iter().for_each(Cluster::stop);
     }
 }
 
 impl Drop for NodeParts {
     fn drop(&mut self) {
-        self.logs.get().into_iter().for_each(|logs| logs.end());
+        self.log_host.end();
     }
 }

@@ -65,7 +65,7 @@ impl Backend<'_> {
         cluster.begin();
         task::begin_replication(&self.node.parts.queues, &cluster, redundancy);
         queries::serve(self.node);
-        log::serve(self.node);
+        log::serve(&self.node.parts.log_host);
         crate::queue_commands::counts::serve(self.node);
         // No acknowledgement depends on the confirmation.
         let _ = cluster.subscribe(self.node.parts.subscriptions.filters().iter().map(|filter| &**filter));
@@ -94,7 +94,7 @@ impl Backend<'_> {
 fn take_from_node(parts: &NodeParts, cluster: &Cluster, Arrived { forwarded, reply_to, .. }: &Arrived) {
     let message = &forwarded.message;
     if message.topic().starts_with(REPLY) {
-        calls::deliver(parts, message);
+        calls::deliver(&parts.calls, &parts.services, message);
         cluster.answer(reply_to.map(|to| (to, Ok(()))).as_slice());
     } else {
         parts.services.channels.dispatch(cluster, message, *reply_to);

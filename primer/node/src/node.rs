@@ -4,7 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use primer_core::queue::name;
 
-use crate::log::logs::Logs;
+use crate::log::{
+    Log, LogDefinition, LogError, LogInfo, ReplicaInfo,
+    appender::Appender,
+    host::{HasLogs, LogHost},
+};
 use crate::{
     broadcast::{Broadcast, BroadcastHandler},
     cluster::Cluster,
@@ -21,6 +25,7 @@ use crate::{
     journal::{DiskError, Journal},
     queue::{Queue, QueueError, QueueInfo, SharedQueue, check_definition},
 };
+use primer_core::commit::Refused;
 
 /// A message queue node with queues, groups and topics. Cheap to clone; all clones refer to the same node.
 ///
@@ -156,8 +161,7 @@ impl Node {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn sync(&self) -> Result<(), DiskError> {
-        let Some(journal) = self.parts.services.journal() else { return Ok(()) };
-        journal.store().durable(journal.store().flush()).await
+        self.parts.services.sync().await
     }
 
     /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
@@ -195,10 +199,6 @@ impl Node {
     #[must_use]
     pub const fn backend(&self) -> Backend<'_> {
         Backend { node: self }
-    }
-
-    pub(crate) fn logs(&self) -> &Arc<Logs> {
-        self.parts.logs.get_or_init(|| Arc::new(Logs::new(&self.parts)))
     }
 
     fn leased(&self) -> usize {
@@ -300,5 +300,124 @@ impl Backend<'_> {
     #[must_use]
     pub fn keyed_table(self, name: &str) -> KeyedTable {
         KeyedTable::open(&self.node.parts.keyed, &self.node.parts.services, name)
+    }
+}
+
+/// # Logs
+impl Node {
+    /// Returns a log.
+    ///
+    /// # Errors
+    /// Fails if the log does not exist.
+    pub fn log(&self, name: &str) -> Result<Log, LogError> {
+        self.parts.log_host.log(name)
+    }
+
+    /// Creates a log at all nodes. Returns the existing log if its definition is the same.
+    ///
+    /// # Errors
+    /// Fails if the name or the definition is invalid, the log exists with another definition, there are too many logs,
+    /// or no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn create_log(&self, name: &str, definition: LogDefinition) -> Result<Log, LogError> {
+        self.parts.log_host.create_log(name, definition).await
+    }
+
+    /// Deletes a log with its records and groups, at all nodes.
+    ///
+    /// # Errors
+    /// Fails if the log does not exist, or if no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn delete_log(&self, name: &str) -> Result<(), LogError> {
+        self.parts.log_host.delete_log(name).await
+    }
+
+    /// Makes this node the only voter, because a majority of the voters is gone for good. All logs continue as after
+    /// [`Log::force_close`]. Records that only the missing nodes have are lost.
+    ///
+    /// # Errors
+    /// Fails if a majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn promote(&self) -> Result<(), LogError> {
+        self.parts.log_host.promote().await
+    }
+
+    /// Returns the state of all logs as this node has it, in the order of their names. Asks no other node.
+    #[must_use]
+    pub fn log_infos(&self) -> Vec<LogInfo> {
+        self.parts.log_host.log_infos()
+    }
+}
+
+/// # Logs
+impl Backend<'_> {
+    /// Returns a log that need not exist. [`Log::resume`] and consumers wait until it does.
+    #[must_use]
+    pub fn awaited_log(self, name: &str) -> Log {
+        self.node.parts.log_host.awaited_log(name)
+    }
+
+    /// Creates or changes a log as soon as the voters answer. Its bindings hold at once. For a configuration.
+    ///
+    /// # Errors
+    /// Fails if the name or the definition is invalid.
+    ///
+    /// # Panics
+    /// Panics if the node does not run yet, and the call is outside of a tokio runtime.
+    pub fn define_log(self, name: &str, definition: LogDefinition) -> Result<(), LogError> {
+        self.node.parts.log_host.define_log(name, definition)
+    }
+
+    /// Returns true if the logs lose nothing, and go on, when this node hands over and stops.
+    pub async fn are_logs_safe(self) -> bool {
+        self.node.parts.log_host.are_logs_safe().await
+    }
+
+    /// Waits until appends and acknowledgements so far are durable, for `patience` or a second at most. For a node that
+    /// is about to stop.
+    pub async fn flush_logs(self, patience: Duration) {
+        self.node.parts.log_host.flush_logs(patience).await;
+    }
+
+    /// Returns true if each log has the replicas that it should have, and this node has no older records to fetch.
+    #[must_use]
+    pub fn are_logs_placed(self) -> bool {
+        self.node.parts.log_host.are_logs_placed()
+    }
+
+    /// Returns the nodes that vote about logs; none before the first log. Also returns true if all nodes that answer
+    /// know them, so that an earlier voter may be switched off for good.
+    #[must_use]
+    pub fn voters(self) -> (Vec<ReplicaInfo>, bool) {
+        self.node.parts.log_host.voters()
+    }
+
+    /// Returns true if any log is bound to topics.
+    #[inline]
+    #[must_use]
+    pub fn has_bound_logs(self) -> bool {
+        self.node.parts.log_host.has_bound_logs()
+    }
+
+    /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
+    /// topic.
+    ///
+    /// # Errors
+    /// The named log does not exist.
+    pub fn appenders_of(self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
+        self.node.parts.log_host.appenders_of(topic)
+    }
+}
+
+#[doc(hidden)]
+impl HasLogs for Node {
+    fn log_host(&self) -> &Arc<LogHost> {
+        &self.parts.log_host
     }
 }

@@ -29,6 +29,7 @@ use crate::{
     queue::{PushError, Queue, QueueError, Sent, Underway},
     transaction::Along,
 };
+use crate::{inner::NodeParts, queue::queues::Publish};
 
 /// Server for a network protocol, which has subscribers of its own.
 pub trait Frontend: Send + Sync + std::fmt::Debug {
@@ -131,7 +132,7 @@ impl Node {
         let reached = publish_now(self, &message, Some(&mut waits))?;
         let topic = message.topic_or_empty().to_owned();
         for (queue, underway) in waits.queues {
-            if let Err(PushError::Refused { why, .. }) = queue.finish_push(underway).await {
+            if let Err(PushError::Refused { why, .. }) = queue.pusher().finish_push(underway).await {
                 return Err(PublishError::Refused { topic, why });
             }
         }
@@ -223,7 +224,7 @@ fn route(
     let is_tapped = is_shown || queue.is_some();
     for queue in queues {
         let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
-        match queue.begin_published(built, options) {
+        match queue.pusher().begin_published(built, options) {
             Ok(underway) => {
                 if let Some(waits) = &mut waits {
                     waits.queues.push((queue, underway));
@@ -280,7 +281,7 @@ pub(crate) fn destinations(
         return Ok(Destinations { queues: vec![node.queue(name)?], records: Vec::new(), is_shown: false });
     }
     let topic = queue.unwrap_or(built.topic());
-    let records = appender::prepare_records(node, topic, &built.parts(), message.origin());
+    let records = appender::prepare_records(&node.parts.log_host, topic, &built.parts(), message.origin());
     let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
     let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
     Ok(Destinations { queues: node.backend().queues_of(topic)?, records, is_shown })
@@ -301,7 +302,7 @@ pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&
     let cluster = node.cluster().filter(|cluster| cluster.has_routes() && parts.frontend().is_none());
     for (message, sent) in messages {
         if is_answer(message) {
-            reached |= calls::deliver(parts, message);
+            reached |= calls::deliver(&parts.calls, &parts.services, message);
             continue;
         }
         reached |= parts.subscriptions.deliver(message, unix_ms, &parts.services.drops);
@@ -324,4 +325,11 @@ pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&
         }
     }
     refused.map_or(Ok(reached), Err)
+}
+
+impl Publish for NodeParts {
+    fn publish_unawaited(self: Arc<Self>, message: &Message) {
+        // No acknowledgement depends on the confirmation.
+        let _ = publish_now(&Node { parts: self }, message, None);
+    }
 }

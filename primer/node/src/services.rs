@@ -17,7 +17,7 @@ use crate::{
     clock::Clock,
     cluster::{Channels, Cluster, saved_rows::SavedRows},
     drops::Drops,
-    journal::Journal,
+    journal::{DiskError, Journal},
 };
 
 /// Clock, memory budget, store and cluster of a node.
@@ -110,6 +110,12 @@ impl Services {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Waits until all changes so far are durable.
+    pub(crate) async fn sync(&self) -> Result<(), DiskError> {
+        let Some(journal) = self.journal() else { return Ok(()) };
+        journal.store().durable(journal.store().flush()).await
     }
 
     pub(crate) fn set_stopping(&self) {

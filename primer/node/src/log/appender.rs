@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::{address::Address, commit::Refused, message::Parts};
+use primer_core::{commit::Refused, message::Parts};
 use primer_mesh::log::{
     appending::{Failure, Fallback},
     limits::RECORD_OVERHEAD_BYTES,
@@ -25,6 +25,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+use super::host::HasLogs;
 use super::{
     copies::{self, Waiters},
     error::LogError,
@@ -34,13 +35,14 @@ use super::{
     logs::Logs,
     outbox, record,
 };
+use crate::services::Handle;
 use crate::{
     budget::{Budget, Charge},
     cluster::{Confirmation, UnderReplicated},
     drops::{Reason, reason_of},
     journal::{Draft, Patience},
+    log::host::LogHost,
     message::Origin,
-    node::{Backend, Node},
     system::random,
 };
 
@@ -139,9 +141,9 @@ impl Appending {
 
 impl Chunk {
     /// Answers the publishers.
-    fn finish(mut self, node: &Node, result: Result<(), Refused>) {
+    fn finish(mut self, host: &Arc<LogHost>, result: Result<(), Refused>) {
         if let Err(why) = result {
-            node.parts.services.drops.add(reason_of(why), self.confirmations.len() as u64);
+            host.services.drops.add(reason_of(why), self.confirmations.len() as u64);
         }
         self.result = result;
     }
@@ -176,30 +178,6 @@ impl Drop for Chunk {
     }
 }
 
-impl Backend<'_> {
-    /// Returns true if any log is bound to topics.
-    #[inline]
-    #[must_use]
-    pub fn has_bound_logs(self) -> bool {
-        self.node.parts.has_bound_logs.load(Ordering::Acquire)
-    }
-
-    /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
-    /// topic.
-    ///
-    /// # Errors
-    /// The named log does not exist.
-    pub fn appenders_of(self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
-        let logs = self.node.logs();
-        match Address::of(topic) {
-            Address::Log(name) if logs.knows(name) => Ok(vec![logs.appender(name, false)]),
-            Address::Log(_) => Err(Refused::NoSuchLog),
-            _ if topic.starts_with('$') || !self.has_bound_logs() => Ok(Vec::new()),
-            _ => Ok(logs.bound_to(topic)),
-        }
-    }
-}
-
 impl Appender {
     pub(super) fn new(log: &str, has_outbox: bool, record_bytes_max: Arc<AtomicUsize>) -> Arc<Self> {
         Arc::new(Self {
@@ -229,14 +207,24 @@ impl Appender {
     /// Fails if the record is invalid, or if memory or disk have no room. The refusal is counted.
     pub fn append(
         self: &Arc<Self>,
-        node: &Node,
+        node: &impl HasLogs,
+        message: &Parts<'_>,
+        origin: Origin<'_>,
+        patience: Option<Patience>,
+    ) -> Result<Appending, Refused> {
+        self.append_at(node.log_host(), message, origin, patience)
+    }
+
+    pub(super) fn append_at(
+        self: &Arc<Self>,
+        host: &Arc<LogHost>,
         message: &Parts<'_>,
         origin: Origin<'_>,
         patience: Option<Patience>,
     ) -> Result<Appending, Refused> {
         self.prepare(message, origin)
-            .and_then(|one| self.submit(node, one, patience))
-            .inspect_err(|why| node.parts.services.drops.add(reason_of(*why), 1))
+            .and_then(|one| self.submit(host, one, patience))
+            .inspect_err(|why| host.services.drops.add(reason_of(*why), 1))
     }
 
     /// Appends a message at least once, through the outbox, which has it as soon as `draft` is durable. For wills and
@@ -246,19 +234,18 @@ impl Appender {
     /// Fails as [`append`](Self::append) does.
     pub fn append_with(
         &self,
-        node: &Node,
+        node: &impl HasLogs,
         message: &Parts<'_>,
         origin: Origin<'_>,
         draft: &mut Draft,
     ) -> Result<(), Refused> {
+        let host = node.log_host();
         let push = |record| {
             let mut request = Append { records: vec![record], ..Append::default() };
-            outbox::date(node, &self.log, &mut request, std::iter::once(node.parts.services.clock.now_ms()));
-            outbox::push_in_draft(node, &self.log, &request, draft)
+            outbox::date(host, &self.log, &mut request, std::iter::once(host.services.clock.now_ms()));
+            outbox::push_in_draft(host, &self.log, &request, draft)
         };
-        self.prepare(message, origin)
-            .and_then(push)
-            .inspect_err(|why| node.parts.services.drops.add(reason_of(*why), 1))
+        self.prepare(message, origin).and_then(push).inspect_err(|why| host.services.drops.add(reason_of(*why), 1))
     }
 
     /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
@@ -268,23 +255,24 @@ impl Appender {
     ///
     /// Callers share a confirmation, and only one of them may [wait](Confirmation::wait) for it.
     #[must_use]
-    pub fn when_forwarded(self: &Arc<Self>, node: &Node) -> Option<Arc<Confirmation>> {
-        node.cluster()?;
+    pub fn when_forwarded(self: &Arc<Self>, node: &impl HasLogs) -> Option<Arc<Confirmation>> {
+        let host = node.log_host();
+        host.services.cluster()?;
         let mut next = self.next_forwarding.lock();
         let confirmation = next.get_or_insert_with(|| {
             let confirmation = Confirmation::of(1);
             let forwarding = ConfirmOnDrop(Arc::clone(&confirmation));
-            node.logs().spawn(Arc::clone(self).await_forwarding(node.clone(), forwarding));
+            host.logs().spawn(Arc::clone(self).await_forwarding(host.handle(), forwarding));
             confirmation
         });
         Some(Arc::clone(confirmation))
     }
 
-    async fn await_forwarding(self: Arc<Self>, node: Node, forwarding: ConfirmOnDrop) {
+    async fn await_forwarding(self: Arc<Self>, host: Handle<LogHost>, forwarding: ConfirmOnDrop) {
         sleep(RETRY).await; // the wills of one failed switch share a wait
         self.next_forwarding.lock().take();
-        let is_forwarded = outbox::await_empty(&node, &self, BEAT).await;
-        let failure = node.backend().journal().and_then(|journal| journal.takes_writes().err());
+        let is_forwarded = outbox::await_empty(&host, &self, BEAT).await;
+        let failure = host.services.journal().and_then(|journal| journal.takes_writes().err());
         if let Some(why) = failure.filter(|_| !is_forwarded) {
             forwarding.0.confirm(Err(why));
         }
@@ -298,16 +286,16 @@ impl Appender {
 
     pub(crate) fn submit(
         self: &Arc<Self>,
-        node: &Node,
+        host: &Arc<LogHost>,
         submission: Submission,
         patience: Option<Patience>,
     ) -> Result<Appending, Refused> {
-        let logs = node.logs();
+        let logs = host.logs();
         let bytes = submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES;
-        node.backend().journal().map_or(Ok(()), |journal| journal.admits())?;
+        host.services.journal().map_or(Ok(()), |journal| journal.admits())?;
         let mut state = self.state.lock();
         let limits = [
-            (state.is_closed || node.backend().is_stopping(), Refused::Stopping),
+            (state.is_closed || host.services.is_stopping(), Refused::Stopping),
             (logs.budget.is_spent(), Refused::MemoryFull),
             (state.bytes > BACKLOG_BYTES_MAX || logs.budget.excess(state.bytes) > 0, Refused::Overloaded),
         ];
@@ -340,7 +328,7 @@ impl Appender {
             self.has_record.notify_one();
         }
         if !std::mem::replace(&mut state.is_running, true) {
-            logs.spawn(Arc::clone(self).run(node.clone(), Arc::clone(&logs.unfinished)));
+            logs.spawn(Arc::clone(self).run(host.handle(), Arc::clone(&logs.unfinished)));
         }
         Ok(appending)
     }
@@ -377,10 +365,11 @@ impl Appender {
         if let Some(first) = receipt.duplicates.first() {
             self.count_duplicates(logs, receipt.duplicates.len(), records.get(first.place as usize));
         }
-        let is_under_replicated =
-            |node: &Node| answer.copies.is_some_and(|chain| copies::are_too_few(node, &self.log, chain as usize));
-        let Some(node) = logs.node().filter(is_under_replicated) else { return Ok((receipt, Copies::Enough)) };
-        if copies::policy(&node) == UnderReplicated::Wait {
+        let is_under_replicated = |host: &Handle<LogHost>| {
+            answer.copies.is_some_and(|chain| copies::are_too_few(host, &self.log, chain as usize))
+        };
+        let Some(host) = logs.host().filter(is_under_replicated) else { return Ok((receipt, Copies::Enough)) };
+        if copies::policy(&host) == UnderReplicated::Wait {
             let first = receipt.duplicates.iter().map(|duplicate| duplicate.offset).fold(receipt.offset, u64::min);
             self.waiters.add_offsets(first..end);
         }
@@ -388,7 +377,7 @@ impl Appender {
     }
 
     fn count_duplicates(&self, logs: &Logs, count: usize, first: Option<&Submission>) {
-        logs.node().inspect(|node| node.parts.services.drops.add(Reason::Duplicate, count as u64));
+        logs.host().inspect(|host| host.services.drops.add(Reason::Duplicate, count as u64));
         let now_ms = logs.clock.now_ms();
         let Some(first) = first.filter(|_| now_ms >= self.warn_at_ms.load(Ordering::Relaxed)) else { return };
         self.warn_at_ms.store(now_ms + DUPLICATE_WARNING_MS, Ordering::Relaxed);
@@ -401,23 +390,23 @@ impl Appender {
         );
     }
 
-    async fn run(self: Arc<Self>, node: Node, _unfinished: Arc<()>) {
-        while let Some(mut chunk) = self.gather(&node).await {
+    async fn run(self: Arc<Self>, host: Handle<LogHost>, _unfinished: Arc<()>) {
+        while let Some(mut chunk) = self.gather(&host).await {
             // The policy is about proofs, so it does not apply if no publisher waits for one.
-            let short = chunk.patience.map_or(UnderReplicated::Accept, |_| copies::policy(&node));
-            match (self.store(&node, &mut chunk, short).await, short) {
+            let short = chunk.patience.map_or(UnderReplicated::Accept, |_| copies::policy(&host));
+            match (self.store(&host, &mut chunk, short).await, short) {
                 // Also with enough copies: a record may repeat one that still lacks them.
                 (Ok(copies), UnderReplicated::Wait) if copies == Copies::TooFew || self.waiters.is_any() => {
-                    self.waiters.add(node.logs(), &self.log, chunk.into_awaited());
+                    self.waiters.add(host.logs(), &self.log, chunk.into_awaited());
                 }
                 // A replica has failed during the append.
-                (Ok(Copies::TooFew), UnderReplicated::Reject) => chunk.finish(&node, Err(Refused::TooFewCopies)),
+                (Ok(Copies::TooFew), UnderReplicated::Reject) => chunk.finish(&host, Err(Refused::TooFewCopies)),
                 (Ok(Copies::TooFew), _) => {
                     let awaited = chunk.arrivals.iter().filter(|arrival| arrival.is_awaited);
-                    node.parts.queues.replicator.count_under_replicated(awaited.count() as u64);
-                    chunk.finish(&node, Ok(()));
+                    host.queues.replicator.count_under_replicated(awaited.count() as u64);
+                    chunk.finish(&host, Ok(()));
                 }
-                (stored, _) => chunk.finish(&node, stored.map(drop)),
+                (stored, _) => chunk.finish(&host, stored.map(drop)),
             }
         }
     }
@@ -425,27 +414,27 @@ impl Appender {
     /// Gives the records of a request to the log, or else to the outbox.
     async fn store(
         self: &Arc<Self>,
-        node: &Node,
+        host: &Arc<LogHost>,
         chunk: &mut Chunk,
         short: UnderReplicated,
     ) -> Result<Copies, Refused> {
-        if short == UnderReplicated::Reject && copies::is_chain_short(node, &self.log) {
+        if short == UnderReplicated::Reject && copies::is_chain_short(host, &self.log) {
             return Err(Refused::TooFewCopies);
         }
         // Without this wait, steady publishers could keep the outbox in use for ever.
-        let is_behind = self.has_outbox && !outbox::await_empty(node, self, BEAT / 2).await;
+        let is_behind = self.has_outbox && !outbox::await_empty(host, self, BEAT / 2).await;
         let is_unawaited = chunk.patience.is_none();
-        let clock = &node.parts.services.clock;
+        let clock = &host.services.clock;
         let waited_ms = chunk.arrivals.last().map_or(0, |last| clock.now_ms().saturating_sub(last.at_ms));
         let published_unix_ms = clock.wall_time().agreed().map(|unix_ms| unix_ms.saturating_sub(waited_ms));
         let query = Query { append: Some(chunk.request.clone()), is_unawaited, published_unix_ms, ..Query::default() };
         let sent = if is_behind {
             Err(LogError::Blocked)
-        } else if self.has_outbox && node.cluster().is_some() {
+        } else if self.has_outbox && host.services.cluster().is_some() {
             // The chain can be stuck on a link between two other nodes, which this node does not see.
-            timeout(OUTBOX_PATIENCE, self.ask(node.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
+            timeout(OUTBOX_PATIENCE, self.ask(host.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
         } else {
-            self.ask(node.logs(), query).await
+            self.ask(host.logs(), query).await
         };
         let error = match sent {
             Ok((receipt, copies)) => return chunk.receipt.set(receipt).map(|()| copies).or(Err(Refused::LogBlocked)),
@@ -453,39 +442,39 @@ impl Appender {
         };
         let failure = Failure {
             was_unknown: matches!(error, LogError::Unknown(_)),
-            is_known: node.logs().knows(&self.log),
+            is_known: host.logs().knows(&self.log),
             has_outbox: self.has_outbox,
-            needs_more_copies: short == UnderReplicated::Reject && copies::are_too_few(node, &self.log, 1),
+            needs_more_copies: short == UnderReplicated::Reject && copies::are_too_few(host, &self.log, 1),
         };
         match failure.fallback() {
             Fallback::Discard => Ok(Copies::Enough),
             // The local disk may be the cause, and its refusal says more.
             Fallback::Refuse(Refused::LogBlocked) => {
-                node.backend().journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
+                host.services.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
             }
             Fallback::Refuse(why) => Err(why),
             Fallback::Outbox => {
-                outbox::date(node, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
-                let position = outbox::push(node, self, &chunk.request).await?;
-                let log = node.logs().catalog.borrow().named(&self.log);
-                if let Some((log, queue)) = log.zip(outbox::find(node, &self.log)).filter(|_| !is_behind) {
+                outbox::date(host, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
+                let position = outbox::push(host, self, &chunk.request).await?;
+                let log = host.logs().catalog.borrow().named(&self.log);
+                if let Some((log, queue)) = log.zip(outbox::find(host, &self.log)).filter(|_| !is_behind) {
                     let mut state = log.state.lock();
-                    state.handle_failed_request(node.parts.services.clock.now_ms());
+                    state.handle_failed_request(host.services.clock.now_ms());
                     state.provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
-                Ok(if copies::are_too_few(node, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
+                Ok(if copies::are_too_few(host, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }
         }
     }
 
     /// Returns the records of the next request, after the store's time for gathering.
-    async fn gather(&self, node: &Node) -> Option<Chunk> {
+    async fn gather(&self, host: &Arc<LogHost>) -> Option<Chunk> {
         let began = Instant::now();
         loop {
             let until = {
                 let mut state = self.state.lock();
-                let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !node.backend().is_stopping());
-                let wait = node.backend().journal().zip(open).map(|(journal, chunk)| {
+                let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !host.services.is_stopping());
+                let wait = host.services.journal().zip(open).map(|(journal, chunk)| {
                     journal.store().gather_time(chunk.patience.unwrap_or(Patience::Patient), chunk.confirmations.len())
                 });
                 let until = wait.map(|wait| began + wait).filter(|until| Instant::now() < *until);
@@ -512,18 +501,18 @@ pub(crate) type PreparedRecord = Box<dyn FnOnce() -> Result<Arc<Confirmation>, R
 
 /// Encodes a message for the log that `address` names, or for the logs that are bound to it.
 pub(crate) fn prepare_records(
-    node: &Node,
+    host: &Arc<LogHost>,
     address: &str,
     message: &Parts<'_>,
     origin: Origin<'_>,
 ) -> Result<Vec<PreparedRecord>, Refused> {
-    if node.parts.logs.get().is_none() {
+    if host.logs.get().is_none() {
         return Ok(Vec::new());
     }
     let prepare = |appender: Arc<Appender>| -> Result<PreparedRecord, Refused> {
         let record = appender.prepare(message, origin)?;
-        let node = node.clone();
-        Ok(Box::new(move || Ok(appender.submit(&node, record, Some(Patience::Impatient))?.confirmation)))
+        let host = host.handle();
+        Ok(Box::new(move || Ok(appender.submit(&host, record, Some(Patience::Impatient))?.confirmation)))
     };
-    node.backend().appenders_of(address)?.into_iter().map(prepare).collect()
+    host.appenders_of(address)?.into_iter().map(prepare).collect()
 }

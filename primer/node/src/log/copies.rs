@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{limits::TICK, logs::Logs, outbox};
 use crate::{
     cluster::{Confirmation, UnderReplicated},
-    node::Node,
+    log::host::LogHost,
 };
 
 /// Publishers of one appender that wait for copies, under [`UnderReplicated::Wait`].
@@ -57,7 +57,7 @@ impl Waiters {
     async fn watch(self: Arc<Self>, logs: Arc<Logs>, log: String) {
         while let Some(count) = self.count_or_end() {
             // Read in this order, the offsets cover all records of the first `count` publishers.
-            let is_appended = logs.node().is_some_and(|node| outbox::bytes(&node, &log) == 0);
+            let is_appended = logs.host().is_some_and(|host| outbox::bytes(&host, &log) == 0);
             let offsets = self.0.lock().offsets.clone();
             if logs.knows(&log) && !(is_appended && are_copied(&logs, &log, offsets.clone()).await) {
                 sleep(TICK).await;
@@ -82,35 +82,30 @@ impl Waiters {
 }
 
 /// Returns the policy of the node.
-pub(super) fn policy(node: &Node) -> UnderReplicated {
-    node.parts
-        .queues
-        .replicator
-        .redundancy
-        .get()
-        .map_or(UnderReplicated::Accept, |redundancy| redundancy.under_replicated)
+pub(super) fn policy(host: &Arc<LogHost>) -> UnderReplicated {
+    host.queues.replicator.redundancy.get().map_or(UnderReplicated::Accept, |redundancy| redundancy.under_replicated)
 }
 
 /// Returns true if a record of a log should have more than `copies` copies. A log wants no more than one for each
 /// member that stores messages.
-pub(super) fn are_too_few(node: &Node, log: &str, copies: usize) -> bool {
-    let Some(cluster) = node.cluster().filter(|cluster| !cluster.has_ended()) else { return false };
-    let log = node.logs().catalog.borrow().named(log);
+pub(super) fn are_too_few(host: &Arc<LogHost>, log: &str, copies: usize) -> bool {
+    let Some(cluster) = host.services.cluster().filter(|cluster| !cluster.has_ended()) else { return false };
+    let log = host.logs().catalog.borrow().named(log);
     let wanted = log.map_or(usize::MAX, |log| log.state.lock().layout.copies as usize);
     copies < wanted && copies < cluster.peers().iter().filter(|peer| !peer.member.is_witness).count()
 }
 
 /// Returns true if the present chain of a log is too short.
-pub(super) fn is_chain_short(node: &Node, name: &str) -> bool {
-    let log = node.logs().catalog.borrow().named(name);
-    log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_too_few(node, name, copies))
+pub(super) fn is_chain_short(host: &Arc<LogHost>, name: &str) -> bool {
+    let log = host.logs().catalog.borrow().named(name);
+    log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_too_few(host, name, copies))
 }
 
 /// Returns true if the chain of a log is long enough, and each replica has those of the offsets that the log keeps.
 async fn are_copied(logs: &Arc<Logs>, name: &str, offsets: Option<Range<u64>>) -> bool {
     let Some(offsets) = offsets else { return true };
     let log = logs.catalog.borrow().named(name);
-    let Some(log) = log.filter(|_| logs.node().is_some_and(|node| !is_chain_short(&node, name))) else { return false };
+    let Some(log) = log.filter(|_| logs.host().is_some_and(|host| !is_chain_short(&host, name))) else { return false };
     let chain = log.state.lock().layout.chain.clone();
     let mut end = None;
     for incarnation in chain {

@@ -35,6 +35,7 @@ use super::{
     record::Record,
     shared_log::{DispatcherInbox, SharedLog},
 };
+use crate::queue::Pusher;
 use crate::{
     budget::KeptCharge,
     queue::{ConsumeOptions, DeadLetter, record::REASONS},
@@ -257,8 +258,10 @@ impl GroupTask {
             Some((dispatch.offset, self.dead_letter(dispatch, death, failed)?))
         };
         let (offsets, letters): (Vec<u64>, Vec<_>) = self.machine.dead(now_ms).filter_map(letter).unzip();
-        let queue = self.logs.node().and_then(|node| node.queue(&format!("{DEAD_OF_LOG}{}", self.log.name())).ok());
-        let Some(queue) = queue else { return };
+        let Some(host) = self.logs.host() else { return };
+        let name = format!("{DEAD_OF_LOG}{}", self.log.name());
+        let Ok(shared_queue) = host.queues.registry.get_or_make(&host.queues, &name) else { return };
+        let queue = Pusher { queues: &host.queues, shared_queue: &shared_queue };
         for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead(letters).await) {
             self.machine.handle_burial(now_ms, offset, is_accepted);
         }

@@ -30,7 +30,7 @@ use super::{
 use crate::{
     definition::Keeping,
     journal::{Disk, Journal, Store, Sync},
-    node::Node,
+    log::host::LogHost,
     system::random,
 };
 
@@ -52,10 +52,10 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Opens the files of the logs, and publishes the logs.
-    pub(super) fn new(node: &Node, restored: Restored) -> Box<Self> {
+    pub(super) fn new(host: &Arc<LogHost>, restored: Restored) -> Box<Self> {
         let Restored { identity, standing, generations, replicas, places } = restored;
-        let logs = Arc::clone(node.logs());
-        let journal = node.parts.services.journal();
+        let logs = Arc::clone(host.logs());
+        let journal = host.services.journal();
         let disk = journal.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
         let names = disk.list().unwrap_or_default();
         let mut shared = BTreeMap::new();
@@ -76,9 +76,7 @@ impl Driver {
         let mut incarnations = incarnations::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = incarnations.identity.must_reconcile);
         incarnations.own.is_stuck = incarnations.identity.must_reconcile;
-        if standing.voter.decided.rank.is_shared
-            && node.parts.services.journal().is_some_and(|journal| journal.is_damaged)
-        {
+        if standing.voter.decided.rank.is_shared && host.services.journal().is_some_and(|journal| journal.is_damaged) {
             incarnations.renew(random());
         }
         let machine =
@@ -96,7 +94,7 @@ impl Driver {
             pace: Pace::default(),
             is_backlogged: false,
         });
-        driver.look(node);
+        driver.look(host);
         // The state is durable, so that a chain of one has its records even if the disk takes no more writes.
         // No node is connected, so that the frames have no receiver.
         let _ = driver.machine.send(0);
@@ -105,37 +103,37 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self: Box<Self>) {
-        while let Some(node) = self.logs.node() {
-            self.turn(&node).await;
-            let is_idle = node.cluster().is_none() && !self.pace.has_deferred();
-            drop(node);
+        while let Some(host) = self.logs.host() {
+            self.turn(&host).await;
+            let is_idle = host.services.cluster().is_none() && !self.pace.has_deferred();
+            drop(host);
             // New work and the end of the pause both lead to the next turn.
             let _ = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
         }
     }
 
-    async fn turn(&mut self, node: &Node) {
+    async fn turn(&mut self, host: &Arc<LogHost>) {
         let now_ms = self.logs.clock.now_ms();
         let inputs = std::mem::take(&mut *self.logs.inputs.lock());
-        let deferred = inputs.iter().map(|input| self.deferrable_bytes(node, input)).sum::<Option<usize>>();
+        let deferred = inputs.iter().map(|input| self.deferrable_bytes(host, input)).sum::<Option<usize>>();
         let is_known = |incarnation| self.logs.reach.borrow().nodes.contains_key(&incarnation);
         let is_stranger = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
         self.incarnations.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
-        self.incarnations.own.wants_directory |= node.cluster().is_none() && !self.shared.is_empty();
+        self.incarnations.own.wants_directory |= host.services.cluster().is_none() && !self.shared.is_empty();
         self.incarnations.own.wants_directory &= self.machine.directory().voters.is_empty();
         let turn =
             self.pace.plan(now_ms, deferred, self.incarnations.own.wants_directory || inputs.iter().any(is_stranger));
         if turn == Turn::Tick {
-            self.tick(node, now_ms);
+            self.tick(host, now_ms);
         }
         // In a chain, a replica that lost records with its power would count as a new disk.
         let is_unawaited = |input: &Input| matches!(input, Input::Request(query, _) if query.is_unawaited);
-        let may_skip_sync = node.cluster().is_none() && !inputs.is_empty() && inputs.iter().all(is_unawaited);
+        let may_skip_sync = host.services.cluster().is_none() && !inputs.is_empty() && inputs.iter().all(is_unawaited);
         let is_awaited = inputs.iter().any(|input| matches!(input, Input::Request(..)) && !is_unawaited(input));
         inputs.into_iter().for_each(|input| self.handle(now_ms, input));
         if turn != Turn::Defer {
             self.machine.decide(now_ms);
-            self.write(node, may_skip_sync).await;
+            self.write(host, may_skip_sync).await;
             // The answer for a duplicate writes nothing, and needs the sync of the original.
             if is_awaited && !self.logs.sync().await {
                 self.waiting.clear(); // the requests are repeated
@@ -153,21 +151,21 @@ impl Driver {
     }
 
     /// Returns the size of an input that may be answered before it is written.
-    fn deferrable_bytes(&self, node: &Node, input: &Input) -> Option<usize> {
+    fn deferrable_bytes(&self, host: &Arc<LogHost>, input: &Input) -> Option<usize> {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = node.parts.services.journal()?.store().options().sync == Sync::Background
+        let is_lazy = host.services.journal()?.store().options().sync == Sync::Background
             || self.shared.get(log)?.definition().sync == Keeping::Background;
         let may_wait = is_lazy
-            && node.cluster().is_none()
+            && host.services.cluster().is_none()
             && !append.records.is_empty()
             && !self.logs.is_flushing.load(Ordering::Relaxed);
         may_wait.then(|| append.records.iter().map(|one| one.record.len()).sum())
     }
 
-    fn tick(&mut self, node: &Node, now_ms: u64) {
-        self.is_backlogged = node.cluster().is_some()
+    fn tick(&mut self, host: &Arc<LogHost>, now_ms: u64) {
+        self.is_backlogged = host.services.cluster().is_some()
             && self.shared.values().any(|log| log.state.lock().recent_bytes() >= BACKLOG_BYTES_MAX);
         if self.machine.is_broken() {
             self.begin_incarnation();
@@ -178,7 +176,7 @@ impl Driver {
             self.incarnations.identity.must_reconcile = false;
             self.incarnations.has_changed = true;
         }
-        self.look(node);
+        self.look(host);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
         if self.logs.generations.lock().take_untold() {
             let others: Vec<_> = self.logs.reach.borrow().nodes.keys().copied().collect();
@@ -197,7 +195,7 @@ impl Driver {
         let must_found = self.logs.reach.borrow().must_found;
         if must_found && self.machine.is_spread() {
             self.machine.found(now_ms, self.logs.clock.cluster_ms());
-            if node.cluster().is_none() {
+            if host.services.cluster().is_none() {
                 self.adopt_files();
             }
         }
@@ -223,8 +221,8 @@ impl Driver {
         }
     }
 
-    fn look(&mut self, node: &Node) {
-        let reach = incarnations::look(&mut self.incarnations, node);
+    fn look(&mut self, host: &Arc<LogHost>) {
+        let reach = incarnations::look(&mut self.incarnations, host);
         self.logs.reach.update(|known| std::mem::replace(known, reach) != *known);
     }
 
@@ -309,22 +307,22 @@ impl Driver {
         }
     }
 
-    async fn write(&mut self, node: &Node, may_skip_sync: bool) {
+    async fn write(&mut self, host: &Arc<LogHost>, may_skip_sync: bool) {
         let writes = self.machine.take_writes();
-        if let Some(journal) = node.parts.services.journal() {
+        if let Some(journal) = host.services.journal() {
             // A node without logs writes nothing, and has a new incarnation at each start.
             let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
             let identity =
                 (has_logs && std::mem::take(&mut self.incarnations.has_changed)).then_some(&self.incarnations.identity);
             let has_only_records = identity.is_none() && writes.standing.is_none() && writes.deleted.is_empty();
             let mut commits = self.places.plan(journal.store(), identity, &writes);
-            let counted = commits.first_mut().filter(|_| node.cluster().is_some());
+            let counted = commits.first_mut().filter(|_| host.services.cluster().is_some());
             let is_counted = counted.is_some();
             if let Some(first) = counted {
                 self.places.add_generations(first, &self.logs.generations.lock().next_to_store());
             }
             for commit in commits {
-                self.commit(node, journal, commit, may_skip_sync && has_only_records).await;
+                self.commit(host, journal, commit, may_skip_sync && has_only_records).await;
             }
             if is_counted {
                 self.logs.generations.lock().advance();
@@ -334,12 +332,12 @@ impl Driver {
         if !self.incarnations.is_durable || self.incarnations.own.is_stuck != is_stuck {
             self.incarnations.is_durable = true;
             self.incarnations.own.is_stuck = is_stuck;
-            self.look(node);
+            self.look(host);
         }
         for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
             log.state.lock().is_deleted = true;
             if self.machine.directory().named(&log.name()).is_none() {
-                outbox::delete(node, &log.name());
+                outbox::delete(host, &log.name());
             }
             if let Err(error) = log.with_files(|_| Ok(())).await {
                 tracing::warn!("Cannot delete the files log-{:016x}-*.log of a removed log: {error}", log.id);
@@ -348,7 +346,7 @@ impl Driver {
     }
 
     /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
-    async fn commit(&mut self, node: &Node, journal: &Journal, mut commit: Commit, skips_sync: bool) {
+    async fn commit(&mut self, host: &Arc<LogHost>, journal: &Journal, mut commit: Commit, skips_sync: bool) {
         let store = journal.store();
         let began_ms = self.logs.clock.now_ms();
         let submit = if skips_sync { Store::write } else { Store::submit };
@@ -358,15 +356,15 @@ impl Driver {
                 Ok(true) if skips_sync => return *self.logs.unsynced.lock() = id,
                 Ok(true) => return,
                 Ok(false) => {
-                    self.note_stuck(node, 0);
+                    self.note_stuck(host, 0);
                     sleep(BEAT / 2).await;
                     if journal.admits().is_ok() || commit.has_no_batches() {
                         id = store.submit(self.places.draft(&mut commit));
                     }
                 }
                 // A lone node has nobody to take over, and waits for a slow disk.
-                Err(_) if node.cluster().is_some() && self.logs.clock.now_ms() >= began_ms + STALL_MS => {
-                    self.note_stuck(node, BLOCKED_MS);
+                Err(_) if host.services.cluster().is_some() && self.logs.clock.now_ms() >= began_ms + STALL_MS => {
+                    self.note_stuck(host, BLOCKED_MS);
                 }
                 Err(_) => {}
             }
@@ -374,10 +372,10 @@ impl Driver {
     }
 
     /// Lets requests fail after `patience_ms`.
-    fn note_stuck(&mut self, node: &Node, patience_ms: u64) {
+    fn note_stuck(&mut self, host: &Arc<LogHost>, patience_ms: u64) {
         self.machine.handle_stuck_disk();
         self.incarnations.own.is_stuck = true;
-        self.look(node);
+        self.look(host);
         self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..)));
         for log in self.shared.values() {
             log.state.lock().handle_stuck_disk(self.logs.clock.now_ms() + patience_ms, &self.logs.reach.borrow());

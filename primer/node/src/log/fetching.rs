@@ -82,7 +82,7 @@ impl Logs {
                 return found;
             }
         }
-        search.end(is_whole, || self.node().and_then(|node| Some(node.cluster()?.peers())).unwrap_or_default())
+        search.end(is_whole, || self.host().and_then(|host| Some(host.services.cluster()?.peers())).unwrap_or_default())
     }
 
     /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.

@@ -12,7 +12,8 @@ use super::{
     appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, limits::LAST_PAGE_BYTES,
     logs::Logs, reader::Reader, record::Record, upkeep,
 };
-use crate::{definition::DefinitionError, journal::Patience, message::Message, node::Node};
+use crate::services::Handle;
+use crate::{definition::DefinitionError, journal::Patience, log::host::LogHost, message::Message};
 
 /// A log: records in one order, which any number of readers can replay. Cheap to clone.
 ///
@@ -34,7 +35,7 @@ use crate::{definition::DefinitionError, journal::Patience, message::Message, no
 /// ```
 #[derive(Debug, Clone)]
 pub struct Log {
-    pub(super) node: Node,
+    pub(super) host: Handle<LogHost>,
     pub(super) name: Arc<str>,
     /// Filter of the topics that readers and groups get.
     pub(super) filter: Option<Arc<str>>,
@@ -187,7 +188,7 @@ impl Log {
     /// # Cancel safety
     /// This method is cancel safe: it changes nothing.
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
-        self.node.log(&self.name)?;
+        self.host.log(&self.name)?;
         let reader = self.resume(Bookmark::at(start));
         // A stopped node never answers.
         let _ = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
@@ -304,7 +305,7 @@ impl Log {
         for incarnation in chain {
             answers.extend(self.logs().status_at(&log, incarnation).await.map(|status| (incarnation, status)));
         }
-        Ok(LogInfo::of(&self.node, &log, &answers))
+        Ok(LogInfo::of(&self.host, &log, &answers))
     }
 
     /// Returns true if this node is the head of the log, as far as it knows.
@@ -314,13 +315,13 @@ impl Log {
     }
 
     pub(super) fn logs(&self) -> &Arc<Logs> {
-        self.node.logs()
+        self.host.logs()
     }
 
     pub(super) fn begin(&self, message: &Message) -> Result<Appending, LogError> {
         let built = message.build(0, &format!("{LOG}{}", self.name))?;
-        Ok(self.logs().appender(&self.name, false).append(
-            &self.node,
+        Ok(self.logs().appender(&self.name, false).append_at(
+            &self.host,
             &built.parts(),
             message.origin(),
             Some(Patience::Unknown),

@@ -11,10 +11,11 @@ use primer_mesh::log::{
 use super::logs::Logs;
 use crate::{
     cluster::{HAS_MET_ALL, NodeId, OWN_TABLE},
-    node::Node,
+    log::host::LogHost,
     queue::cluster::replicator::REMOVED,
     system::random,
 };
+use std::sync::Arc;
 
 /// Begins the next process of the stored incarnation, or a new incarnation.
 pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Incarnations {
@@ -27,11 +28,11 @@ pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &
 }
 
 /// Tells the cluster about the local incarnation, and passes the view of the cluster to the incarnations.
-pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
-    let logs = node.logs();
-    let cluster = node.cluster().filter(|cluster| !cluster.has_ended());
+pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> Reach {
+    let logs = host.logs();
+    let cluster = host.services.cluster().filter(|cluster| !cluster.has_ended());
     incarnations.own.is_first = cluster.is_none_or(|cluster| cluster.is_first());
-    let has_met_all = node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
+    let has_met_all = host.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
     incarnations.own.is_new = !incarnations.own.is_first && !has_met_all;
     let membership = cluster.map(|cluster| cluster.membership());
     let surroundings = cluster.zip(membership.as_deref()).map(|(cluster, membership)| Surroundings {
@@ -45,7 +46,7 @@ pub(super) fn look(incarnations: &mut Incarnations, node: &Node) -> Reach {
         cluster.change_member(|member| member.logs = Some(incarnations.own));
     }
 
-    let is_removed = |id: NodeId| node.parts.tables.value(REMOVED, &id.to_string()).is_some();
+    let is_removed = |id: NodeId| host.tables.value(REMOVED, &id.to_string()).is_some();
     let reach = incarnations.look(logs.clock.now_ms(), surroundings, is_removed);
     for (id, part) in &reach.outdated {
         logs.send_to(*id, Frame { to: part.incarnation, start: part.start, is_outdated: true, ..Frame::default() });

@@ -10,7 +10,8 @@ use primer_mesh::log::{
 use serde::{Deserialize, Serialize};
 
 use super::{definition::LogDefinition, limits::DIVERGENCE_ALARM_MS, outbox, shared_log::SharedLog};
-use crate::node::{Backend, Node};
+use crate::log::host::LogHost;
+use std::sync::Arc;
 
 /// State of a log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -93,32 +94,9 @@ pub struct LogGroupInfo {
     pub by_key: bool,
 }
 
-impl Node {
-    /// Returns the state of all logs as this node has it, in the order of their names. Asks no other node.
-    #[must_use]
-    pub fn log_infos(&self) -> Vec<LogInfo> {
-        let mut infos: Vec<LogInfo> = self.logs().all().iter().map(|log| LogInfo::of(self, log, &[])).collect();
-        infos.sort_by(|a, b| a.name.cmp(&b.name));
-        infos
-    }
-}
-
-impl Backend<'_> {
-    /// Returns the nodes that vote about logs; none before the first log. Also returns true if all nodes that answer
-    /// know them, so that an earlier voter may be switched off for good.
-    #[must_use]
-    pub fn voters(self) -> (Vec<ReplicaInfo>, bool) {
-        let catalog = self.node.logs().catalog.borrow();
-        (
-            catalog.directory.voters.iter().map(|incarnation| ReplicaInfo::of(self.node, *incarnation, None)).collect(),
-            catalog.is_spread,
-        )
-    }
-}
-
 impl ReplicaInfo {
-    fn of(node: &Node, incarnation: u64, status: Option<&Status>) -> Self {
-        let reach = node.logs().reach.borrow();
+    pub(super) fn of(host: &Arc<LogHost>, incarnation: u64, status: Option<&Status>) -> Self {
+        let reach = host.logs().reach.borrow();
         Self {
             node: reach.name_of(incarnation),
             is_up: reach.view.get(incarnation).is_some(),
@@ -129,13 +107,13 @@ impl ReplicaInfo {
 
 impl LogInfo {
     /// `answers` are the statuses of replicas, in the order of the chain.
-    pub(super) fn of(node: &Node, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
-        let outbox_bytes = outbox::bytes(node, &log.name());
-        let own_incarnation = node.logs().reach.borrow().own;
+    pub(super) fn of(host: &Arc<LogHost>, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
+        let outbox_bytes = outbox::bytes(host, &log.name());
+        let own_incarnation = host.logs().reach.borrow().own;
         let dead_letters =
-            node.find_queue(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.info().messages);
+            host.queues.find(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.state.lock().messages());
         let state = log.state.lock();
-        let now_ms = node.parts.services.clock.now_ms();
+        let now_ms = host.services.clock.now_ms();
         let own = (own_incarnation, state.status());
         let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
         let status_of = |incarnation| answers.iter().chain([&own]).find(|one| one.0 == incarnation).map(|one| &one.1);
@@ -161,7 +139,7 @@ impl LogInfo {
                 .layout
                 .chain
                 .iter()
-                .map(|incarnation| ReplicaInfo::of(node, *incarnation, status_of(*incarnation)))
+                .map(|incarnation| ReplicaInfo::of(host, *incarnation, status_of(*incarnation)))
                 .collect(),
             dead_letters: dead_letters as u64,
             groups: status.groups.iter().map(|group| LogGroupInfo::of(group, status)).collect(),

@@ -55,3 +55,6 @@ pub(super) const PROVISIONAL_REQUESTS: usize = 8;
 
 /// Time for which the alarm about a history that has lost stays on.
 pub(super) const DIVERGENCE_ALARM_MS: u64 = 3_600_000;
+
+/// Time to wait for a decision of the voters, in seconds.
+pub(super) const DECISION_S: u32 = 6;

@@ -30,10 +30,11 @@ use super::{
     limits::{BEAT, RECORD_BYTES_MAX},
     shared_log::SharedLog,
 };
-use crate::{budget::Budget, clock::Clock, inner::NodeParts, journal::CommitId, node::Node, watched::Watched};
+use crate::services::Handle;
+use crate::{budget::Budget, clock::Clock, journal::CommitId, log::host::LogHost, watched::Watched};
 
 pub(crate) struct Logs {
-    node: Weak<NodeParts>,
+    host: Weak<LogHost>,
     pub(super) clock: Clock,
     pub(super) budget: Arc<Budget>,
     /// Driver between the opening of the store and the start of the node.
@@ -112,11 +113,11 @@ impl Catalog {
 }
 
 impl Logs {
-    pub(crate) fn new(parts: &Arc<NodeParts>) -> Self {
+    pub(super) fn new(host: &Arc<LogHost>) -> Self {
         Self {
-            node: Arc::downgrade(parts),
-            clock: parts.services.clock.clone(),
-            budget: Arc::clone(&parts.services.budget),
+            host: Arc::downgrade(host),
+            clock: host.services.clock.clone(),
+            budget: Arc::clone(&host.services.budget),
             restored: Mutex::default(),
             inputs: Mutex::default(),
             has_inputs: Notify::new(),
@@ -137,7 +138,7 @@ impl Logs {
     }
 
     /// Ends all tasks.
-    pub(crate) fn end(&self) {
+    pub(super) fn end(&self) {
         self.is_stopped.set(true);
         self.restored.lock().take();
         self.inputs.lock().clear();
@@ -150,8 +151,8 @@ impl Logs {
         *self.is_stopped.borrow()
     }
 
-    pub(super) fn node(&self) -> Option<Node> {
-        self.node.upgrade().map(|parts| Node { parts })
+    pub(super) fn host(&self) -> Option<Handle<LogHost>> {
+        self.host.upgrade().map(|host| host.handle())
     }
 
     /// Runs a task until the node stops.
@@ -161,8 +162,8 @@ impl Logs {
 
     fn spawn_boxed(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) -> JoinHandle<()> {
         let runtime = self
-            .node()
-            .and_then(|node| node.parts.services.runtime().cloned())
+            .host()
+            .and_then(|host| host.services.runtime().cloned())
             .unwrap_or_else(tokio::runtime::Handle::current);
         let is_stopped = Arc::clone(&self.is_stopped);
         crate::system::spawn_on(&runtime, async move {
@@ -208,7 +209,7 @@ impl Logs {
 
     /// Returns the maximum number of bytes of a record. A request has as many at most.
     pub(super) fn record_bytes_max(&self) -> usize {
-        let of_store = self.node().and_then(|node| Some(node.backend().journal()?.store().draft_bytes_max() / 2));
+        let of_store = self.host().and_then(|host| Some(host.services.journal()?.store().draft_bytes_max() / 2));
         of_store.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
     }
 
@@ -259,6 +260,6 @@ impl Logs {
         }
         let is_bound = definitions.values().any(|definition| !definition.bind.is_empty());
 
-        self.node().iter().for_each(|node| node.parts.has_bound_logs.store(is_bound, Ordering::Release));
+        self.host().iter().for_each(|host| host.has_bound_logs.store(is_bound, Ordering::Release));
     }
 }

@@ -12,11 +12,12 @@ mod error;
 mod fetching;
 mod group;
 mod handle;
+pub(crate) mod host;
 mod incarnations;
 mod info;
 mod last;
 mod limits;
-pub(crate) mod logs;
+mod logs;
 pub(crate) mod offline;
 mod operating;
 mod outbox;
@@ -49,17 +50,17 @@ use self::{
     driver::Driver,
     stored::{FoundBatches, Restored},
 };
-use crate::{journal::StoreState, node::Node};
+use crate::{journal::StoreState, log::host::LogHost};
 
 /// Restores the logs from the store.
-pub(crate) fn restore(node: &Node, found: FoundBatches, state: &StoreState) {
-    *node.logs().restored.lock() = Some(Driver::new(node, found.restore(state)));
+pub(crate) fn restore(host: &Arc<LogHost>, found: FoundBatches, state: &StoreState) {
+    *host.logs().restored.lock() = Some(Driver::new(host, found.restore(state)));
 }
 
 /// Starts the tasks of the logs.
-pub(crate) fn run(node: &Node) {
-    let logs = node.logs();
+pub(crate) fn run(host: &Arc<LogHost>) {
+    let logs = host.logs();
     let restored = logs.restored.lock().take();
-    logs.spawn(restored.unwrap_or_else(|| Driver::new(node, Restored::default())).run());
+    logs.spawn(restored.unwrap_or_else(|| Driver::new(host, Restored::default())).run());
     logs.spawn(upkeep::run(Arc::clone(logs)));
 }

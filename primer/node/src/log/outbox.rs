@@ -12,6 +12,7 @@ use primer_core::{
         Position,
         name::{DEFAULT_GROUP, OUTBOX},
     },
+    shares::PartyId,
 };
 use primer_mesh::log::{
     appending, encoded,
@@ -26,48 +27,48 @@ use super::{
 };
 use crate::{
     journal::Draft,
-    node::Node,
-    queue::{ConsumeOptions, Delivery, PushError, PushInDraft, Queue},
+    log::host::LogHost,
+    queue::{ConsumeOptions, Delivery, Group, PushError, PushInDraft, Pusher, SharedQueue, definitions},
 };
 
 /// Maximum number of requests that are read from the queue at a time.
 pub(super) const PREFETCH: usize = 256;
 
-pub(super) fn find(node: &Node, log: &str) -> Option<Queue> {
-    node.find_queue(&format!("{OUTBOX}{log}"))
+pub(super) fn find(host: &Arc<LogHost>, log: &str) -> Option<Arc<SharedQueue>> {
+    host.queues.find(&format!("{OUTBOX}{log}"))
 }
 
-pub(super) fn key(queue: &Queue) -> OutboxKey {
-    queue.shared_queue().key.0
+pub(super) fn key(queue: &SharedQueue) -> OutboxKey {
+    queue.key.0
 }
 
 /// Returns the number of bytes that wait for a log.
-pub(super) fn bytes(node: &Node, log: &str) -> u64 {
-    find(node, log).map_or(0, |queue| queue.info().bytes)
+pub(super) fn bytes(host: &Arc<LogHost>, log: &str) -> u64 {
+    find(host, log).map_or(0, |queue| queue.state.lock().bytes())
 }
 
-pub(super) fn delete(node: &Node, log: &str) {
+pub(super) fn delete(host: &Arc<LogHost>, log: &str) {
     // Most logs have no outbox.
-    let _ = find(node, log).map(|queue| node.delete_queue(queue.name()));
+    let _ = find(host, log).map(|queue| definitions::delete_everywhere(&host.queues, &queue.name));
 }
 
 /// Returns true if the outbox is empty. Waits up to `patience` for that, unless the log is out of reach.
-pub(super) async fn await_empty(node: &Node, appender: &Appender, patience: Duration) -> bool {
+pub(super) async fn await_empty(host: &Arc<LogHost>, appender: &Appender, patience: Duration) -> bool {
     let is_open = || {
-        node.logs().catalog.borrow().named(&appender.log).is_some_and(|log| log.state.lock().blocked_from_ms.is_none())
+        host.logs().catalog.borrow().named(&appender.log).is_some_and(|log| log.state.lock().blocked_from_ms.is_none())
     };
     let emptied = async {
-        while bytes(node, &appender.log) > 0 && is_open() {
+        while bytes(host, &appender.log) > 0 && is_open() {
             sleep(RETRY).await;
         }
     };
-    timeout(patience, emptied).await.is_ok() && bytes(node, &appender.log) == 0
+    timeout(patience, emptied).await.is_ok() && bytes(host, &appender.log) == 0
 }
 
 /// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.
-pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
-    let clock = &node.parts.services.clock;
-    let log = node.logs().catalog.borrow().named(log);
+pub(super) fn date(host: &Arc<LogHost>, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
+    let clock = &host.services.clock;
+    let log = host.logs().catalog.borrow().named(log);
     let last_unix_ms = log.map_or(0, |log| log.state.lock().committed.unix_ms);
     let Some(unix_ms) = appending::outbox_time(clock.wall_time(), last_unix_ms) else { return };
     let now_ms = clock.now_ms();
@@ -77,13 +78,15 @@ pub(super) fn date(node: &Node, log: &str, request: &mut Append, arrivals_ms: im
 }
 
 /// Adds a request, and returns its position once it is durable.
-pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
-    if bytes(node, &appender.log) == 0 {
+pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
+    if bytes(host, &appender.log) == 0 {
         tracing::warn!("The log {:?} is out of reach. Publishes wait in the outbox of this node", appender.log);
     }
-    match get_or_add(node, &appender.log)?.push(request.encode_to_vec()).await {
+    let queue = get_or_add(host, &appender.log)?;
+    let pusher = Pusher { queues: &host.queues, shared_queue: &queue };
+    match pusher.push(request.encode_to_vec().into()).await {
         Ok(receipt) => {
-            resume(node, &appender.log);
+            resume(host, &appender.log);
             Ok(receipt.position())
         }
         Err(PushError::Refused { why, .. }) => Err(why),
@@ -92,11 +95,16 @@ pub(super) async fn push(node: &Node, appender: &Arc<Appender>, request: &Append
 }
 
 /// Adds a request whose record in the store is part of `draft`.
-pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mut Draft) -> Result<(), Refused> {
-    let queue = get_or_add(node, log)?;
-    let now_ms = node.parts.services.clock.now_ms();
+pub(super) fn push_in_draft(
+    host: &Arc<LogHost>,
+    log: &str,
+    request: &Append,
+    draft: &mut Draft,
+) -> Result<(), Refused> {
+    let queue = get_or_add(host, log)?;
+    let now_ms = host.services.clock.now_ms();
     let message = crate::message::Message::new(request.encode_to_vec());
-    let built = message.build(now_ms, queue.name()).map_err(|_| Refused::RecordTooLarge)?;
+    let built = message.build(now_ms, &queue.name).map_err(|_| Refused::RecordTooLarge)?;
     let push = PushInDraft {
         deferral: None,
         message: &built,
@@ -105,41 +113,41 @@ pub(super) fn push_in_draft(node: &Node, log: &str, request: &Append, draft: &mu
         is_own: false,
         is_held: false,
     };
-    queue.shared_queue().push_in_draft(&node.parts.queues, now_ms, push, draft).map(|_| resume(node, log))
+    queue.push_in_draft(&host.queues, now_ms, push, draft).map(|_| resume(host, log))
 }
 
-pub(super) fn get_or_add(node: &Node, log: &str) -> Result<Queue, Refused> {
-    Ok(Queue::new(
-        node.clone(),
-        node.parts.queues.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)?,
-    ))
+pub(super) fn get_or_add(host: &Arc<LogHost>, log: &str) -> Result<Arc<SharedQueue>, Refused> {
+    host.queues.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)
 }
 
 /// Starts the task that empties the outbox of a log, if needed.
-pub(super) fn resume(node: &Node, log: &str) {
-    if bytes(node, log) > 0 {
+pub(super) fn resume(host: &Arc<LogHost>, log: &str) {
+    if bytes(host, log) > 0 {
         // Provisional readers wait for new records.
-        node.logs().catalog.borrow().named(log).inspect(|log| log.changed.notify_waiters());
-        let own = node.clone();
-        let appender = node.logs().appender(log, true);
-        node.logs().spawn(async move {
+        host.logs().catalog.borrow().named(log).inspect(|log| log.changed.notify_waiters());
+        let own = host.handle();
+        let appender = host.logs().appender(log, true);
+        host.logs().spawn(async move {
             drain(&own, &appender).await;
         });
     }
 }
 
-async fn drain(node: &Node, appender: &Appender) -> Option<()> {
+async fn drain(host: &Arc<LogHost>, appender: &Appender) -> Option<()> {
     let _guard = appender.draining.try_lock().ok()?;
     let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
-    let queue = find(node, &appender.log)?;
-    let mut consumer = queue.group(DEFAULT_GROUP).ok()?.consume_with(options).ok()?;
-    while bytes(node, &appender.log) > 0 && !consumer.is_deleted() {
+    let queue = find(host, &appender.log)?;
+    let mut consumer = Group::open(&host.queues, &queue, DEFAULT_GROUP, None, false, PartyId::NOBODY)
+        .ok()?
+        .consume_with(options)
+        .ok()?;
+    while bytes(host, &appender.log) > 0 && !consumer.is_deleted() {
         let deliveries = timeout(BEAT, consumer.next_batch(PREFETCH)).await.unwrap_or_default();
         let decode = |one: &Delivery| Some((one.position(), Append::decode(one.payload()).ok()?));
         let requests: Vec<(Position, Append)> = deliveries.iter().filter_map(decode).collect();
         let mut left = requests.as_slice();
         while !left.is_empty() && !consumer.is_deleted() {
-            match send_first(node, appender, &queue, left).await {
+            match send_first(host, appender, &queue, left).await {
                 Some(count) => left = &left[count..],
                 None => sleep(TICK).await,
             }
@@ -151,8 +159,13 @@ async fn drain(node: &Node, appender: &Appender) -> Option<()> {
 }
 
 /// Sends the first request, joined with those that continue it. Returns their number, or `None` if that fails.
-async fn send_first(node: &Node, appender: &Appender, queue: &Queue, requests: &[(Position, Append)]) -> Option<usize> {
-    let logs = node.logs();
+async fn send_first(
+    host: &Arc<LogHost>,
+    appender: &Appender,
+    queue: &SharedQueue,
+    requests: &[(Position, Append)],
+) -> Option<usize> {
+    let logs = host.logs();
     let log = logs.find(&appender.log).await.ok()?;
     let epoch = {
         let state = log.state.lock();

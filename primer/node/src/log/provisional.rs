@@ -9,13 +9,26 @@ use primer_mesh::log::{
     wire::{Append, Message},
 };
 
-use super::{limits::PROVISIONAL_REQUESTS, logs::Logs, outbox, shared_log::SharedLog};
-use crate::{queue::Queue, system::random};
+use super::{host::LogHost, limits::PROVISIONAL_REQUESTS, logs::Logs, outbox, shared_log::SharedLog};
+use crate::{
+    queue::{SharedQueue, browse},
+    services::Handle,
+    system::random,
+};
+
+/// Outbox that is being read. Keeps the node alive meanwhile.
+struct Outbox {
+    host: Handle<LogHost>,
+    shared_queue: Arc<SharedQueue>,
+}
 
 /// Returns all provisional records so far, for a reader that wants only later ones.
 pub(super) fn all_so_far(logs: &Logs, log: &SharedLog) -> Option<SeenRecords> {
     let (queue, outbox) = find_outbox(logs, log)?;
-    Some(SeenRecords::all_before(outbox, Position(queue.newest_position().map_or(0, |newest| newest.0 + 1))))
+    Some(SeenRecords::all_before(
+        outbox,
+        Position(browse::newest_position(&queue.shared_queue).map_or(0, |newest| newest.0 + 1)),
+    ))
 }
 
 /// Returns the next records for a reader; `None` if there are none now.
@@ -31,20 +44,20 @@ pub(super) async fn read_from(logs: &Logs, log: &SharedLog, offset: u64) -> Vec<
 }
 
 /// Returns the outbox and its number, which also names a restored tail.
-fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Queue, u64)> {
-    let node = logs.node()?;
+fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Outbox, u64)> {
+    let host = logs.host()?;
     let has_tail = log.state.lock().provisional.has_tail();
-    let queue = if has_tail { outbox::get_or_add(&node, &log.name()).ok() } else { outbox::find(&node, &log.name()) }?;
+    let queue = if has_tail { outbox::get_or_add(&host, &log.name()).ok() } else { outbox::find(&host, &log.name()) }?;
     let mut dispatchers = log.dispatchers.lock();
     let provisional = &mut log.state.lock().provisional;
     let number = provisional.number_of(outbox::key(&queue), random);
     dispatchers.provisional.retain(|group, _| provisional.has_group(group));
-    *log.held_outbox.lock() = provisional.has_tail().then(|| Arc::clone(queue.shared_queue()));
-    Some((queue, number))
+    *log.held_outbox.lock() = provisional.has_tail().then(|| Arc::clone(&queue));
+    Some((Outbox { host, shared_queue: queue }, number))
 }
 
 /// Reads the restored tail, or else a few requests, from the offset `from` on.
-async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<OutboxRows> {
+async fn read(logs: &Logs, log: &SharedLog, queue: &Outbox, from: u64) -> Option<OutboxRows> {
     if provisional::is_before_outbox(from) {
         let mut rows = tail_without_outbox(log, queue).await?;
         rows.retain(|(offset, ..)| *offset >= from);
@@ -60,7 +73,7 @@ async fn read(logs: &Logs, log: &SharedLog, queue: &Queue, from: u64) -> Option<
 /// Returns the records of the restored tail that do not wait in the outbox as well.
 ///
 /// The head has in its tail the requests that it has taken and not answered. Those are among the oldest of the outbox.
-async fn tail_without_outbox(log: &SharedLog, queue: &Queue) -> Option<Vec<Row>> {
+async fn tail_without_outbox(log: &SharedLog, queue: &Outbox) -> Option<Vec<Row>> {
     let mut tail = log.state.lock().provisional.tail_rows();
     let mut next = Position(0);
     for _ in 0..outbox::PREFETCH.div_ceil(PROVISIONAL_REQUESTS) {
@@ -76,8 +89,8 @@ async fn tail_without_outbox(log: &SharedLog, queue: &Queue) -> Option<Vec<Row>>
 }
 
 /// Returns a few requests of an outbox; `None` if the disk cannot read them.
-async fn peek(queue: &Queue, from: Position) -> Option<Vec<(Position, Append)>> {
-    let requests = queue.peek(from, PROVISIONAL_REQUESTS).await?;
+async fn peek(queue: &Outbox, from: Position) -> Option<Vec<(Position, Append)>> {
+    let requests = browse::peek(&queue.host.services, &queue.shared_queue, from, PROVISIONAL_REQUESTS).await?;
     Some(
         requests.iter().map(|(position, one)| (*position, Append::decode(one.payload()).unwrap_or_default())).collect(),
     )

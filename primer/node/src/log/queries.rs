@@ -24,22 +24,22 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, Encoded, NodeId},
-    node::Node,
+    log::host::LogHost,
 };
 
 const CALL: &str = "$cluster/logs/query";
 
 /// Lets the logs of a node take the frames and the queries of other nodes.
-pub(crate) fn serve(node: &Node) {
-    let logs = Arc::clone(node.logs());
-    node.backend().channels().serve(move |frame, responder| {
+pub(crate) fn serve(host: &Arc<LogHost>) {
+    let logs = Arc::clone(host.logs());
+    host.services.channels.serve(move |frame, responder| {
         if let Some(frame) = logs.receive(frame) {
             logs.tell(Input::Frame(frame.into()));
         }
         responder.confirm();
     });
-    let logs = Arc::clone(node.logs());
-    node.backend().channels().serve_bytes(CALL, move |body| {
+    let logs = Arc::clone(host.logs());
+    host.services.channels.serve_bytes(CALL, move |body| {
         let frame = logs.receive(Frame::decode(body).ok()?)?;
         Some(Arc::clone(&logs).reply_to(frame))
     });
@@ -90,7 +90,7 @@ impl Logs {
     }
 
     fn cluster(&self) -> Option<Cluster> {
-        self.node()?.cluster().cloned()
+        self.host()?.services.cluster().cloned()
     }
 
     /// Adds the sender to a frame, and what it knows about both disks.
@@ -214,10 +214,10 @@ impl Logs {
     /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
     /// other records. Returns false if the disk has failed.
     pub(super) async fn sync(&self) -> bool {
-        let node = self.node();
+        let host = self.host();
         let unsynced = *self.unsynced.lock();
-        match node.filter(|node| node.backend().journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
-            Some(node) => node.sync().await.is_ok(),
+        match host.filter(|host| host.services.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
+            Some(host) => host.services.sync().await.is_ok(),
             None => true,
         }
     }

@@ -135,7 +135,8 @@ impl Comparison<'_> {
     /// Empties the replica, and leaves the records before an offset in the files.
     async fn drop_from(&self, offset: u64) -> Option<()> {
         let recent = self.log.state.lock().recent_rows().filter(|row| row.0 < offset).collect();
-        upkeep::write(&self.logs.node()?, self.log, recent).await.ok()?;
+        let host = self.logs.host()?;
+        upkeep::write(&host, self.log, recent).await.ok()?;
         self.log.with_files(move |files| files.truncate(offset)).await.ok()?;
         let (done, is_durable) = oneshot::channel();
         self.logs.tell(Input::Reset(self.log.id, done));

@@ -7,11 +7,11 @@ use primer_mesh::log::limits::MOVE_BYTES;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{error::LogError, limits::BEAT, logs::Logs, shared_log::SharedLog, upkeep};
-use crate::node::Node;
+use crate::log::host::LogHost;
 
 pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
     let mut lacks_since_ms = logs.clock.now_ms();
-    while let Some(node) = logs.node() {
+    while let Some(host) = logs.host() {
         let (status, layout) = {
             let mut state = log.state.lock();
             let status = state.status();
@@ -23,7 +23,7 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
             trim_evicted(&logs, &log).await;
             let waited_ms = logs.clock.now_ms() - lacks_since_ms;
             if reach.view.may_fetch(&layout, reach.own, status.missing(), waited_ms) {
-                fill(&node, &log).await;
+                fill(&host, &log).await;
                 // Whatever is still missing, no node has it, or there is no room for it.
                 log.state.lock().is_filling = false;
             }
@@ -33,7 +33,7 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
             // The upkeep reports the errors of the disk.
             let _ = log.trim(of_head.first).await;
         }
-        drop(node);
+        drop(host);
         // A node hears of a new chain a moment before it is a replica there.
         let changed = log.until(|state| state.layout.epoch != layout.epoch || state.is_member != status.is_member);
         // A change and the end of the pause both lead to the next round.
@@ -64,14 +64,14 @@ async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
 }
 
 /// Fetches missing records while the disk has room, using half of the time at most.
-async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
-    let logs = node.logs();
+async fn fill(host: &Arc<LogHost>, log: &Arc<SharedLog>) -> Option<()> {
+    let logs = host.logs();
     let mut offset = 0;
     loop {
         let status = log.state.lock().status();
         let began = Instant::now();
         offset = Some(status.next_missing(offset)).filter(|offset| status.is_member && *offset < status.end)?;
-        if upkeep::is_full(node) {
+        if upkeep::is_full(host) {
             return None;
         }
         let end = status.next_held(offset).unwrap_or(status.end);
@@ -88,7 +88,7 @@ async fn fill(node: &Node, log: &Arc<SharedLog>) -> Option<()> {
                 _ => offset = end,
             }
         }
-        upkeep::write(node, log, rows).await.ok()?;
+        upkeep::write(host, log, rows).await.ok()?;
         sleep(began.elapsed()).await;
     }
 }

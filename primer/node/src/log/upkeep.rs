@@ -26,7 +26,7 @@ use super::{
     outbox, reconcile, repair,
     shared_log::{self, SharedLog},
 };
-use crate::{budget::Charge, clock::millis, node::Node, system::random};
+use crate::{budget::Charge, clock::millis, log::host::LogHost, system::random};
 
 /// Table with the times of the logs.
 const TABLE: &str = "$logs";
@@ -60,41 +60,41 @@ struct Chores {
 pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
-    let stored = |key| logs.node().and_then(|node| node.parts.tables.value(TABLE, key)).unwrap_or_default();
+    let stored = |key| logs.host().and_then(|host| host.tables.value(TABLE, key)).unwrap_or_default();
     let mut aging = Aging::from_bytes(&stored(AGING));
     let mut arrivals = Arrivals::from_bytes(&stored(ARRIVALS));
-    while let Some(node) = logs.node() {
+    while let Some(host) = logs.host() {
         let all = logs.all();
-        let reading = if all.is_empty() { None } else { read_clocks(&node, &mut aging) };
+        let reading = if all.is_empty() { None } else { read_clocks(&host, &mut aging) };
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
-        let share = (logs.budget.limit() as u64).min(limit(&node)) / 32 / all.len().max(1) as u64;
-        let steady_ms = node.parts.services.clock.stamp().steady_ms;
+        let share = (logs.budget.limit() as u64).min(limit(&host)) / 32 / all.len().max(1) as u64;
+        let steady_ms = host.services.clock.stamp().steady_ms;
         for log in &all {
             let expiry = expiry(log, reading, &mut arrivals, steady_ms);
-            chores.entry(log.id).or_default().carry_out(&node, log, share.min(MOVE_BYTES as u64), expiry).await;
+            chores.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
-        store(&node, ARRIVALS, arrivals.take_unstored(steady_ms, |id| chores.contains_key(&id)));
-        make_room(&node, all.clone()).await;
-        let is_full = is_full(&node);
+        store(&host, ARRIVALS, arrivals.take_unstored(steady_ms, |id| chores.contains_key(&id)));
+        make_room(&host, all.clone()).await;
+        let is_full = is_full(&host);
         for log in &all {
             let mut state = log.state.lock();
             state.may_have_evicted = is_full || state.evicted_at_ms.is_some();
         }
         let in_memory = |log: &Arc<SharedLog>| {
             let state = log.state.lock();
-            state.recent_bytes() + if node.backend().journal().is_none() { state.file_bytes as usize } else { 0 }
+            state.recent_bytes() + if host.services.journal().is_none() { state.file_bytes as usize } else { 0 }
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
-        drop((node, all));
+        drop((host, all));
         // A change and the end of the pause both lead to the next round.
         let _ = timeout(BEAT, logs.has_records_to_move.notified()).await;
     }
 }
 
 /// Reads the clocks. Returns `None` while the members disagree about the time of day.
-fn read_clocks(node: &Node, aging: &mut Aging) -> Option<ClockReading> {
-    let clock = &node.parts.services.clock;
+fn read_clocks(host: &Arc<LogHost>, aging: &mut Aging) -> Option<ClockReading> {
+    let clock = &host.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
     let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
     if reading.has_leapt {
@@ -103,14 +103,14 @@ fn read_clocks(node: &Node, aging: &mut Aging) -> Option<ClockReading> {
              not off for so long, check its clock"
         );
     }
-    store(node, AGING, aging.take_unstored());
+    store(host, AGING, aging.take_unstored());
     Some(reading)
 }
 
-fn store(node: &Node, key: &str, changed: Option<Vec<u8>>) {
+fn store(host: &Arc<LogHost>, key: &str, changed: Option<Vec<u8>>) {
     if let Some(value) = changed {
         // The next process does without an entry that is lost.
-        let _ = node.table(TABLE).set(key, Some(&value));
+        let _ = host.tables.open(TABLE).set(key, Some(&value));
     }
 }
 
@@ -124,29 +124,29 @@ fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrival
 }
 
 /// Returns the disk limit, or the share of the memory that stands for it.
-fn limit(node: &Node) -> u64 {
-    node.backend()
+fn limit(host: &Arc<LogHost>) -> u64 {
+    host.services
         .journal()
-        .map_or(node.parts.services.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
+        .map_or(host.services.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
 }
 
-fn room(node: &Node) -> Room {
-    let of_store = node.backend().journal().map_or(0, |journal| journal.store().figures().file_bytes);
-    let used = node.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
-    Room::new(limit(node), of_store, used)
+fn room(host: &Arc<LogHost>) -> Room {
+    let of_store = host.services.journal().map_or(0, |journal| journal.store().figures().file_bytes);
+    let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
+    Room::new(limit(host), of_store, used)
 }
 
 /// Returns true if the files have no room for older records.
-pub(super) fn is_full(node: &Node) -> bool {
-    room(node).is_full()
+pub(super) fn is_full(host: &Arc<LogHost>) -> bool {
+    room(host).is_full()
 }
 
 /// Deletes the oldest files while the logs exceed their room: first of old replicas, then of the largest log.
-async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
-    let is_alone = node.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
+async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
+    let is_alone = host.services.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
     loop {
         let log = all.iter().max_by_key(|log| log.state.lock().eviction_rank()).cloned()?;
-        room(node).is_exceeded().then_some(())?;
+        room(host).is_exceeded().then_some(())?;
         let evicted =
             log.with_files(|files| files.oldest_end().map(|offset| files.trim(offset).map(|()| offset)).transpose());
         let Ok(Some(offset)) = evicted.await else {
@@ -154,7 +154,7 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
             continue;
         };
         let mut state = log.state.lock();
-        if state.handle_eviction(node.parts.services.clock.now_ms(), offset, is_alone) {
+        if state.handle_eviction(host.services.clock.now_ms(), offset, is_alone) {
             tracing::warn!(
                 "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its max_bytes",
                 state.layout.name
@@ -164,11 +164,11 @@ async fn make_room(node: &Node, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
 }
 
 /// Writes records to the files, except those that the files have or retention has removed.
-pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
+pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
     let first = log.state.lock().first;
-    let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(node));
+    let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(host));
     // The files must not be ahead of the store.
-    if !node.logs().sync().await {
+    if !host.logs().sync().await {
         return Err(io::Error::other("the store cannot sync the newest records"));
     }
     let written = log.with_files(move |files| {
@@ -181,7 +181,7 @@ pub(super) async fn write(node: &Node, log: &Arc<SharedLog>, rows: Vec<Row>) -> 
     });
     written
         .await
-        .map(|bytes| node.backend().journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
+        .map(|bytes| host.services.journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
 }
 
 /// Reports the records that the files of a lone node should have, and lack. A start cannot tell damage in an open file
@@ -211,34 +211,34 @@ pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64
 }
 
 impl Chores {
-    async fn carry_out(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64, expiry: Option<Expiry>) {
+    async fn carry_out(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>, move_bytes: u64, expiry: Option<Expiry>) {
         if log.state.lock().must_reconcile {
             if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
-                let logs = node.logs();
+                let logs = host.logs();
                 // All else that the upkeep knows is about a history that may have lost.
                 let reconciling = Some(OwnedTask(logs.spawn(reconcile::run(Arc::clone(logs), Arc::clone(log)))));
                 *self = Self { reconciling, ..Self::default() };
             }
             return;
         }
-        if !std::mem::replace(&mut self.has_looked_for_holes, true) && node.cluster().is_none() {
+        if !std::mem::replace(&mut self.has_looked_for_holes, true) && host.services.cluster().is_none() {
             // The next step reports the errors of the disk.
             let _ = report_holes(log).await;
         }
         let done = self
-            .move_records(node, log, move_bytes)
+            .move_records(host, log, move_bytes)
             .await
             .and(self.retain(log, expiry).await)
             .and(self.label(log).await)
-            .and(self.scrub(node, log).await);
+            .and(self.scrub(host, log).await);
         if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
             tracing::error!(
                 "Cannot update the files of the log {:?}: {error}. New records stay in the store. Check the disk",
                 log.name()
             );
         }
-        outbox::resume(node, &log.name());
-        let logs = node.logs();
+        outbox::resume(host, &log.name());
+        let logs = host.logs();
         let state = log.state.lock();
         if state.is_member
             && state.first > state.committed_first
@@ -249,13 +249,13 @@ impl Chores {
             let first = state.first;
             self.announcing = Some(OwnedTask(logs.spawn(async move { drop(announce_trim(&own, &log, first).await) })));
         }
-        if node.cluster().is_some() {
+        if host.services.cluster().is_some() {
             self.repairing.get_or_insert_with(|| OwnedTask(logs.spawn(repair::run(Arc::clone(logs), Arc::clone(log)))));
         }
     }
 
-    async fn move_records(&mut self, node: &Node, log: &Arc<SharedLog>, move_bytes: u64) -> io::Result<()> {
-        let now_ms = node.parts.services.clock.now_ms();
+    async fn move_records(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>, move_bytes: u64) -> io::Result<()> {
+        let now_ms = host.services.clock.now_ms();
         let (index, rows) = {
             let mut state = log.state.lock();
             state.move_bytes = move_bytes.min(log.definition().max_bytes / RETENTION_STEPS) as usize;
@@ -264,9 +264,9 @@ impl Chores {
             }
             (state.committed.index, state.recent_rows().collect())
         };
-        write(node, log, rows).await?;
+        write(host, log, rows).await?;
         log.state.lock().release(index);
-        node.logs().tell(Input::Moved(log.id, index));
+        host.logs().tell(Input::Moved(log.id, index));
         self.mover.handle_moved(index);
         Ok(())
     }
@@ -311,8 +311,8 @@ impl Chores {
     }
 
     /// Reads one block when its turn has come.
-    async fn scrub(&mut self, node: &Node, log: &Arc<SharedLog>) -> io::Result<()> {
-        let now_ms = node.parts.services.clock.now_ms();
+    async fn scrub(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>) -> io::Result<()> {
+        let now_ms = host.services.clock.now_ms();
         let due = self.scrubber.next(now_ms, &log.state.lock(), random);
         if let Some(offset) = due {
             self.scrubber.handle_page(now_ms, &log.read(offset).await?.unwrap_or_default());

@@ -14,8 +14,10 @@ use primer_core::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::shared_queue::SharedQueue;
 use super::{Envelope, Queue, at_leader::AtLeader, item::Shared, reading::read};
 use crate::journal::want;
+use crate::services::Services;
 
 /// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,7 +183,7 @@ impl Queue {
             };
             at = if is_at_end { None } else { peeked.last().and_then(|last| next(last.position)) };
             let total = peeked.len();
-            let envelopes = self.read_all(peeked).await;
+            let envelopes = read_all(&self.node.parts.services, &self.shared_queue, peeked).await;
             for (index, (position, standing, envelope)) in envelopes.into_iter().enumerate() {
                 let Some(envelope) = envelope else {
                     page.unreadable += 1;
@@ -203,54 +205,63 @@ impl Queue {
         page.next = at.map(|at| browse.from.resumed_at(at));
         page
     }
+}
 
-    /// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
-    pub(crate) async fn peek(&self, from: Position, count: usize) -> Option<Vec<(Position, Envelope)>> {
-        let peeked = self.shared_queue.state.lock().machine.peek(from, false, count);
-        let read = self.read_all(peeked).await;
-        read.into_iter().map(|(position, _, envelope)| Some((position, envelope?))).collect()
-    }
+/// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
+pub(crate) async fn peek(
+    services: &Services,
+    shared_queue: &SharedQueue,
+    from: Position,
+    count: usize,
+) -> Option<Vec<(Position, Envelope)>> {
+    let peeked = shared_queue.state.lock().machine.peek(from, false, count);
+    let read = read_all(services, shared_queue, peeked).await;
+    read.into_iter().map(|(position, _, envelope)| Some((position, envelope?))).collect()
+}
 
-    /// Returns the position of the newest message.
-    pub(crate) fn newest_position(&self) -> Option<Position> {
-        let newest = self.shared_queue.state.lock().machine.peek(Position(u64::MAX), true, 1);
-        newest.first().map(|one| one.position)
-    }
+/// Returns the position of the newest message.
+pub(crate) fn newest_position(shared_queue: &SharedQueue) -> Option<Position> {
+    let newest = shared_queue.state.lock().machine.peek(Position(u64::MAX), true, 1);
+    newest.first().map(|one| one.position)
+}
 
-    /// Returns the messages found at a range of positions, and reads those on the disk.
-    async fn read_all(&self, peeked: Vec<Peeked<Shared>>) -> Vec<(Position, Standing, Option<Envelope>)> {
-        let queue = self.shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);
-        let mut stubs = Vec::new();
-        let mut all: Vec<(Position, Standing, Option<Envelope>)> = Vec::with_capacity(peeked.len());
-        for one in peeked {
-            let envelope = match one.left {
-                Left::Item(item) => Some(Envelope::new(item.0, one.position)),
-                Left::Stub(stub) => {
-                    stubs.push((all.len(), stub));
-                    None
-                }
-            };
-            all.push((one.position, one.standing, envelope));
-        }
-        let (Some(queue), Some(journal)) = (queue, self.node.parts.services.journal()) else { return all };
-        if stubs.is_empty() {
-            return all;
-        }
-        let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
-        let (tell, told) = oneshot::channel();
-        journal.store().load(wants, move |loaded| {
-            // The asker may have given up.
-            let _ = tell.send(loaded);
-        });
-        let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
-        for ((index, stub), one) in stubs.iter().zip(&loaded) {
-            let item = read(&self.node.parts.services.clock, one, stub);
-            if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
-                place.2 = Some(Envelope::new(Arc::new(item), stub.position));
+/// Returns the messages found at a range of positions, and reads those on the disk.
+pub(crate) async fn read_all(
+    services: &Services,
+    shared_queue: &SharedQueue,
+    peeked: Vec<Peeked<Shared>>,
+) -> Vec<(Position, Standing, Option<Envelope>)> {
+    let queue = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);
+    let mut stubs = Vec::new();
+    let mut all: Vec<(Position, Standing, Option<Envelope>)> = Vec::with_capacity(peeked.len());
+    for one in peeked {
+        let envelope = match one.left {
+            Left::Item(item) => Some(Envelope::new(item.0, one.position)),
+            Left::Stub(stub) => {
+                stubs.push((all.len(), stub));
+                None
             }
-        }
-        all
+        };
+        all.push((one.position, one.standing, envelope));
     }
+    let (Some(queue), Some(journal)) = (queue, services.journal()) else { return all };
+    if stubs.is_empty() {
+        return all;
+    }
+    let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
+    let (tell, told) = oneshot::channel();
+    journal.store().load(wants, move |loaded| {
+        // The asker may have given up.
+        let _ = tell.send(loaded);
+    });
+    let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
+    for ((index, stub), one) in stubs.iter().zip(&loaded) {
+        let item = read(&services.clock, one, stub);
+        if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
+            place.2 = Some(Envelope::new(Arc::new(item), stub.position));
+        }
+    }
+    all
 }
 
 /// Returns the number of messages at the front that one read from the disk may bring; at least one.

@@ -25,13 +25,14 @@ use crate::{
     definition::Full,
     drops::Reason,
     journal::{DiskError, QueueId},
-    node::Node,
+    {queue::queues::Queues, services::Handle},
 };
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    pub(crate) node: Node,
+    /// Shared, so that a [`Settled`] costs one count of references.
+    queues: Arc<Handle<Queues>>,
     pub(crate) shared_queue: Arc<SharedQueue>,
     pub(crate) group: GroupId,
     pub(crate) consumer: ConsumerId,
@@ -46,14 +47,20 @@ impl Membership {
 
     /// Joins a group, given by identifier and name, because a new group may have the identifier of a removed one.
     pub(crate) fn join(
-        node: &Node,
+        queues: &Arc<Queues>,
         shared_queue: &Arc<SharedQueue>,
         group: GroupId,
         name: &str,
         options: ConsumeOptions,
     ) -> Option<Arc<Self>> {
-        let (consumer, inbox) = shared_queue.attach(&node.parts.queues, group, name, options)?;
-        Some(Arc::new(Self { node: node.clone(), shared_queue: Arc::clone(shared_queue), group, consumer, inbox }))
+        let (consumer, inbox) = shared_queue.attach(queues, group, name, options)?;
+        Some(Arc::new(Self {
+            queues: Arc::new(queues.handle()),
+            shared_queue: Arc::clone(shared_queue),
+            group,
+            consumer,
+            inbox,
+        }))
     }
 
     const fn receipt(&self, position: Position, lease: LeaseId) -> Receipt {
@@ -68,8 +75,8 @@ impl Membership {
             return;
         }
         let gone = unseen.iter().filter(|parcel| parcel.lease.is_none()).count();
-        self.node.parts.services.drops.add(Reason::Abandoned, gone as u64);
-        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
+        self.queues.services.drops.add(Reason::Abandoned, gone as u64);
+        self.shared_queue.with(&self.queues, |state, now_ms| {
             for parcel in unseen.iter().rev() {
                 let Some(lease) = parcel.lease else { continue };
                 let receipt = self.receipt(parcel.position, lease);
@@ -84,7 +91,7 @@ impl Membership {
 impl Drop for Membership {
     fn drop(&mut self) {
         self.send_back(self.inbox.take().into_iter());
-        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
+        self.shared_queue.with(&self.queues, |state, now_ms| {
             state.machine.detach(now_ms, self.group, self.consumer);
             state.inboxes.remove(&(self.group, self.consumer));
             state.change_consumers();
@@ -192,22 +199,22 @@ impl Consumer {
     /// node, or while the queue has no leader.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.state.lock().is_active(&node.parts.queues, *group, *consumer)
+        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.state.lock().is_active(queues, *group, *consumer)
     }
 
     /// Lets the consumer have the next message of a key before it has settled the last one, which is much faster with
     /// few keys. The order then holds only if no other consumer of the group is active, and if this one handles its
     /// messages in sequence and returns none for a retry. In a cluster, this has an effect at the leader of the queue.
     pub fn set_pipelined(&self, is_pipelined: bool) {
-        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.parts.queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
+        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
     }
 
     /// Changes the number of messages that the consumer may hold. Messages above a lower number stay with the consumer.
     pub fn set_prefetch(&self, messages: u32) {
-        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.parts.queues, |state, _| state.set_prefetch(*group, *consumer, messages));
+        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, messages));
     }
 
     fn deliver(&self, parcel: Parcel) -> Delivery {
@@ -225,8 +232,8 @@ impl Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        let Membership { node, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(&node.parts.queues, |state, _| state.set_prefetch(*group, *consumer, 0));
+        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, 0));
         let waiting = self.place.inbox.take();
         self.place.send_back(std::mem::take(&mut self.taken).into_iter().chain(waiting));
     }
@@ -314,8 +321,8 @@ pub(crate) struct QueueLease {
 /// ```
 #[derive(Debug)]
 pub struct Settled {
-    /// Node whose store has the result; `None` if there is nothing to store.
-    node: Option<Node>,
+    /// Queues whose store has the result; `None` if there is nothing to store.
+    queues: Option<Arc<Handle<Queues>>>,
 }
 
 impl Settled {
@@ -327,8 +334,8 @@ impl Settled {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn durable(self) -> Result<(), DiskError> {
-        match self.node {
-            Some(node) => node.sync().await,
+        match self.queues {
+            Some(queues) => queues.services.sync().await,
             None => Ok(()),
         }
     }
@@ -412,7 +419,7 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over. The answer was sent nevertheless.
     pub fn reply(self, payload: impl AsRef<[u8]>) -> Result<Settled, LeaseOver> {
-        crate::calls::reply(&self.lease.place.node, &self.envelope, payload.as_ref());
+        crate::calls::reply(&self.lease.place.queues, &self.envelope, payload.as_ref());
         self.ack()
     }
 
@@ -489,7 +496,7 @@ impl Delivery {
 
     /// Makes the queue write the message, if that write is deferred.
     pub(crate) fn end_deferral(&self) {
-        self.lease.place.shared_queue.end_deferrals(&self.lease.place.node.parts.queues);
+        self.lease.place.shared_queue.end_deferrals(&self.lease.place.queues);
     }
 
     /// Returns true for the input of a rule on topics that would drop its input rather than wait for ever.
@@ -504,7 +511,7 @@ impl Delivery {
         if shared_queue.is_dead() {
             return Ok(None);
         }
-        self.lease.place.node.parts.queues.registry.dead_letters_of(&shared_queue.name).map(Some)
+        self.lease.place.queues.registry.dead_letters_of(&shared_queue.name).map(Some)
     }
 
     /// Returns the queueing options of the message as a dead letter.
@@ -559,9 +566,9 @@ impl std::ops::Deref for Delivery {
 impl QueueLease {
     /// Settles the message. `why` is the reason of a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
-        let Some(id) = self.id.take() else { return Ok(Settled { node: None }) };
+        let Some(id) = self.id.take() else { return Ok(Settled { queues: None }) };
         self.answer(id, Answer::End(verdict), why)?;
-        Ok(Settled { node: Some(self.place.node.clone()) })
+        Ok(Settled { queues: Some(Arc::clone(&self.place.queues)) })
     }
 
     /// Acknowledges messages, and drives the queue once for each run of one consumer. Returns the number of leases
@@ -570,7 +577,7 @@ impl QueueLease {
         let mut over = 0;
         for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
             let Some(place) = same.first().map(|first| Arc::clone(&first.place)) else { continue };
-            place.shared_queue.with(&place.node.parts.queues, |state, now_ms| {
+            place.shared_queue.with(&place.queues, |state, now_ms| {
                 for lease in same {
                     let Some(id) = lease.id.take() else { continue };
                     let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
@@ -598,9 +605,8 @@ impl QueueLease {
     }
 
     fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
-        let Membership { node, shared_queue, .. } = &*self.place;
-        let answered =
-            shared_queue.with(&node.parts.queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
+        let Membership { queues, shared_queue, .. } = &*self.place;
+        let answered = shared_queue.with(queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
         answered.map_err(|Stale| LeaseOver)
     }
 

@@ -13,7 +13,11 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError, consumer::Membership, shared_queue::SharedQueue,
 };
-use crate::node::Node;
+use crate::{queue::queues::Queues, services::Handle};
+use primer_core::{
+    queue::{GroupOptions, name::check_group},
+    shares::PartyId,
+};
 
 /// Shortest wait of a pull for messages that another node dispatches.
 const LEADER_PATIENCE: Duration = Duration::from_millis(500);
@@ -39,7 +43,7 @@ const LEADER_PATIENCE: Duration = Duration::from_millis(500);
 /// ```
 #[derive(Debug)]
 pub struct Group {
-    node: Node,
+    queues: Handle<Queues>,
     shared_queue: Arc<SharedQueue>,
     group: GroupId,
     name: Box<str>,
@@ -60,8 +64,24 @@ impl Drop for Puller<'_> {
 }
 
 impl Group {
-    pub(super) fn new(node: Node, shared_queue: Arc<SharedQueue>, group: GroupId, name: &str) -> Self {
-        Self { node, shared_queue, group, name: name.into(), puller: Mutex::new(None) }
+    /// Returns a group of a queue. Creates a missing group with `options`, or else with those of the definition.
+    pub(crate) fn open(
+        queues: &Arc<Queues>,
+        shared_queue: &Arc<SharedQueue>,
+        name: &str,
+        options: Option<GroupOptions>,
+        from_now: bool,
+        party: PartyId,
+    ) -> Result<Self, QueueError> {
+        check_group(name).map_err(|why| QueueError::Name { name: name.to_owned(), why })?;
+        let group = shared_queue.group(queues, name, options, from_now, party).ok_or(QueueError::TooManyGroups)?;
+        Ok(Self {
+            queues: queues.handle(),
+            shared_queue: Arc::clone(shared_queue),
+            group,
+            name: name.into(),
+            puller: Mutex::new(None),
+        })
     }
 
     /// Returns the name of the group.
@@ -152,7 +172,7 @@ impl Group {
     /// unless no other group exists.
     pub fn remove(self) {
         let mut wakers = Vec::new();
-        self.shared_queue.with(&self.node.parts.queues, |state, _| {
+        self.shared_queue.with(&self.queues, |state, _| {
             // The group may have been removed meanwhile, and another group may have its identifier.
             if state.machine.group_named(&self.name) == Some(self.group) {
                 state.remove_group(self.group, &mut wakers);
@@ -162,7 +182,7 @@ impl Group {
     }
 
     fn place(&self, options: ConsumeOptions) -> Result<Arc<Membership>, QueueError> {
-        Membership::join(&self.node, &self.shared_queue, self.group, &self.name, options)
+        Membership::join(&self.queues, &self.shared_queue, self.group, &self.name, options)
             .ok_or_else(|| QueueError::Unknown(self.shared_queue.name.to_string()))
     }
 
@@ -180,8 +200,8 @@ impl Group {
     }
 
     fn ask(&self, place: &Membership, messages: u32) {
-        self.shared_queue.with(&self.node.parts.queues, |state, now_ms| {
-            if self.node.parts.services.is_stopping() {
+        self.shared_queue.with(&self.queues, |state, now_ms| {
+            if self.queues.services.is_stopping() {
                 return; // no deliveries while stopping
             }
             state.machine.pull(now_ms, self.group, place.consumer, messages);
@@ -189,8 +209,8 @@ impl Group {
     }
 
     fn set_credit_beyond(&self, place: &Membership, messages: u32) {
-        self.shared_queue.with(&self.node.parts.queues, |state, _| {
-            if self.node.parts.services.is_stopping() {
+        self.shared_queue.with(&self.queues, |state, _| {
+            if self.queues.services.is_stopping() {
                 return;
             }
             let has = state

@@ -1,7 +1,7 @@
 //! Queues and groups for use by a program. [`primer_core::queue`] contains the state machine and defines the semantics.
 
 mod at_leader;
-mod browse;
+pub(crate) mod browse;
 pub(crate) mod cluster;
 mod consumer;
 mod dead_letter;
@@ -31,7 +31,6 @@ use std::{sync::Arc, time::SystemTime};
 
 pub use primer_core::queue::name::DEFAULT_GROUP;
 use primer_core::{
-    address::queue_topic,
     queue::{Counts, GroupFigures, GroupOptions},
     shares::PartyId,
 };
@@ -55,7 +54,7 @@ pub(crate) use self::{
     dead_letter::{PendingDeadLetters, REASON_BYTES_MAX, with_reason},
     effects::PushInDraft,
     item::PushOptions,
-    push::Underway,
+    push::{Pusher, Underway},
     registry::{Registry, check_definition},
     shared_queue::{QueueKey, SharedQueue},
     timers::{Timers, run},
@@ -224,7 +223,7 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group(&self, name: &str) -> Result<Group, QueueError> {
-        self.join(name, None, false, PartyId::NOBODY)
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, None, false, PartyId::NOBODY)
     }
 
     /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
@@ -234,22 +233,7 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group_with(&self, name: &str, options: GroupOptions, from_now: bool) -> Result<Group, QueueError> {
-        self.join(name, Some(options), from_now, PartyId::NOBODY)
-    }
-
-    fn join(
-        &self,
-        name: &str,
-        options: Option<GroupOptions>,
-        from_now: bool,
-        party: PartyId,
-    ) -> Result<Group, QueueError> {
-        primer_core::queue::name::check_group(name).map_err(|why| QueueError::Name { name: name.to_owned(), why })?;
-        let group = self
-            .shared_queue
-            .group(&self.node.parts.queues, name, options, from_now, party)
-            .ok_or(QueueError::TooManyGroups)?;
-        Ok(Group::new(self.node.clone(), Arc::clone(&self.shared_queue), group, name))
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, Some(options), from_now, PartyId::NOBODY)
     }
 
     /// Adds a consumer to the default group, with at most `prefetch` messages at a time.
@@ -330,11 +314,11 @@ impl Queue {
         &self.node
     }
 
-    pub(crate) const fn shared_queue(&self) -> &Arc<SharedQueue> {
-        &self.shared_queue
+    pub(crate) fn pusher(&self) -> Pusher<'_> {
+        Pusher { queues: &self.node.parts.queues, shared_queue: &self.shared_queue }
     }
 
-    fn default_topic(&self) -> String {
-        queue_topic(&self.shared_queue.name)
+    pub(crate) const fn shared_queue(&self) -> &Arc<SharedQueue> {
+        &self.shared_queue
     }
 }

@@ -70,7 +70,7 @@ impl Publisher {
             self.confirm_first().await?;
         }
         let message = message.into().identified(&self.name, self.next);
-        let underway = self.queue.begin_push(&message)?;
+        let underway = self.queue.pusher().begin_push(&message)?;
         self.next += 1;
         self.underway.push_back(underway);
         Ok(())
@@ -99,10 +99,10 @@ impl Publisher {
     async fn confirm_first(&mut self) -> Result<Option<Receipt>, PushError> {
         // The message stays in the window during the wait, so that cancelling the wait does not confirm it.
         if let Some(first) = self.underway.front() {
-            self.queue.await_push(first).await;
+            self.queue.pusher().await_push(first).await;
         }
         let Some(first) = self.underway.pop_front() else { return Ok(None) };
-        let receipt = self.queue.finish_push(first).await;
+        let receipt = self.queue.pusher().finish_push(first).await;
         self.has_gap |= receipt.is_err();
         self.confirmed += u64::from(!self.has_gap);
         receipt.map(Some)

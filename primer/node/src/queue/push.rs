@@ -16,6 +16,7 @@ use super::{
     item::{DeadLetter, Extra, PushOptions, Sent},
     shared_queue::{Offer, QueueState, Taken},
 };
+use super::{queues::Queues, shared_queue::SharedQueue};
 use crate::{
     budget::{Budget, Charge},
     cluster::Confirmation,
@@ -23,6 +24,7 @@ use crate::{
     journal::{CommitId, QueueId, Store, Ticket, content},
     message::{Message, MessageError},
 };
+use primer_core::address::queue_topic;
 
 /// Receipt for a pushed message. A receipt exists only once the message is as durable as the queue's definition
 /// promises.
@@ -183,8 +185,7 @@ impl Queue {
     /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
     /// is dropped. Give the message an [identifier](Message::id) to repeat the push safely.
     pub async fn push(&self, message: impl Into<Message>) -> Result<Receipt, PushError> {
-        let underway = self.begin_push(&message.into())?;
-        self.finish_push(underway).await
+        self.pusher().push(message.into()).await
     }
 
     /// Pushes messages in order and waits for all of them together, which costs less than single pushes. Returns one
@@ -197,192 +198,15 @@ impl Queue {
     /// This method is not cancel safe: once the future has been polled, the messages may be delivered even if the
     /// future is dropped.
     pub async fn push_all(&self, messages: &[Message]) -> Vec<Result<Receipt, PushError>> {
-        let begun = self.begin_all(messages);
+        let begun = self.pusher().begin_all(messages);
         let mut receipts = Vec::with_capacity(begun.len());
         for underway in begun {
             receipts.push(match underway {
-                Ok(underway) => self.finish_push(underway).await,
+                Ok(underway) => self.pusher().finish_push(underway).await,
                 Err(error) => Err(error),
             });
         }
         receipts
-    }
-
-    /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
-    pub(crate) async fn push_dead(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
-        let queues = &self.node.parts.queues;
-        let priority = self.shared_queue.state.lock().definition.priority;
-        let built = letters.into_iter().map(|(message, letter, why)| {
-            queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
-            let options = PushOptions {
-                priority,
-                extra: Extra { dead: Some(letter), ..Extra::default() },
-                ..PushOptions::default()
-            };
-            Ok((with_reason(&message, why.as_deref()), options))
-        });
-        let mut accepted = Vec::new();
-        for underway in self.begin_built(built.collect()) {
-            accepted.push(async { self.finish_push(underway?).await }.await.is_ok());
-        }
-        accepted
-    }
-
-    /// Adds messages to the queue under one lock.
-    pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
-        let queues = &self.node.parts.queues;
-        let definition = Arc::clone(&self.shared_queue.state.lock().definition);
-        let now_ms = queues.services.clock.now_ms();
-        let topic = self.default_topic();
-        let built: Vec<Result<(Stored, PushOptions), MessageError>> = messages
-            .iter()
-            .map(|message| {
-                let built = message.build(now_ms, &topic)?;
-                let options = message.push_options(&built, &definition);
-                Ok((built, options))
-            })
-            .collect();
-        self.begin_built(built)
-    }
-
-    fn begin_built(&self, built: Vec<Result<(Stored, PushOptions), MessageError>>) -> Vec<Result<Underway, PushError>> {
-        let queues = &self.node.parts.queues;
-        let unix_ms = queues.services.clock.unix_ms();
-        self.shared_queue.with(queues, |state, now_ms| {
-            let mut begun = Vec::with_capacity(built.len());
-            for one in built {
-                begun.push(
-                    one.map_err(PushError::from)
-                        .and_then(|(message, options)| self.take_in(state, now_ms, unix_ms, message, options)),
-                );
-            }
-            let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
-            let submit = if is_awaited { Store::submit_messages } else { Store::write };
-            let commit =
-                queues.services.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
-            let commit = commit.filter(|_| is_awaited);
-            let mut notifier = Notifier::default(); // shared by all messages that need not wait
-            let each = begun.into_iter();
-            let mut underway = |taken| {
-                let here = self.underway(taken, commit, &mut notifier);
-                match state.await_copies(queues, 1) {
-                    Some(copied) => Underway::Copying(Box::new(here), copied),
-                    None => here,
-                }
-            };
-            each.map(|one| one.map(&mut underway)).collect()
-        })
-    }
-
-    /// Adds a message to the queue, and its record to the draft.
-    fn take_in(
-        &self,
-        state: &mut QueueState,
-        now_ms: u64,
-        unix_ms: u64,
-        message: Stored,
-        options: PushOptions,
-    ) -> Result<Taken, PushError> {
-        let queues = &self.node.parts.queues;
-        let ticket = state.may_keep(queues).then(Arc::<Ticket>::default);
-        let copy = ticket.is_some().then(|| message.clone());
-        let offer = Offer {
-            message,
-            options,
-            unix_ms,
-            time_unix_ms: None,
-            ticket: ticket.as_ref(),
-            is_own: false,
-            accepts_under_replication: false,
-            copy_of: None,
-        };
-        let mut taken = self.shared_queue.accept(queues, state, now_ms, offer).map_err(|why| self.refused(why))?;
-        if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
-            (ticket, copy, taken.note.take(), queues.services.journal())
-        {
-            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &copy);
-        }
-        Ok(taken)
-    }
-
-    /// Adds a message of a publish, which is built already.
-    pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<Underway, PushError> {
-        let mut begun = self.begin_built(vec![Ok((built.clone(), options))]);
-        begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
-    }
-
-    pub(crate) fn begin_push(&self, message: &Message) -> Result<Underway, PushError> {
-        let mut begun = self.begin_all(std::slice::from_ref(message));
-        begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
-    }
-
-    fn underway(&self, taken: Taken, commit: Option<CommitId>, notifier: &mut Notifier<(Position, bool)>) -> Underway {
-        let commit = commit.filter(|_| !taken.is_at_once);
-        let mut own = Notifier::default();
-        let notifier = if commit.is_some() { &mut own } else { notifier };
-        let ack = notifier.open((taken.position, taken.is_duplicate));
-        notifier.record(ack, Ok(taken.accepted));
-        if commit.is_some() {
-            notifier.expect(ack);
-        }
-        notifier.close(ack);
-        match commit {
-            Some(commit) => Underway::Waits { notifier: own, commit },
-            None => Underway::Done(self.receipt(notifier)),
-        }
-    }
-
-    /// Waits until the store has written or refused the message.
-    pub(crate) async fn await_push(&self, mut underway: &Underway) {
-        if let Underway::Copying(here, copied) = underway {
-            // `finish_push` reads the outcome.
-            let _ = copied.wait().await;
-            underway = here;
-        }
-        if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.node.parts.services.journal()) {
-            // `finish_push` reads the outcome.
-            let _ = journal.store().ended(*commit).await;
-        }
-    }
-
-    pub(crate) async fn finish_push(&self, underway: Underway) -> Result<Receipt, PushError> {
-        self.await_push(&underway).await;
-        let (mut notifier, commit) = match underway {
-            Underway::Done(receipt) => return receipt,
-            Underway::Copying(here, copied) => {
-                let receipt = Box::pin(self.finish_push(*here)).await?;
-                return copied
-                    .wait()
-                    .await
-                    .map(|()| receipt)
-                    .map_err(|why| PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why });
-            }
-            Underway::Waits { notifier, commit } => (notifier, commit),
-        };
-        if let Some(journal) = self.node.parts.services.journal()
-            && let Some(answer) = Accepted::by(journal, commit)
-        {
-            let has_failed = answer.is_err();
-            notifier.answer_first(answer);
-            if has_failed {
-                self.shared_queue.with(&self.node.parts.queues, |state, _| state.machine.end_void());
-            }
-        }
-        self.receipt(&mut notifier)
-    }
-
-    fn refused(&self, why: Refused) -> PushError {
-        self.node.parts.services.drops.add(crate::drops::reason_of(why), 1);
-        PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why }
-    }
-
-    fn receipt(&self, notifier: &mut Notifier<(Position, bool)>) -> Result<Receipt, PushError> {
-        let queue = || Arc::clone(&self.shared_queue.name);
-        match notifier.release() {
-            Some(Outcome::Committed(proof)) => Ok(Receipt::of(proof)),
-            Some(Outcome::Refused { why, .. }) => Err(PushError::Refused { queue: queue(), why }),
-            None => Err(PushError::Refused { queue: queue(), why: Refused::DiskFailed }),
-        }
     }
 }
 
@@ -414,7 +238,7 @@ impl QueueBackend<'_> {
     /// # Errors
     /// Fails if the name is invalid, or if the queue or the party has too many groups.
     pub fn group_for(self, name: &str, party: PartyId) -> Result<Group, QueueError> {
-        self.queue.join(name, None, false, party)
+        Group::open(&self.queue.node.parts.queues, &self.queue.shared_queue, name, None, false, party)
     }
 
     /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
@@ -635,5 +459,196 @@ impl QueueBackend<'_> {
         let known = state.machine.groups().find(|(_, name, _)| *name == group);
         let options = known.map_or_else(|| state.definition.group(), |(.., options)| options);
         options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()
+    }
+}
+
+/// Pushes messages into one queue, and waits for the store and for other nodes.
+pub(crate) struct Pusher<'q> {
+    pub(crate) queues: &'q Arc<Queues>,
+    pub(crate) shared_queue: &'q Arc<SharedQueue>,
+}
+
+impl Pusher<'_> {
+    pub(crate) async fn push(&self, message: Message) -> Result<Receipt, PushError> {
+        let underway = self.begin_push(&message)?;
+        drop(message); // the queue has its own copy
+        self.finish_push(underway).await
+    }
+
+    /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
+    pub(crate) async fn push_dead(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
+        let queues = self.queues;
+        let priority = self.shared_queue.state.lock().definition.priority;
+        let built = letters.into_iter().map(|(message, letter, why)| {
+            queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
+            let options = PushOptions {
+                priority,
+                extra: Extra { dead: Some(letter), ..Extra::default() },
+                ..PushOptions::default()
+            };
+            Ok((with_reason(&message, why.as_deref()), options))
+        });
+        let mut accepted = Vec::new();
+        for underway in self.begin_built(built.collect()) {
+            accepted.push(async { self.finish_push(underway?).await }.await.is_ok());
+        }
+        accepted
+    }
+
+    /// Adds messages to the queue under one lock.
+    pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
+        let queues = self.queues;
+        let definition = Arc::clone(&self.shared_queue.state.lock().definition);
+        let now_ms = queues.services.clock.now_ms();
+        let topic = queue_topic(&self.shared_queue.name);
+        let built: Vec<Result<(Stored, PushOptions), MessageError>> = messages
+            .iter()
+            .map(|message| {
+                let built = message.build(now_ms, &topic)?;
+                let options = message.push_options(&built, &definition);
+                Ok((built, options))
+            })
+            .collect();
+        self.begin_built(built)
+    }
+
+    fn begin_built(&self, built: Vec<Result<(Stored, PushOptions), MessageError>>) -> Vec<Result<Underway, PushError>> {
+        let queues = self.queues;
+        let unix_ms = queues.services.clock.unix_ms();
+        self.shared_queue.with(queues, |state, now_ms| {
+            let mut begun = Vec::with_capacity(built.len());
+            for one in built {
+                begun.push(
+                    one.map_err(PushError::from)
+                        .and_then(|(message, options)| self.take_in(state, now_ms, unix_ms, message, options)),
+                );
+            }
+            let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
+            let submit = if is_awaited { Store::submit_messages } else { Store::write };
+            let commit =
+                queues.services.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
+            let commit = commit.filter(|_| is_awaited);
+            let mut notifier = Notifier::default(); // shared by all messages that need not wait
+            let each = begun.into_iter();
+            let mut underway = |taken| {
+                let here = self.underway(taken, commit, &mut notifier);
+                match state.await_copies(queues, 1) {
+                    Some(copied) => Underway::Copying(Box::new(here), copied),
+                    None => here,
+                }
+            };
+            each.map(|one| one.map(&mut underway)).collect()
+        })
+    }
+
+    /// Adds a message to the queue, and its record to the draft.
+    fn take_in(
+        &self,
+        state: &mut QueueState,
+        now_ms: u64,
+        unix_ms: u64,
+        message: Stored,
+        options: PushOptions,
+    ) -> Result<Taken, PushError> {
+        let queues = self.queues;
+        let ticket = state.may_keep(queues).then(Arc::<Ticket>::default);
+        let copy = ticket.is_some().then(|| message.clone());
+        let offer = Offer {
+            message,
+            options,
+            unix_ms,
+            time_unix_ms: None,
+            ticket: ticket.as_ref(),
+            is_own: false,
+            accepts_under_replication: false,
+            copy_of: None,
+        };
+        let mut taken = self.shared_queue.accept(queues, state, now_ms, offer).map_err(|why| self.refused(why))?;
+        if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
+            (ticket, copy, taken.note.take(), queues.services.journal())
+        {
+            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &copy);
+        }
+        Ok(taken)
+    }
+
+    /// Adds a message of a publish, which is built already.
+    pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<Underway, PushError> {
+        let mut begun = self.begin_built(vec![Ok((built.clone(), options))]);
+        begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
+    }
+
+    pub(crate) fn begin_push(&self, message: &Message) -> Result<Underway, PushError> {
+        let mut begun = self.begin_all(std::slice::from_ref(message));
+        begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
+    }
+
+    fn underway(&self, taken: Taken, commit: Option<CommitId>, notifier: &mut Notifier<(Position, bool)>) -> Underway {
+        let commit = commit.filter(|_| !taken.is_at_once);
+        let mut own = Notifier::default();
+        let notifier = if commit.is_some() { &mut own } else { notifier };
+        let ack = notifier.open((taken.position, taken.is_duplicate));
+        notifier.record(ack, Ok(taken.accepted));
+        if commit.is_some() {
+            notifier.expect(ack);
+        }
+        notifier.close(ack);
+        match commit {
+            Some(commit) => Underway::Waits { notifier: own, commit },
+            None => Underway::Done(self.receipt(notifier)),
+        }
+    }
+
+    /// Waits until the store has written or refused the message.
+    pub(crate) async fn await_push(&self, mut underway: &Underway) {
+        if let Underway::Copying(here, copied) = underway {
+            // `finish_push` reads the outcome.
+            let _ = copied.wait().await;
+            underway = here;
+        }
+        if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.queues.services.journal()) {
+            // `finish_push` reads the outcome.
+            let _ = journal.store().ended(*commit).await;
+        }
+    }
+
+    pub(crate) async fn finish_push(&self, underway: Underway) -> Result<Receipt, PushError> {
+        self.await_push(&underway).await;
+        let (mut notifier, commit) = match underway {
+            Underway::Done(receipt) => return receipt,
+            Underway::Copying(here, copied) => {
+                let receipt = Box::pin(self.finish_push(*here)).await?;
+                return copied
+                    .wait()
+                    .await
+                    .map(|()| receipt)
+                    .map_err(|why| PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why });
+            }
+            Underway::Waits { notifier, commit } => (notifier, commit),
+        };
+        if let Some(journal) = self.queues.services.journal()
+            && let Some(answer) = Accepted::by(journal, commit)
+        {
+            let has_failed = answer.is_err();
+            notifier.answer_first(answer);
+            if has_failed {
+                self.shared_queue.with(self.queues, |state, _| state.machine.end_void());
+            }
+        }
+        self.receipt(&mut notifier)
+    }
+
+    fn refused(&self, why: Refused) -> PushError {
+        self.queues.services.drops.add(crate::drops::reason_of(why), 1);
+        PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why }
+    }
+
+    fn receipt(&self, notifier: &mut Notifier<(Position, bool)>) -> Result<Receipt, PushError> {
+        let queue = || Arc::clone(&self.shared_queue.name);
+        match notifier.release() {
+            Some(Outcome::Committed(proof)) => Ok(Receipt::of(proof)),
+            Some(Outcome::Refused { why, .. }) => Err(PushError::Refused { queue: queue(), why }),
+            None => Err(PushError::Refused { queue: queue(), why: Refused::DiskFailed }),
+        }
     }
 }

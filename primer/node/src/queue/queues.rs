@@ -1,14 +1,21 @@
 //! The part of a node that has its queues.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use super::{PendingDeadLetters, Registry, SharedQueue, Timers, cluster::replicator::Replicator};
 use crate::{
+    message::Message,
     services::{Handle, Services},
     table::Tables,
 };
+
+/// Port through which a consumer replies. A reply is a publish, which may reach any part of the node.
+pub(crate) trait Publish: Send + Sync {
+    /// Publishes a message, and waits for no destination.
+    fn publish_unawaited(self: Arc<Self>, message: &Message);
+}
 
 /// State that all queues of a node share.
 #[derive(Debug)]
@@ -22,10 +29,11 @@ pub(crate) struct Queues {
     /// Tables of the node, which have the definitions and the tombstones of a cluster.
     pub(super) tables: Arc<Tables>,
     pub(crate) services: Arc<Services>,
+    pub(crate) node: Weak<dyn Publish>,
 }
 
 impl Queues {
-    pub(crate) fn new(services: Arc<Services>, tables: Arc<Tables>) -> Self {
+    pub(crate) fn new(services: Arc<Services>, tables: Arc<Tables>, node: Weak<dyn Publish>) -> Self {
         Self {
             registry: Registry::default(),
             timers: Arc::default(),
@@ -34,6 +42,7 @@ impl Queues {
             definition_order: Mutex::default(),
             tables,
             services,
+            node,
         }
     }
 

@@ -22,14 +22,15 @@ use super::{
     reader::Reader,
     record::Record,
 };
+use crate::services::Handle;
 use crate::{
     commands::{
         Call, Caller, CommandError, Router,
         page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
     },
     definition::Definition,
+    log::host::LogHost,
     message::Message,
-    node::Node,
 };
 
 /// Largest first number of a producer, which leaves room for the numbers that follow.
@@ -54,8 +55,8 @@ impl From<LogError> for CommandError {
     }
 }
 
-pub(crate) fn router(node: Node) -> Router<Node> {
-    Router::new(move || Some(node.clone()))
+pub(crate) fn router(host: Handle<LogHost>) -> Router<Handle<LogHost>> {
+    Router::new(move || Some(host.handle()))
         .on_call(list)
         .on(get)
         .on(create)
@@ -70,11 +71,11 @@ pub(crate) fn router(node: Node) -> Router<Node> {
         .on(force_close)
 }
 
-async fn list(node: Node, request: ListLogs, call: Call) -> Outcome<LogList> {
+async fn list(host: Handle<LogHost>, request: ListLogs, call: Call) -> Outcome<LogList> {
     let after = request.after.unwrap_or_default();
     let mut page = Filling::new(call.room);
-    for known in node.log_infos().into_iter().filter(|known| known.name > after) {
-        let Ok(log) = info(&node, &known.name).await else { continue }; // just deleted
+    for known in host.log_infos().into_iter().filter(|known| known.name > after) {
+        let Ok(log) = info(&host, &known.name).await else { continue }; // just deleted
         if !page.add(log) {
             return Ok(LogList { next: page.items.last().map(|last| last.name.clone()), logs: page.items });
         }
@@ -82,67 +83,67 @@ async fn list(node: Node, request: ListLogs, call: Call) -> Outcome<LogList> {
     Ok(LogList { next: None, logs: page.items })
 }
 
-async fn get(node: Node, GetLog { name }: GetLog) -> Outcome<LogInfo> {
-    info(&node, &name).await
+async fn get(host: Handle<LogHost>, GetLog { name }: GetLog) -> Outcome<LogInfo> {
+    info(&host, &name).await
 }
 
-async fn create(node: Node, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
+async fn create(host: Handle<LogHost>, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
     let definition = definition.unwrap_or_default().apply(&LogDefinition::default())?;
-    node.create_log(&name, definition).await?;
-    info(&node, &name).await
+    host.create_log(&name, definition).await?;
+    info(&host, &name).await
 }
 
-async fn update(node: Node, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
-    let definition = definition.apply(&info(&node, &name).await?.definition)?;
-    node.log(&name)?.redefine(&definition).await?;
-    info(&node, &name).await
+async fn update(host: Handle<LogHost>, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
+    let definition = definition.apply(&info(&host, &name).await?.definition)?;
+    host.log(&name)?.redefine(&definition).await?;
+    info(&host, &name).await
 }
 
-async fn delete(node: Node, DeleteLog { name }: DeleteLog) -> Outcome<DeletedLog> {
-    let messages = info(&node, &name).await?.messages;
-    node.delete_log(&name).await?;
+async fn delete(host: Handle<LogHost>, DeleteLog { name }: DeleteLog) -> Outcome<DeletedLog> {
+    let messages = info(&host, &name).await?.messages;
+    host.delete_log(&name).await?;
     Ok(DeletedLog { name, messages })
 }
 
-async fn trim(node: Node, TrimLog { name, before }: TrimLog) -> Outcome<LogInfo> {
-    node.log(&name)?.trim(before.start("before")?).await?;
-    info(&node, &name).await
+async fn trim(host: Handle<LogHost>, TrimLog { name, before }: TrimLog) -> Outcome<LogInfo> {
+    host.log(&name)?.trim(before.start("before")?).await?;
+    info(&host, &name).await
 }
 
-async fn reset_group(node: Node, request: ResetGroup) -> Outcome<LogInfo> {
+async fn reset_group(host: Handle<LogHost>, request: ResetGroup) -> Outcome<LogInfo> {
     let ResetGroup { name, group, topic, to, by_key, at_most_once } = request;
-    let mut group = filtered(&node, &name, topic.as_deref())?.group(&group);
+    let mut group = filtered(&host, &name, topic.as_deref())?.group(&group);
     if by_key || at_most_once {
         group = group.options(Definition { by_key, at_most_once, ..Definition::default() }.group());
     }
     group.reset(to.start("to")?).await?;
-    info(&node, &name).await
+    info(&host, &name).await
 }
 
-async fn remove_group(node: Node, RemoveGroup { name, group, topic }: RemoveGroup) -> Outcome<LogInfo> {
-    filtered(&node, &name, topic.as_deref())?.group(&group).remove().await?;
-    info(&node, &name).await
+async fn remove_group(host: Handle<LogHost>, RemoveGroup { name, group, topic }: RemoveGroup) -> Outcome<LogInfo> {
+    filtered(&host, &name, topic.as_deref())?.group(&group).remove().await?;
+    info(&host, &name).await
 }
 
-async fn force_close(node: Node, ForceClose { name, accept_loss }: ForceClose) -> Outcome<LogInfo> {
+async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: ForceClose) -> Outcome<LogInfo> {
     if !accept_loss {
         return Err("records may be lost: say so with `accept_loss`".into());
     }
-    node.log(&name)?.force_close().await?;
-    info(&node, &name).await
+    host.log(&name)?.force_close().await?;
+    info(&host, &name).await
 }
 
-async fn info(node: &Node, name: &str) -> Outcome<LogInfo> {
-    Ok(node.log(name)?.info().await?)
+async fn info(host: &Arc<LogHost>, name: &str) -> Outcome<LogInfo> {
+    Ok(host.log(name)?.info().await?)
 }
 
-fn filtered(node: &Node, name: &str, topic: Option<&str>) -> Outcome<Log> {
-    Ok(node.log(name)?.filtered(topic.unwrap_or("#"))?)
+fn filtered(host: &Arc<LogHost>, name: &str, topic: Option<&str>) -> Outcome<Log> {
+    Ok(host.log(name)?.filtered(topic.unwrap_or("#"))?)
 }
 
-async fn append(node: Node, request: AppendRecords) -> Outcome<AppendedRecords> {
+async fn append(host: Handle<LogHost>, request: AppendRecords) -> Outcome<AppendedRecords> {
     let AppendRecords { name, payloads, topic, producer, sequence, epoch } = request;
-    let log = node.log(&name)?;
+    let log = host.log(&name)?;
     if producer.is_some() != sequence.is_some() {
         return Err("`producer` and `sequence` belong together".into());
     }
@@ -199,8 +200,8 @@ impl Shown {
 }
 
 /// With a filter, a page can be empty before the end, because no command searches for longer than [`SEARCH`].
-async fn read(node: Node, request: ReadRecords, call: Call) -> Outcome<LogRecords> {
-    let log = filtered(&node, &request.name, request.topic.as_deref())?;
+async fn read(host: Handle<LogHost>, request: ReadRecords, call: Call) -> Outcome<LogRecords> {
+    let log = filtered(&host, &request.name, request.topic.as_deref())?;
     let from = request.from.map_or(Ok(Start::Earliest), |from| from.start("from"))?;
     let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
     let mut shown = Shown::new(request.max, request.payload_max, call)?;
@@ -264,9 +265,9 @@ async fn read(node: Node, request: ReadRecords, call: Call) -> Outcome<LogRecord
     Ok(LogRecords { name: request.name, records: page.items, next, end, skipped, hidden, has_provisional, provisional })
 }
 
-async fn read_last(node: Node, request: ReadLastRecords, call: Call) -> Outcome<LastRecords> {
+async fn read_last(host: Handle<LogHost>, request: ReadLastRecords, call: Call) -> Outcome<LastRecords> {
     let ReadLastRecords { name, topic, mut after, max, payload_max } = request;
-    let log = filtered(&node, &name, topic.as_deref())?;
+    let log = filtered(&host, &name, topic.as_deref())?;
     let mut shown = Shown::new(max, payload_max, call)?;
     // The first search in a large log takes longer than a client waits. The next command continues it.
     let found = timeout(SEARCH, log.last_records(after.as_deref(), shown.records_max)).await.ok().transpose()?;
