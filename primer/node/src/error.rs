@@ -9,12 +9,10 @@ pub use primer_storage::{DiskError, FolderError, OpenError};
 pub use crate::tls::{PublishedSecret, ShortSecret};
 pub use crate::{
     builder::StartError,
-    calls::CallError,
     definition::DefinitionError,
     message::MessageError,
-    publish::PublishError,
-    queue::{LeaseOver, PushError, QueueError},
+    node::{publish::PublishError, transaction::NotCommitted},
+    queue::{LeaseOver, PushError, QueueError, request_reply::CallError},
     subscription::FilterError,
     table::TableError,
-    transaction::NotCommitted,
 };

@@ -4,6 +4,7 @@
 pub use primer_core::queue::{Counts, GroupFigures, Position, Standing};
 
 pub use crate::{
-    members::MemberInfo,
-    queue::{GroupInfo, Moved, Page, QueueInfo, Seen, Sent},
+    message::item::Sent,
+    node::{members::MemberInfo, queue::QueueInfo},
+    queue::{GroupInfo, Moved, Page, Seen},
 };

@@ -1,53 +1,49 @@
 //! Durable message queue for embedding in a program. Opens no socket, unless it joins a cluster.
 //!
 #![doc = include_str!("../README.md")]
+//!
+//! # Layers
+//!
+//! For readers of the source: each module imports only those before it.
+//!
+//! 1. `system`, `clock`, `watched`, `budget`, `drops`: the operating system, time, memory and counters.
+//! 2. `store`: the durable store, as a node uses it.
+//! 3. `cluster`: the links to other nodes, and the replicated table.
+//! 4. `services`: all of the above for one node, and the handles that keep a node alive.
+//! 5. `definition`, `message`, `commands`: the settings of queues, messages, and the form of commands.
+//! 6. `table`, `limits`: tables, keyed tables and broadcasts, and the fixed limits.
+//! 7. `queue`, `subscription`: queues with their consumers and replicas, and subscriptions to topics.
+//! 8. `log`: logs, whose outboxes are queues.
+//! 9. `node`: the owner of all parts, the handle of a queue, publishes and transactions.
+//! 10. `tls`, `builder`: encrypted links, and the start of a node.
+//! 11. `frontend`: what a server needs to put a protocol in front of a node.
+//! 12. `error`, `info`, `internal`: paths under which other crates find items.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
-mod broadcast;
 mod budget;
 mod builder;
-mod calls;
 mod clock;
 mod cluster;
 mod commands;
-mod data_plane;
 mod definition;
-mod delayed;
 pub mod drops;
 pub mod error;
 mod frontend;
-mod gathering;
 pub mod info;
-mod ingress;
-mod inner;
 #[doc(hidden)]
 pub mod internal;
-mod joining;
-mod journal;
-mod keyed;
-mod lease;
 pub mod limits;
 pub mod log;
-mod members;
 mod message;
 mod node;
-mod publish;
 mod queue;
-mod queue_commands;
-mod restore;
-mod retained_store;
-mod room;
-mod routes;
 mod services;
-mod setting;
+mod store;
 mod subscription;
 mod system;
 mod table;
-mod table_changes;
-mod table_name;
 #[cfg(feature = "cluster")]
 mod tls;
-mod transaction;
 mod watched;
 
 #[doc(inline)]
@@ -56,22 +52,27 @@ pub use primer_core::queue::{GroupOptions, Mode, Order};
 #[doc(inline)]
 pub use self::cluster::{ClusterOptions, CopySync, NodeId, Redundancy, UnderReplicated};
 #[doc(inline)]
-pub use self::journal::{Options as StoreOptions, Sync as StoreSync};
+pub use self::store::{Options as StoreOptions, Sync as StoreSync};
 #[cfg(feature = "cluster")]
 pub use self::tls::Secret;
 pub use self::{
-    broadcast::{Broadcast, BroadcastHandler},
     builder::Builder,
     definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
     log::{Log, LogDefinition, Start},
-    members::ClusterMembers,
     message::Message,
-    node::{Node, ShutdownReport},
+    node::{
+        Node, ShutdownReport,
+        members::ClusterMembers,
+        queue::{Queue, publisher::Publisher},
+        transaction::Transaction,
+    },
     queue::{
-        Browse, BrowseFrom, ConsumeOptions, Consumer, DEFAULT_GROUP, DeadLetter, Delivery, Envelope, Group, Publisher,
-        Queue, Receipt, Settled,
+        Browse, BrowseFrom, ConsumeOptions, Consumer, DEFAULT_GROUP, DeadLetter, Delivery, Envelope, Group, Receipt,
+        Settled,
     },
     subscription::Subscription,
-    table::{PutReceipt, Table, TableChange, TableWatcher},
-    transaction::Transaction,
+    table::{
+        PutReceipt, Table, TableChange, TableWatcher,
+        broadcast::{Broadcast, BroadcastHandler},
+    },
 };

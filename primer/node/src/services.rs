@@ -17,7 +17,7 @@ use crate::{
     clock::Clock,
     cluster::{Channels, Cluster, saved_rows::SavedRows},
     drops::Drops,
-    journal::{DiskError, Journal},
+    store::{DiskError, Journal},
 };
 
 /// Clock, memory budget, store and cluster of a node.

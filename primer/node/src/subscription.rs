@@ -22,7 +22,8 @@ use primer_core::{
 use crate::{
     cluster::Confirmation,
     drops::{Drops, Reason},
-    queue::{Envelope, item::Item},
+    message::item::Item,
+    queue::Envelope,
     services::{Handle, Services},
 };
 

@@ -12,10 +12,9 @@ use std::{
 
 use crate::{
     definition::Definition,
-    journal::{self, Disk, Folder, FolderError, Journal, OpenError},
-    node::Node,
+    node::{Node, restore::FoundQueues},
     queue::QueueError,
-    restore::FoundQueues,
+    store::{self, Disk, Folder, FolderError, Journal, OpenError},
 };
 
 /// Error of a node that did not start. Nothing is left running.
@@ -77,7 +76,7 @@ enum Data {
 #[derive(Debug, Default)]
 pub struct Builder {
     data: Option<Data>,
-    store: journal::Options,
+    store: store::Options,
     memory_bytes_max: Option<usize>,
     queues: Vec<(String, Definition)>,
     #[cfg(feature = "cluster")]
@@ -105,7 +104,7 @@ impl Builder {
 
     /// Sets the options of the durable store: its disk budget, and when an acknowledgement may be given.
     #[must_use]
-    pub fn store(mut self, options: journal::Options) -> Self {
+    pub fn store(mut self, options: store::Options) -> Self {
         self.store = options;
         self
     }
@@ -170,7 +169,7 @@ impl Node {
     }
 }
 
-fn open(node: &Node, data: Data, store: journal::Options) -> Result<(), StartError> {
+fn open(node: &Node, data: Data, store: store::Options) -> Result<(), StartError> {
     let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
         Data::Folder(directory) => (Folder::take_as_it_is(&directory)?, directory),
         Data::Disk(disk) => (disk, PathBuf::new()),

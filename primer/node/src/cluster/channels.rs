@@ -3,17 +3,21 @@
 //! Rows take other ways, so a request can overtake them. A request that relies on a row first waits for
 //! [`Cluster::routes_known`].
 
-use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
+use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
 use primer_core::message::Message;
 use primer_mesh::{
-    channel::{CallReply, CallRequest, Encoded, Request, own_parcel},
+    channel::{CallReply, CallRequest, Encoded, Request},
     id::NodeId,
-    link::forwards::Parcel,
+    log::wire::Bytes,
 };
 
-use super::{Cluster, ReplyTo, calls::CallHandler, confirmation::Confirmation};
+use super::{
+    Cluster, MESH_TICK_MS, ReplyTo,
+    calls::{Call, CallHandler, Replying, steady_term},
+};
+use crate::system::spawn;
 
 /// Means to confirm one request. The sender waits for that, or until this node falls silent.
 #[derive(Debug)]
@@ -74,41 +78,52 @@ impl Channels {
     }
 }
 
+/// Calls.
+impl Channels {
+    /// Sets the handler of a call, under the terms of [`serve`](Self::serve). Each future runs as a task of its own.
+    /// The handler and the future return `None` if the node cannot reply.
+    pub fn serve_bytes<F>(&self, name: &'static str, handle: impl Fn(Bytes) -> Option<F> + Send + Sync + 'static)
+    where
+        F: Future<Output = Option<Vec<u8>>> + Send + 'static,
+    {
+        let handler = move |body| -> Option<Replying> { Some(Box::pin(handle(body)?)) };
+        self.calls.write().insert(name, Arc::new(handler));
+    }
+
+    /// Answers a typed call of other nodes, for as long as `state` lives. They have checked the rights of their caller.
+    pub fn serve_call<C: Call>(&self, state: &Arc<C::State>) {
+        let state = Arc::downgrade(state);
+        self.serve_bytes(C::CHANNEL, move |json| {
+            let call: C = serde_json::from_slice(&json).ok()?;
+            let state = state.upgrade()?;
+            Some(async move { serde_json::to_vec(&call.answer(&state).await?).ok() })
+        });
+    }
+
+    pub(super) fn handle_call(&self, cluster: &Cluster, CallRequest { from, term, number, name, body }: CallRequest) {
+        if steady_term(cluster.membership().members(), cluster.node()) != Some(term) {
+            return;
+        }
+        let handler = self.calls.read().get(&*name).cloned();
+        let replying = handler.and_then(|handler| handler(body));
+        let cluster = cluster.clone();
+        spawn(async move {
+            let body = async { replying?.await }.await.map(Bytes::from);
+            let reply = Encoded::new(&CallReply { number, body }).parcel().content.message;
+            // The caller waits for as long as the link works, even if that is too full for a while.
+            let is_awaited =
+                || !cluster.has_ended() && steady_term(cluster.membership().members(), NodeId(from)).is_some();
+            while !cluster.send_reply(NodeId(from), &reply) && is_awaited() {
+                tokio::time::sleep(Duration::from_millis(MESH_TICK_MS)).await;
+            }
+        });
+    }
+}
+
 fn decode<R: Request>(bytes: &[u8]) -> Option<R> {
     let request = R::from_bytes(bytes);
     if request.is_none() {
         tracing::warn!("Ignored a damaged request on {}: run the same version of Primer on all nodes", R::CHANNEL);
     }
     request
-}
-
-/// # Requests to other nodes
-impl Cluster {
-    /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the
-    /// request may still arrive later.
-    pub fn send<R: Request>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
-        let parcel = Encoded::new(request).parcel();
-        self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
-    }
-
-    /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.
-    pub fn tell_all<R: Request>(&self, request: &R) {
-        let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
-        self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
-    }
-
-    /// Sends a request. Returns `None` if the request was not sent, and never arrives.
-    pub(crate) fn try_send<R: Request>(&self, node: NodeId, request: &Encoded<R>) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request.parcel()))
-    }
-
-    /// Sends the reply to a call, which waits in memory while the caller's node does not answer. Returns false if the
-    /// reply was not sent, and never arrives.
-    pub(crate) fn send_reply(&self, node: NodeId, reply: &Message) -> bool {
-        self.0.act_now(|endpoint, _| {
-            // A waiting reply must leave the reserve to the notices that follow the end of a cut.
-            let at_once = Parcel { may_use_reserve: true, ..own_parcel(reply) };
-            endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, own_parcel(reply))
-        })
-    }
 }

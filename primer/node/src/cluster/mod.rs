@@ -3,6 +3,11 @@
 //! `primer-mesh` decides what is sent to whom. This module carries it out: `link` moves the bytes of one connection,
 //! and `driver` opens connections and keeps the time. Both, and the publishers, share one [`Endpoint`]. The connections
 //! come from a [`Transport`].
+//!
+//! Retained messages, sessions, shared tables (queues, rules, keys, bans, bridges) and keyed tables (devices) are all
+//! rows of one replicated table. `primer_mesh::table` merges the rows and forgets deletions, and `saved_rows` keeps
+//! them over a restart. The owner of a row only follows it, and stores no deletion. An owner that has the value in the
+//! store anyway stores the stamp with it, and writes the row again at each start.
 
 pub(crate) mod calls;
 mod channels;
@@ -11,13 +16,12 @@ mod driver;
 pub(crate) mod host;
 mod link;
 pub(crate) mod saved_rows;
-mod sessions;
 mod shares;
-mod table;
 mod transport;
 mod view;
 
 use std::{
+    fmt::Debug,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -27,6 +31,42 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use primer_core::{message::Message, scope::Scope};
+use primer_mesh::{
+    channel::{CallReply, CallRequest, own_parcel},
+    id::Origin,
+    limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
+    link::{
+        endpoint::{
+            self, Endpoint, Publisher, Remark, SavedRow, Severity, Signal, Todo,
+            content::{Common, TABLES, common_key, retained_key, session_key, table_key},
+        },
+        forwards::Parcel,
+    },
+    log::wire::Bytes,
+    session::{
+        claim,
+        wire::{Addressees, Message as _, Notice},
+    },
+};
+use tokio::sync::{Notify, oneshot};
+
+#[cfg(feature = "cluster")]
+pub(crate) use self::driver::ACCEPT_PAUSE;
+pub use self::{
+    calls::{Call, NoReply, Replies},
+    channels::{Channels, Responder},
+    confirmation::Confirmation,
+    shares::LinkShare,
+    transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
+};
+use self::{
+    calls::{Caller, steady_term},
+    host::{Departure, Host},
+    saved_rows::SavedRows,
+    view::SharedView,
+};
+use crate::{clock::Clock, store::Journal, system::random, watched::Watched};
 pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::Request,
@@ -49,26 +89,6 @@ pub use primer_mesh::{
     session::{self, admission::UnderReplicated},
     wall_clock::Skew,
 };
-use primer_mesh::{
-    id::Origin,
-    link::endpoint::{self, Endpoint, Publisher, Remark, Severity, Signal, Todo, content::Common},
-};
-use tokio::sync::Notify;
-
-#[cfg(feature = "cluster")]
-pub(crate) use self::driver::ACCEPT_PAUSE;
-pub use self::{
-    calls::{Call, NoReply, Replies},
-    channels::{Channels, Responder},
-    confirmation::Confirmation,
-    shares::LinkShare,
-    transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
-};
-use self::{
-    host::{Departure, Host},
-    view::SharedView,
-};
-use crate::{clock::Clock, watched::Watched};
 
 /// Nodes that get a message.
 pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;
@@ -405,6 +425,338 @@ impl Cluster {
     #[must_use]
     pub fn view_number(&self) -> u64 {
         self.0.view.number()
+    }
+}
+
+/// # Calls to other nodes
+impl Cluster {
+    /// Calls the handler `name` at a node, and returns its reply. Waits for as long as that node answers heartbeats.
+    ///
+    /// # Errors
+    /// See [`NoReply`].
+    pub async fn call_bytes(&self, node: NodeId, name: &str, body: impl Into<Bytes>) -> Result<Bytes, NoReply> {
+        let (arrival, reply) = self.begin_call(node, name, body.into()).ok_or(NoReply::Unsent)?;
+        let has_arrived = || arrival.is_complete() && !arrival.is_unanswered();
+        reply.await.map_err(|_| if has_arrived() { NoReply::Unanswered } else { NoReply::Unconfirmed })
+    }
+
+    /// Does the same for a typed call.
+    pub async fn call<C: Call>(&self, node: NodeId, call: &C) -> Option<C::Reply> {
+        let json = serde_json::to_vec(call).ok()?;
+        serde_json::from_slice(&self.call_bytes(node, C::CHANNEL, json).await.ok()?).ok()
+    }
+
+    fn begin_call(
+        &self,
+        node: NodeId,
+        name: &str,
+        body: Bytes,
+    ) -> Option<(Arc<Confirmation>, oneshot::Receiver<Bytes>)> {
+        let term = steady_term(self.membership().members(), node)?;
+        let number = random();
+        let request = Encoded::new(&CallRequest { from: self.node().0, term, number, name: name.to_owned(), body });
+        // Under the lock, so that neither the reply nor a stop comes before the caller is listed.
+        self.0.act_now(|endpoint, _| {
+            if self.has_ended() {
+                return None;
+            }
+            let arrival = endpoint.try_send_to(node, request.parcel())?;
+            let (reply, receiver) = oneshot::channel();
+            self.0.callers.lock().insert(number, Caller { node, term, reply });
+            Some((arrival, receiver))
+        })
+    }
+
+    pub(super) fn handle_reply(&self, CallReply { number, body }: CallReply) {
+        let caller = self.0.callers.lock().remove(&number);
+        if let Some((caller, body)) = caller.zip(body) {
+            // The caller may have given up.
+            let _ = caller.reply.send(body);
+        }
+    }
+}
+
+/// # Requests to other nodes
+impl Cluster {
+    /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the
+    /// request may still arrive later.
+    pub fn send<R: Request>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
+        let parcel = Encoded::new(request).parcel();
+        self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
+    }
+
+    /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.
+    pub fn tell_all<R: Request>(&self, request: &R) {
+        let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
+        self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
+    }
+
+    /// Sends a request. Returns `None` if the request was not sent, and never arrives.
+    pub(crate) fn try_send<R: Request>(&self, node: NodeId, request: &Encoded<R>) -> Option<Arc<Confirmation>> {
+        self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request.parcel()))
+    }
+
+    /// Sends the reply to a call, which waits in memory while the caller's node does not answer. Returns false if the
+    /// reply was not sent, and never arrives.
+    pub(crate) fn send_reply(&self, node: NodeId, reply: &Message) -> bool {
+        self.0.act_now(|endpoint, _| {
+            // A waiting reply must leave the reserve to the notices that follow the end of a cut.
+            let at_once = Parcel { may_use_reserve: true, ..own_parcel(reply) };
+            endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, own_parcel(reply))
+        })
+    }
+}
+
+/// # For frontends
+impl Cluster {
+    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.0.endpoint.lock().mesh.is_partial()
+    }
+
+    /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.0.endpoint.lock().mesh.has_backlog()
+    }
+
+    /// Records that messages for a node have waited for seconds before they could be sent.
+    pub(crate) fn note_long_wait(&self, node: NodeId) {
+        self.0.endpoint.lock().mesh.handle_long_wait(self.0.now_ms(), node);
+    }
+
+    /// Adds an interest in the topics of a filter, or in those within a scope. Interests are counted.
+    pub fn add_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.add_interest(now_ms, interest, filter, scope));
+    }
+
+    /// Removes an interest that was added with the same arguments.
+    pub fn remove_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
+    }
+
+    /// Sends the copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The
+    /// confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the copy may still arrive
+    /// later. The caller wakes `wakers`.
+    pub fn send_copy(
+        &self,
+        node: NodeId,
+        message: Message,
+        addressees: &Addressees,
+        wakers: &mut Vec<Waker>,
+    ) -> Arc<Confirmation> {
+        let addressees = addressees.encode_to_vec();
+        let bytes = message.len() + addressees.len();
+        let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
+        let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
+        self.0.act(wakers, |endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
+    }
+
+    /// Sends a notice from this node. The receiver answers once the notice is carried out.
+    pub fn send_notice(&self, node: NodeId, notice: Notice) -> Arc<Confirmation> {
+        self.send(node, &Notice { from: self.node().0, ..notice })
+    }
+
+    /// Tells all nodes whether the local node is draining. A restart ends the draining. A witness is always draining,
+    /// so that it gets no sessions.
+    pub fn set_draining(&self, is_draining: bool) {
+        self.change_member(|member| member.is_draining = is_draining || member.is_witness);
+    }
+
+    /// Changes what all nodes know about this one.
+    pub fn change_member(&self, change: impl FnOnce(&mut Member)) {
+        self.0.act_now(|endpoint, now_ms| endpoint.change_member(now_ms, change));
+    }
+}
+
+/// # Shares of the links
+///
+/// A frontend [charges](Self::charge) a user with the growth of [`busy_bytes`](Self::busy_bytes) while it handles the
+/// input of that user. It handles no further publish until [`await_share`](Self::await_share) allows.
+impl Cluster {
+    /// Returns the bytes that were ever added to busy links.
+    #[must_use]
+    pub fn busy_bytes(&self) -> u64 {
+        self.0.busy_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Charges a user with bytes for the links, which count only while a link is busy. Returns the number of the busy
+    /// period.
+    pub fn charge(&self, share: &LinkShare, bytes: usize) -> u64 {
+        let endpoint = self.0.endpoint.lock();
+        let load = endpoint.load();
+        load.charge(&mut share.usage.lock(), bytes);
+        load.period()
+    }
+
+    /// Returns the number of the present busy period if a user has spent its share of it.
+    #[must_use]
+    pub fn spent_period(&self, share: &LinkShare) -> Option<u64> {
+        if !share.usage.lock().has_bytes() {
+            return None; // the usual case needs no lock that users share
+        }
+        let endpoint = self.0.endpoint.lock();
+        let load = endpoint.load();
+        load.is_spent(&mut share.usage.lock()).then(|| load.period())
+    }
+
+    /// Returns the confirmation that a user has a share again; `None` if the user has one now.
+    #[must_use]
+    pub fn await_share(&self, share: &LinkShare) -> Option<Arc<Confirmation>> {
+        let mut endpoint = self.0.endpoint.lock();
+        // Under the lock, because a stop releases only those who wait by then.
+        if self.has_ended() { None } else { endpoint.await_share(&mut share.usage.lock()) }
+    }
+}
+
+/// # The replicated table
+impl Cluster {
+    /// Writes the rows that the last process has saved. Deletions get a part of the node's memory limit.
+    pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
+        let (found, writers) = saved.lock().take_found();
+        let steady_ms = self.0.clock.stamp().steady_ms;
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
+            writers.into_iter().for_each(|writer| endpoint.mesh.restore_writer(writer));
+            for SavedRow { key, value, stamp, saved_steady_ms } in found {
+                endpoint.mesh.restore(now_ms, &key, value, stamp, steady_ms.saturating_sub(saved_steady_ms));
+            }
+        });
+    }
+
+    /// Hands the changed rows to the store, if there is one.
+    pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, journal: Option<&Journal>) {
+        // The lock spans taking and saving, so an empty result means that the store has the changes.
+        let mut saved = saved.lock();
+        let changes = self.0.endpoint.lock().mesh.take_unsaved();
+        if let Some(journal) = journal {
+            saved.save(journal, self.0.clock.stamp().steady_ms, changes);
+        }
+    }
+
+    /// Makes all later stamps of this node later than `stamp`.
+    pub fn observe(&self, stamp: Stamp) {
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.observe(now_ms, stamp));
+    }
+
+    /// Returns the stamp of this moment, by the cluster time.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        self.0.endpoint.lock().mesh.feed().stamp(self.0.now_ms())
+    }
+
+    /// Returns the stamp for a new retained message, which is above that of the topic's present message.
+    #[must_use]
+    pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
+        self.0.endpoint.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
+    }
+
+    /// Returns the stamp for a retained will from the store. A node that lacks the rows of the others since its start
+    /// dates the will by the end of its last process, because the client may have gone on elsewhere.
+    #[must_use]
+    pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
+        let ended_ms = self.0.clock.last_cluster_ms().map(|last_ms| last_ms + WILL_AFTER_COMMIT_MS);
+        let past = |ended_ms| self.0.endpoint.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_ms);
+        ended_ms.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
+    }
+
+    /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.0.endpoint.lock().mesh.is_whole(self.0.now_ms())
+    }
+
+    /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
+    ///
+    /// A joining node thus adds its keys, and replaces no value that was written in the cluster. Between two values
+    /// from before, that of the cluster's first node wins, and otherwise that of the higher node.
+    #[must_use]
+    pub fn first_stamp(&self) -> Stamp {
+        Stamp { unix_ms: u64::from(self.0.is_first), node: self.node() }
+    }
+
+    /// Replaces the retained message of a topic at all nodes. An empty payload deletes the message. Returns the
+    /// confirmation that the publisher's acknowledgement waits for; `None` if there is no wait.
+    pub fn retain(&self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
+        self.0.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
+    }
+
+    /// Returns the retained message of a topic, with the time of its publish; `None` in place of the message after its
+    /// deletion.
+    #[must_use]
+    pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
+        let endpoint = self.0.endpoint.lock();
+        let (value, stamp) = endpoint.mesh.row(&retained_key(topic))?;
+        let message = match value {
+            Some(Common::Retained(message)) => Some(message.clone()),
+            _ => None,
+        };
+        Some((message, stamp))
+    }
+
+    /// Changes a value that all nodes have, or deletes it. A later value stays.
+    pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        let value = value.map(|value| Common::Text(value.into()));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
+    }
+
+    /// Replaces or deletes the present value at all nodes.
+    pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
+        let key = common_key(table, key);
+        let value = value.map(|value| Common::Text(value.into()));
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.write_at(now_ms, &key, value, endpoint.mesh.next_stamp(now_ms, &key))
+        });
+    }
+
+    /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
+    /// deletion.
+    pub(crate) fn value(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.text(&common_key(table, key))
+    }
+
+    /// Returns the [value](Self::value) of an entry of a shared table.
+    pub(crate) fn table_row(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.value(TABLES, &table_key(table, key))
+    }
+
+    fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        let endpoint = self.0.endpoint.lock();
+        let (value, stamp) = endpoint.mesh.row(key)?;
+        let text = match value {
+            Some(Common::Text(text) | Common::Session(text)) => Some(text.clone()),
+            _ => None,
+        };
+        Some((text, stamp))
+    }
+
+    /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.
+    pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
+        let value = value.map(|value| Common::Session(value.into()));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &session_key(key), value, stamp));
+    }
+
+    /// Returns a claim that replaces the present row of a key, and the claims that the node has
+    /// [observed](Self::observe).
+    #[must_use]
+    pub fn next_claim(&self, key: &str) -> Stamp {
+        let now = self.stamp();
+        let least_ms = self.session_row(key).map_or(0, |(_, last)| last.unix_ms.saturating_add(1));
+        claim::of(Stamp { unix_ms: now.unix_ms.max(least_ms), ..now })
+    }
+
+    /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.
+    #[must_use]
+    pub fn session_row(&self, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
+        self.text(&session_key(key))
+    }
+
+    /// Returns the keys of the rows about sessions that begin with `prefix`, without deletions.
+    #[must_use]
+    pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
+        let keys = self.0.endpoint.lock().mesh.keys(&session_key(prefix));
+        keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
     }
 }
 

@@ -13,7 +13,7 @@ use primer_mesh::{
     table::{SavedWriter, Unsaved},
 };
 
-use crate::journal::{Change, Draft, Journal, QueueId, StoreState};
+use crate::store::{Change, Draft, Journal, QueueId, StoreState};
 
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";

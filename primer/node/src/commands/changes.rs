@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::setting::Settings;
+use crate::definition::setting::Settings;
 
 /// Fields of a definition with their new values. The other fields stay as they are.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -4,7 +4,6 @@
 mod changes;
 mod command;
 mod error;
-mod macros;
 pub(crate) mod page;
 pub(crate) mod request;
 mod router;

@@ -25,24 +25,24 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::host::HasLogs;
 use super::{
     copies::{self, Waiters},
     error::LogError,
+    host::HasLogs,
     limits::{
         BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, REQUEST_BYTES, RETRY,
     },
     logs::Logs,
     outbox, record,
 };
-use crate::services::Handle;
 use crate::{
     budget::{Budget, Charge},
     cluster::{Confirmation, UnderReplicated},
     drops::{Reason, reason_of},
-    journal::{Draft, Patience},
     log::host::LogHost,
     message::Origin,
+    services::Handle,
+    store::{Draft, Patience},
     system::random,
 };
 

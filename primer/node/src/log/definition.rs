@@ -8,10 +8,7 @@ use primer_mesh::log::wire::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::{error::LogError, limits::NAME_BYTES_MAX};
-use crate::{
-    definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf},
-    setting,
-};
+use crate::definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf, setting};
 
 /// Path of a record to the replicas. Both are equally safe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,8 +29,8 @@ use super::{
 };
 use crate::{
     definition::Keeping,
-    journal::{Disk, Journal, Store, Sync},
     log::host::LogHost,
+    store::{Disk, Journal, Store, Sync},
     system::random,
 };
 

@@ -6,14 +6,18 @@ use primer_core::{
     address::{LOG, Start},
     topic,
 };
-use primer_mesh::log::{last_index::Topics, provisional::SeenRecords, wire::Append};
+use primer_mesh::log::{
+    Amendment,
+    last_index::Topics,
+    provisional::SeenRecords,
+    wire::{Append, ClosedRange},
+};
 
 use super::{
-    appender::Appending, bookmark::Bookmark, error::LogError, group::LogGroup, info::LogInfo, limits::LAST_PAGE_BYTES,
-    logs::Logs, reader::Reader, record::Record, upkeep,
+    appender::Appending, bookmark::Bookmark, definition::LogDefinition, error::LogError, group::LogGroup,
+    host::LogHost, info::LogInfo, limits::LAST_PAGE_BYTES, logs::Logs, maintenance, reader::Reader, record::Record,
 };
-use crate::services::Handle;
-use crate::{definition::DefinitionError, journal::Patience, log::host::LogHost, message::Message};
+use crate::{definition::DefinitionError, message::Message, services::Handle, store::Patience};
 
 /// A log: records in one order, which any number of readers can replay. Cheap to clone.
 ///
@@ -288,7 +292,7 @@ impl Log {
         if log.state.lock().is_head {
             let _ = log.trim(offset).await; // first, so that a full disk has room again
         }
-        upkeep::announce_trim(self.logs(), &log, offset).await.map(|()| offset)
+        maintenance::announce_trim(self.logs(), &log, offset).await.map(|()| offset)
     }
 
     /// Returns the state of the log, as its replicas have it.
@@ -326,5 +330,45 @@ impl Log {
             message.origin(),
             Some(Patience::Unknown),
         )?)
+    }
+}
+
+/// Changes of the directory, and a node that stops.
+impl Log {
+    /// Changes the definition.
+    ///
+    /// # Errors
+    /// Fails if the definition is invalid, or if no majority of the voters answers.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn redefine(&self, definition: &LogDefinition) -> Result<(), LogError> {
+        let layout = definition.layout(self.logs().find(&self.name).await?.id, &self.name)?;
+        self.logs().check_room(&layout)?;
+        self.logs().amend(Amendment::Alter(layout)).await
+    }
+
+    /// Continues a log whose replicas are all gone for good, at the next multiple of 10^12 as its offset. Records and
+    /// positions of groups that only these replicas have are lost.
+    ///
+    /// # Errors
+    /// Fails if a replica answers, or if no majority of the voters does.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may still be made.
+    pub async fn force_close(&self) -> Result<(), LogError> {
+        let log = self.logs().find(&self.name).await?;
+        let layout = log.state.lock().layout.clone();
+        let view = self.logs().reach.borrow().view.clone();
+        if layout.chain.iter().any(|incarnation| view.get(*incarnation).is_some()) {
+            return Err(LogError::NotLost("a replica answers, and continues the log once enough voters do"));
+        }
+        let mut best = None;
+        for peer in view.peers.iter().filter(|peer| !peer.is_witness) {
+            best = best
+                .max(self.logs().status_at(&log, peer.incarnation).await.map(|status| (status.end, peer.incarnation)));
+        }
+        let chain = vec![best.ok_or(LogError::Blocked)?.1];
+        self.logs().amend(Amendment::Close(log.id, ClosedRange { epoch: layout.epoch, end: None }, chain)).await
     }
 }

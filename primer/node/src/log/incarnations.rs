@@ -1,7 +1,5 @@
 //! Connects the [`Incarnations`] of a node to its store and its cluster.
 
-use std::sync::atomic::Ordering;
-
 use primer_mesh::log::{
     Generations, Incarnations, Reach, Surroundings,
     query::Frame,
@@ -12,10 +10,10 @@ use super::logs::Logs;
 use crate::{
     cluster::{HAS_MET_ALL, NodeId, OWN_TABLE},
     log::host::LogHost,
-    queue::cluster::replicator::REMOVED,
+    queue::replication::replicator::REMOVED,
     system::random,
 };
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 /// Begins the next process of the stored incarnation, or a new incarnation.
 pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Incarnations {

@@ -10,28 +10,47 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use primer_core::trie::Trie;
-use primer_mesh::log::{
-    Amendment, Generations, Reach,
-    query::{Answer, Frame, Query},
-    wire::{Directory, LogId},
+use primer_core::{address::Start, trie::Trie};
+use primer_mesh::{
+    log::{
+        Amendment, GROUP, Generations, Reach, appending,
+        last_index::{Place, Topics},
+        limits::BLOCKED_MS,
+        query::{Answer, Frame, Page, Query, Status, fault},
+        search::{Found, Search},
+        wire::{Bytes, Directory, Entry, Incarnation, Layout, LogId, Packet, Progress, Put},
+    },
+    session::wire::Message as _,
 };
 use tokio::{
     sync::{Notify, oneshot},
     task::JoinHandle,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
     appender::Appender,
+    bookmark::Bookmark,
     definition::{LogDefinition, WhenBlocked},
+    dispatcher,
     driver::Driver,
     error::LogError,
-    limits::{BEAT, RECORD_BYTES_MAX},
+    host::LogHost,
+    last_records::{ChargedIndex, LastIndexes},
+    limits::{ANSWER_PATIENCE, BEAT, DECISION_S, PATIENCE, RECORD_BYTES_MAX, RETRY, TICK},
+    queries::CALL,
+    reader::Opening,
+    record::Record,
     shared_log::SharedLog,
 };
-use crate::services::Handle;
-use crate::{budget::Budget, clock::Clock, journal::CommitId, log::host::LogHost, watched::Watched};
+use crate::{
+    budget::Budget,
+    clock::{Clock, millis},
+    cluster::{Cluster, Encoded, NodeId},
+    services::Handle,
+    store::CommitId,
+    watched::Watched,
+};
 
 pub(crate) struct Logs {
     host: Weak<LogHost>,
@@ -262,4 +281,471 @@ impl Logs {
 
         self.host().iter().for_each(|host| host.has_bound_logs.store(is_bound, Ordering::Release));
     }
+}
+
+/// Search for a start, and for the records at an offset, among the replicas of a log.
+impl Logs {
+    /// Replaces a start that depends on the present with a time.
+    pub(super) fn fix(&self, start: Start) -> Start {
+        match start {
+            Start::Latest => Start::Time(self.clock.wall_time().unix_ms()),
+            Start::Ago(age) => Start::Time(self.clock.wall_time().unix_ms().saturating_sub(millis(age))),
+            other => other,
+        }
+    }
+
+    /// Returns the offset for a start.
+    pub(super) async fn resolve(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
+        let unix_ms = match (start, self.fix(start)) {
+            (Start::Offset(offset), _) => return Ok(offset),
+            (Start::Last, _) => return Err(LogError::NoOffset),
+            (Start::Latest, _) => return Ok(self.status(log).await?.end),
+            (_, Start::Time(unix_ms)) => unix_ms,
+            _ => match self.status_if_left_alone(log) {
+                Some(own) => return Ok(own.first),
+                None => return Ok(self.status(log).await?.first),
+            },
+        };
+        let Status { first, end: mut found, .. } = self.status(log).await?;
+        for incarnation in self.sources(log) {
+            let Some(answer) =
+                self.ask(incarnation, Query { log: log.id, seek: Some(unix_ms), ..Query::default() }).await
+            else {
+                continue;
+            };
+            found = found.min(answer.found.unwrap_or(found));
+            if answer.status.is_some_and(|status| status.is_member && status.next_missing(0) >= found) {
+                return Ok(found.max(first));
+            }
+        }
+        // A node that does not answer may have earlier records of this time.
+        let is_whole = self.reach.borrow().is_whole;
+        Ok(if is_whole { found.max(first) } else { self.status(log).await?.before_hole(found) })
+    }
+
+    /// Returns the offset for a start, unless the log has not got that far.
+    pub(super) async fn resolve_within(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
+        let offset = self.resolve(log, start).await?;
+        let end = self.status(log).await?.end;
+        if offset <= end { Ok(offset) } else { Err(LogError::BeyondEnd(end)) }
+    }
+
+    /// Returns records from `offset` on, from any node that has them; `None` if the log has not got that far.
+    pub(super) async fn fetch(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Option<Page>, LogError> {
+        if log.state.lock().is_deleted {
+            return Err(LogError::Unknown(log.name()));
+        }
+        match self.search(log, offset).await {
+            Found::Page(page) => Ok(Some(page)),
+            Found::NotYet => Ok(None),
+            Found::Skipped { next, missing } => Err(LogError::Skipped { wanted: offset, next, missing }),
+            Found::Blocked => Err(LogError::Blocked),
+        }
+    }
+
+    /// Asks one node after another for the record at an offset.
+    pub(super) async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Found {
+        let is_whole = self.reach.borrow().is_whole;
+        let mut search = Search::new(offset);
+        for incarnation in self.sources(log) {
+            let query = Query { log: log.id, read: Some(offset), waits: true, ..Query::default() };
+            if let Some(found) = search.handle_answer(self.ask(incarnation, query).await) {
+                return found;
+            }
+        }
+        search.end(is_whole, || self.host().and_then(|host| Some(host.services.cluster()?.peers())).unwrap_or_default())
+    }
+
+    /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.
+    pub(super) async fn fetch_existing(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Page, LogError> {
+        let until_ms = self.clock.now_ms() + BLOCKED_MS;
+        loop {
+            match self.fetch(log, offset).await {
+                Ok(None) | Err(LogError::Blocked) if self.clock.now_ms() < until_ms => sleep(TICK).await,
+                fetched => return fetched?.ok_or(LogError::Blocked),
+            }
+        }
+    }
+}
+
+/// Last record of each topic.
+impl Logs {
+    /// Returns the places of the last records of up to `topics_max` topics, in the order of the topics. Also returns
+    /// the offset from which on there may be later records.
+    pub(super) async fn last_places(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        wanted: Topics<'_>,
+        topics_max: usize,
+    ) -> Result<(Vec<Place>, u64), LogError> {
+        let LastIndexes { all, filtered } = &mut *log.last.lock().await;
+        match (all.update(self, log, None).await, wanted.filter) {
+            // The topics of one filter may still fit.
+            (Err(LogError::TooManyTopics), Some(filter)) => {
+                filtered.take_if(|(known, _)| **known != *filter);
+                let (_, one) = filtered.get_or_insert_with(|| (filter.into(), ChargedIndex::default()));
+                one.update(self, log, Some(filter)).await?;
+                Ok(one.index.select(wanted, topics_max))
+            }
+            (updated, _) => updated.map(|()| all.index.select(wanted, topics_max)),
+        }
+    }
+
+    /// Removes the first of some ascending offsets, and those in the same block. Returns their records, unless
+    /// retention has just removed them.
+    pub(super) async fn fetch_some(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        offsets: &mut &[u64],
+    ) -> Result<Vec<Record>, LogError> {
+        let Some(first) = offsets.first() else { return Ok(Vec::new()) };
+        let (end, page) = match self.fetch_existing(log, *first).await {
+            Ok(page) => (page.end(), Some(page)),
+            Err(LogError::Skipped { next, .. }) => (next.max(first + 1), None),
+            Err(error) => return Err(error),
+        };
+        let (taken, left) = offsets.split_at(offsets.partition_point(|offset| *offset < end));
+        *offsets = left;
+        let rows = page.into_iter().flat_map(Page::rows).filter(|(offset, ..)| taken.binary_search(offset).is_ok());
+        Ok(rows.filter_map(Record::decode).collect())
+    }
+}
+
+/// Changes of the directory, and a node that stops.
+impl Logs {
+    /// Waits for the decision, and a moment for the other nodes to learn it.
+    pub(super) async fn amend(&self, amendment: Amendment) -> Result<(), LogError> {
+        self.tell(Input::Amend(amendment.clone()));
+        self.until(DECISION_S, |catalog| !catalog.directory.lacks(&amendment)).await?;
+        self.until(2, |catalog| catalog.is_spread).await.or(Ok(()))
+    }
+
+    pub(super) async fn flush(&self) {
+        if !self.catalog.borrow().directory.voters.is_empty() {
+            let (done, flushed) = oneshot::channel();
+            self.tell(Input::Flush(done));
+            // The store logs a failure of the disk.
+            let _ = timeout(BEAT * DECISION_S, flushed).await;
+        }
+    }
+
+    pub(super) fn check_room(&self, new: &Layout) -> Result<(), LogError> {
+        let has_room = self.catalog.borrow().directory.has_room_for(new, self.record_bytes_max());
+        if has_room { Ok(()) } else { Err(LogError::TooMany("logs")) }
+    }
+
+    pub(super) async fn keep_defining(self: Arc<Self>, name: String) {
+        while self.carry_out_definition(&name).await == Some(false) {
+            sleep(BEAT).await;
+        }
+    }
+
+    /// Returns true once the latest definition of a log is carried out, or cannot be.
+    async fn carry_out_definition(&self, name: &str) -> Option<bool> {
+        let host = self.host()?;
+        let wanted = self.defined.lock().get(name).cloned()?;
+        let done = match host.create_log(name, LogDefinition::clone(&wanted)).await {
+            Err(LogError::Exists(_)) => host
+                .log(name)
+                .ok()?
+                .redefine(&wanted)
+                .await
+                .inspect(|()| tracing::warn!("The configuration replaces the definition of the log {name:?}")),
+            created => created.map(drop),
+        };
+        match done {
+            Err(LogError::Blocked) => return Some(false),
+            Err(error) => tracing::error!("Cannot define the log {name:?}: {error}"),
+            Ok(()) => {}
+        }
+        let is_latest = self.defined.lock().extract_if(.., |_, latest| Arc::ptr_eq(latest, &wanted)).count() > 0;
+        self.bind();
+        Some(is_latest)
+    }
+
+    /// Returns true if a replica that stays has all records of this node.
+    pub(super) async fn is_copied(self: &Arc<Self>, log: &SharedLog, stays: impl Fn(u64) -> bool) -> bool {
+        let (own, chain) = {
+            let state = log.state.lock();
+            (state.status(), state.layout.chain.clone())
+        };
+        for incarnation in chain.into_iter().filter(|incarnation| stays(*incarnation)) {
+            if self.status_at(log, incarnation).await.is_some_and(|other| own.is_covered_by(&other)) {
+                return true;
+            }
+        }
+        !own.is_member && own.held.is_empty()
+    }
+}
+
+/// Queries to a replica, at this node or at another, and their answers.
+impl Logs {
+    /// Takes the generations in a frame. Returns `None` if they show that the local disk is an old image.
+    pub(crate) fn receive(&self, frame: Frame) -> Option<Frame> {
+        let (own, start) = self.reach.borrow().identity();
+        if frame.to == own && !self.generations.lock().handle(frame.from, frame.generation, frame.known) {
+            let outdated = Frame { to: own, start, is_outdated: true, ..Frame::default() };
+            self.tell(Input::Frame(outdated.into()));
+            return None;
+        }
+        Some(frame)
+    }
+
+    pub(crate) async fn reply_to(self: Arc<Self>, Frame { from, to, query, .. }: Frame) -> Option<Vec<u8>> {
+        let mut query = query?;
+        // At other times, a request that looks old only shows that two clocks differ.
+        if self.is_after_outage() {
+            appending::date_if_delayed(&mut query, self.clock.wall_time());
+        }
+        // The sender may have seen this node a moment before this node sees the sender.
+        let is_known = self.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from));
+        timeout(BEAT, is_known).await.ok()?;
+        let answer = Some(self.answer(query).await);
+        Some(self.with_generations(Frame { to: from, answer, ..Frame::default() }).encode_to_vec())
+    }
+
+    /// Returns true shortly after a pause of this process, or the return of another node.
+    fn is_after_outage(&self) -> bool {
+        self.cluster().is_some_and(|cluster| cluster.membership().is_healing(self.clock.now_ms()))
+    }
+
+    /// Sends a frame, if its receiver answers. The machine repeats what is lost.
+    pub(super) fn send(&self, frame: Frame) {
+        let node = self.reach.borrow().nodes.get(&frame.to).copied();
+        if let Some(node) = node {
+            self.send_to(node, frame);
+        }
+    }
+
+    pub(super) fn send_to(&self, to: NodeId, frame: Frame) {
+        if let Some(cluster) = self.cluster() {
+            cluster.try_send(to, &Encoded::new(&self.with_generations(frame)));
+        }
+    }
+
+    fn cluster(&self) -> Option<Cluster> {
+        self.host()?.services.cluster().cloned()
+    }
+
+    /// Adds the sender to a frame, and what it knows about both disks.
+    fn with_generations(&self, mut frame: Frame) -> Frame {
+        let from = self.reach.borrow().own;
+        let generations = self.generations.lock();
+        frame.generation = generations.own_for(frame.to);
+        frame.known = generations.of(frame.to);
+        if let Some(packet) = frame.packet.as_mut().filter(|_| !generations.is_vouched_by(frame.to)) {
+            // The answer shows whether this disk is current. All that is left out here is repeated.
+            *packet = Packet { rank: packet.rank, asks: true, ..Packet::default() };
+        }
+        Frame { from, ..frame }
+    }
+
+    /// Asks one node. Returns `None` if the node does not answer, or cannot now.
+    pub(super) async fn ask(self: &Arc<Self>, to: Incarnation, query: Query) -> Option<Answer> {
+        let reach = &self.reach;
+        let own = reach.borrow().own;
+        if to == own {
+            return Some(self.answer(query).await).filter(|answer| answer.fault != fault::NOT_NOW);
+        }
+        let node = reach.borrow().nodes.get(&to).copied()?;
+        let cluster = self.cluster()?;
+        let frame = self.with_generations(Frame { to, query: Some(query), ..Frame::default() });
+        let call = timeout(ANSWER_PATIENCE, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
+        // A node whose disk is stuck still answers heartbeats, and so does one that has begun another incarnation.
+        let was_in_view = reach.borrow().view.get(to).is_some();
+        let is_gone = |reach: &Reach| {
+            reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).is_some() != was_in_view
+        };
+        let body = tokio::select! {
+            biased;
+            body = call => body.ok()?.ok()?,
+            () = reach.wait_for(is_gone) => return None,
+        };
+        self.receive(Frame::decode(body).ok()?)?.answer.filter(|answer| answer.fault != fault::NOT_NOW)
+    }
+
+    /// Repeats a query until the head of the log answers.
+    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: &Query) -> Result<Answer, LogError> {
+        let asking = async {
+            loop {
+                let head = log.state.lock().layout.head();
+                let must_wait = query.append.is_some() && log.state.lock().must_reconcile;
+                if !must_wait && let Some(answer) = self.ask(head, Query { log: log.id, ..query.clone() }).await {
+                    return answer;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            error = self.until_blocked(log) => Err(error),
+            answer = timeout(PATIENCE, asking) => answer.map_err(|_| LogError::Blocked),
+        }
+    }
+
+    /// Changes an entry. Returns false if the entry does not have the expected value.
+    pub(super) async fn put(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        entry: Entry,
+        expected: Option<Bytes>,
+    ) -> Result<bool, LogError> {
+        match self.ask_head(log, &Query { put: Some(Put { entry, expected }), ..Query::default() }).await?.fault {
+            fault::TOO_MANY => Err(LogError::TooMany("groups")),
+            fault => Ok(fault == 0),
+        }
+    }
+
+    /// Creates the group with this key, unless it exists.
+    pub(super) async fn create_group(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        group: &str,
+        first: &Progress,
+    ) -> Result<(), LogError> {
+        self.put(log, Entry::of(format!("{GROUP}{group}"), first), Some(Bytes::new())).await.map(drop)
+    }
+
+    /// Creates a group that has begun during an outage, with what it has done at this node since `first`.
+    pub(super) async fn create_provisional_group(
+        self: &Arc<Self>,
+        log: &SharedLog,
+        group: &str,
+        first: &Progress,
+    ) -> Result<(), LogError> {
+        let so_far = log.state.lock().provisional.progress_in_log(group);
+        self.create_group(log, group, so_far.as_ref().unwrap_or(first)).await
+    }
+
+    /// Returns the status of the head, or else of the next replica that answers.
+    pub(super) async fn status(self: &Arc<Self>, log: &SharedLog) -> Result<Status, LogError> {
+        let chain = log.state.lock().layout.chain.clone();
+        for incarnation in chain {
+            let answer = self.ask(incarnation, Query { log: log.id, waits: true, ..Query::default() }).await;
+            if let Some(status) = answer.and_then(|answer| answer.status).filter(|status| status.is_member) {
+                return Ok(status);
+            }
+        }
+        Err(LogError::Blocked)
+    }
+
+    /// Returns the local status of a former replica that reaches no present one. Its end may be weeks old.
+    pub(super) fn status_if_left_alone(&self, log: &SharedLog) -> Option<Status> {
+        let state = log.state.lock();
+        state.is_left_alone(self.clock.now_ms()).then(|| state.status())
+    }
+
+    /// Returns the status of one node.
+    pub(super) async fn status_at(self: &Arc<Self>, log: &SharedLog, incarnation: Incarnation) -> Option<Status> {
+        self.ask(incarnation, Query { log: log.id, ..Query::default() }).await?.status
+    }
+
+    /// Returns the nodes that may have records: the replicas first, and among equals this node.
+    pub(super) fn sources(&self, log: &SharedLog) -> Vec<Incarnation> {
+        log.state.lock().sources(&self.reach.borrow())
+    }
+
+    /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
+    /// other records. Returns false if the disk has failed.
+    pub(super) async fn sync(&self) -> bool {
+        let host = self.host();
+        let unsynced = *self.unsynced.lock();
+        match host.filter(|host| host.services.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
+            Some(host) => host.services.sync().await.is_ok(),
+            None => true,
+        }
+    }
+
+    async fn until_blocked(&self, log: &SharedLog) -> LogError {
+        loop {
+            match &*log.state.lock() {
+                state if state.is_deleted => return LogError::Unknown(state.layout.name.clone()),
+                state if self.is_stopped() || state.is_blocked(self.clock.now_ms()) => return LogError::Blocked,
+                _ => {}
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
+        let log = self.catalog.borrow().logs.get(&query.log).cloned();
+        // Records that may belong to a history that has lost must not spread.
+        let log = log.filter(|log| !log.state.lock().must_reconcile);
+        let (asker, answer) = oneshot::channel();
+        match (log, query.pull.take()) {
+            (None, _) => drop(asker),
+            (Some(log), Some(pull)) => dispatcher::pass_on(self, &log, pull, asker),
+            _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
+            (Some(log), None) => {
+                let answer =
+                    look_up(&log, &query, self.clock.now_ms()).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
+                if answer.page.is_some() || answer.found.is_some() || query.waits {
+                    // A failed disk cannot give the offsets to other records.
+                    let _ = self.sync().await;
+                }
+                return answer;
+            }
+        }
+        timeout(PATIENCE, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
+    }
+}
+
+/// Reading a log from any node.
+impl Logs {
+    /// Returns the log, the first offset and the first time of a reader. [`Start::Last`] has no offset. Waits while the
+    /// log is out of reach.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        name: &str,
+        mut bookmark: Bookmark,
+        opening: &Opening,
+    ) -> Result<(Arc<SharedLog>, Option<u64>, u64), LogError> {
+        let fixed = self.fix(bookmark.start);
+        loop {
+            let attempt = async {
+                let log = self.find(name).await?;
+                let is_another_log = bookmark.log.is_some_and(|id| id != log.id);
+                let Bookmark { start, anchor, .. } =
+                    if is_another_log { Bookmark::at(Start::Earliest) } else { bookmark };
+                if start == Start::Last {
+                    opening.first.get_or_init(|| Bookmark { log: Some(log.id), start, anchor });
+                    return Ok((log, None, 0));
+                }
+                let offset = self.resolve(&log, start).await?;
+                let (first, since_unix_ms) = match (start, fixed) {
+                    (Start::Time(_) | Start::Ago(_), Start::Time(unix_ms)) => (fixed, unix_ms),
+                    _ => (Start::Offset(offset), 0),
+                };
+                opening.first.get_or_init(|| Bookmark { log: Some(log.id), start: first, anchor });
+                Ok((log, Some(offset), since_unix_ms))
+            };
+            match attempt.await {
+                Err(LogError::Blocked) => bookmark.start = fixed,
+                Err(LogError::Unknown(_)) if opening.awaits_log => bookmark.start = fixed,
+                opened => return opened,
+            }
+            opening.tried.confirm(Ok(()));
+            sleep(TICK).await;
+        }
+    }
+}
+
+/// Answers with records, or else with the status.
+async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
+    if query.waits {
+        let index = log.state.lock().last.index;
+        let is_ready = log.until(|state| state.can_answer(now_ms, query.read, index));
+        // The status shows whether the log has become ready.
+        let _ = timeout(BEAT, is_ready).await;
+    }
+    if let Some(offset) = query.read.filter(|offset| *offset >= log.state.lock().first)
+        && let Some(page) = log.read(offset).await?
+    {
+        return Ok(Answer { page: Some(page), ..Answer::default() });
+    }
+    let mut answer = Answer { status: Some(log.state.lock().status()), ..Answer::default() };
+    if let Some(unix_ms) = query.seek {
+        answer.found = log.seek(unix_ms).await?;
+    }
+    Ok(answer)
 }

@@ -6,20 +6,19 @@ pub(crate) mod commands;
 mod copies;
 mod definition;
 mod delivery;
-mod dispatching;
+mod dispatcher;
 mod driver;
 mod error;
-mod fetching;
 mod group;
 mod handle;
 pub(crate) mod host;
 mod incarnations;
 mod info;
-mod last;
+mod last_records;
 mod limits;
 mod logs;
+mod maintenance;
 pub(crate) mod offline;
-mod operating;
 mod outbox;
 mod provisional;
 mod queries;
@@ -29,7 +28,6 @@ mod record;
 mod repair;
 mod shared_log;
 pub(crate) mod stored;
-mod upkeep;
 
 use std::sync::Arc;
 
@@ -50,7 +48,7 @@ use self::{
     driver::Driver,
     stored::{FoundBatches, Restored},
 };
-use crate::{journal::StoreState, log::host::LogHost};
+use crate::{log::host::LogHost, store::StoreState};
 
 /// Restores the logs from the store.
 pub(crate) fn restore(host: &Arc<LogHost>, found: FoundBatches, state: &StoreState) {
@@ -62,5 +60,5 @@ pub(crate) fn run(host: &Arc<LogHost>) {
     let logs = host.logs();
     let restored = logs.restored.lock().take();
     logs.spawn(restored.unwrap_or_else(|| Driver::new(host, Restored::default())).run());
-    logs.spawn(upkeep::run(Arc::clone(logs)));
+    logs.spawn(maintenance::run(Arc::clone(logs)));
 }

@@ -20,11 +20,11 @@ use super::{
     error::LogError,
     record::{self, Record},
     shared_log,
-    stored::{FoundBatches, Places},
+    stored::Places,
 };
 use crate::{
-    journal::{Disk, Draft, Store, StoreState},
     message::Origin,
+    store::{Disk, Draft, Store},
     system::random,
 };
 
@@ -50,47 +50,11 @@ pub struct StoredLog {
     pub is_current: bool,
     /// Epoch of the last chain in which the node was a replica; 0 if it never was one.
     pub epoch: u64,
-    first: u64,
+    pub(crate) first: u64,
     /// True if the log belongs to a node that has never been in a cluster.
-    is_only_copy: bool,
-    recent: Vec<Row>,
-    history: History,
-}
-
-impl FoundBatches {
-    /// Returns the logs of a store.
-    ///
-    /// # Errors
-    /// Fails if the folder cannot be listed.
-    pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
-        let mut restored = self.restore(state);
-        let names = disk.list()?;
-        let log = |layout: &Layout| {
-            let mut replica = restored.replicas.remove(&layout.id).unwrap_or_default();
-            let mut end = replica.checkpoint.committed;
-            for batch in replica.batches.iter().filter(|batch| batch.end.index > replica.checkpoint.committed.index) {
-                batch.entries.iter().for_each(|entry| replica.entries.apply(entry));
-                end = batch.end;
-            }
-            let entries = replica.entries.to_vec().into_iter().map(|entry| (entry.key, entry.value.into())).collect();
-            StoredLog {
-                header: LogHeader {
-                    name: layout.name.clone(),
-                    definition: LogDefinition::of(layout),
-                    next_offset: end.offset,
-                    entries,
-                },
-                // A node that stops hands its place in the chain on.
-                is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
-                epoch: replica.checkpoint.epoch,
-                first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
-                is_only_copy: !restored.standing.voter.decided.rank.is_shared,
-                recent: encoded::rows(replica.batches.iter()).collect(),
-                history: History::open(Arc::clone(disk), layout.id, &names),
-            }
-        };
-        Ok(restored.standing.voter.decided.logs.iter().map(log).collect())
-    }
+    pub(crate) is_only_copy: bool,
+    pub(crate) recent: Vec<Row>,
+    pub(crate) history: History,
 }
 
 impl StoredLog {

@@ -26,9 +26,9 @@ use super::{
     limits::{BEAT, RETRY, TICK},
 };
 use crate::{
-    journal::Draft,
     log::host::LogHost,
     queue::{ConsumeOptions, Delivery, Group, PushError, PushInDraft, Pusher, SharedQueue, definitions},
+    store::Draft,
 };
 
 /// Maximum number of requests that are read from the queue at a time.

@@ -74,12 +74,12 @@ impl Drop for Records {
 }
 
 #[derive(Debug)]
-struct Opening {
-    first: OnceLock<Bookmark>,
+pub(super) struct Opening {
+    pub(crate) first: OnceLock<Bookmark>,
     /// Offset behind the last records of topics, if the reader begins with them.
     behind_last: OnceLock<u64>,
-    tried: Arc<Confirmation>,
-    awaits_log: bool,
+    pub(crate) tried: Arc<Confirmation>,
+    pub(crate) awaits_log: bool,
 }
 
 /// Task of a reader, once it has found its log.
@@ -222,45 +222,6 @@ impl Stream for Reader {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.poll_next_record(cx)
-    }
-}
-
-impl Logs {
-    /// Returns the log, the first offset and the first time of a reader. [`Start::Last`] has no offset. Waits while the
-    /// log is out of reach.
-    async fn open(
-        self: &Arc<Self>,
-        name: &str,
-        mut bookmark: Bookmark,
-        opening: &Opening,
-    ) -> Result<(Arc<SharedLog>, Option<u64>, u64), LogError> {
-        let fixed = self.fix(bookmark.start);
-        loop {
-            let attempt = async {
-                let log = self.find(name).await?;
-                let is_another_log = bookmark.log.is_some_and(|id| id != log.id);
-                let Bookmark { start, anchor, .. } =
-                    if is_another_log { Bookmark::at(Start::Earliest) } else { bookmark };
-                if start == Start::Last {
-                    opening.first.get_or_init(|| Bookmark { log: Some(log.id), start, anchor });
-                    return Ok((log, None, 0));
-                }
-                let offset = self.resolve(&log, start).await?;
-                let (first, since_unix_ms) = match (start, fixed) {
-                    (Start::Time(_) | Start::Ago(_), Start::Time(unix_ms)) => (fixed, unix_ms),
-                    _ => (Start::Offset(offset), 0),
-                };
-                opening.first.get_or_init(|| Bookmark { log: Some(log.id), start: first, anchor });
-                Ok((log, Some(offset), since_unix_ms))
-            };
-            match attempt.await {
-                Err(LogError::Blocked) => bookmark.start = fixed,
-                Err(LogError::Unknown(_)) if opening.awaits_log => bookmark.start = fixed,
-                opened => return opened,
-            }
-            opening.tried.confirm(Ok(()));
-            sleep(TICK).await;
-        }
     }
 }
 

@@ -15,8 +15,8 @@ use tokio::{sync::oneshot, time::sleep};
 use super::{
     limits::TICK,
     logs::{Input, Logs},
+    maintenance,
     shared_log::SharedLog,
-    upkeep,
 };
 
 /// One attempt to compare the records of this node with those of a replica.
@@ -136,7 +136,7 @@ impl Comparison<'_> {
     async fn drop_from(&self, offset: u64) -> Option<()> {
         let recent = self.log.state.lock().recent_rows().filter(|row| row.0 < offset).collect();
         let host = self.logs.host()?;
-        upkeep::write(&host, self.log, recent).await.ok()?;
+        maintenance::write(&host, self.log, recent).await.ok()?;
         self.log.with_files(move |files| files.truncate(offset)).await.ok()?;
         let (done, is_durable) = oneshot::channel();
         self.logs.tell(Input::Reset(self.log.id, done));

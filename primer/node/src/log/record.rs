@@ -17,7 +17,11 @@ use primer_mesh::log::{
 use serde::de::DeserializeOwned;
 
 use super::limits::NAME_BYTES_MAX;
-use crate::{clock::time_of, definition::KeyOf, message::Origin, queue::item::KEY};
+use crate::{
+    clock::time_of,
+    definition::KeyOf,
+    message::{Origin, item::KEY},
+};
 
 /// Record of a log.
 #[derive(Debug, Clone)]

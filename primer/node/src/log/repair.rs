@@ -6,7 +6,7 @@ use std::sync::Arc;
 use primer_mesh::log::limits::MOVE_BYTES;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{error::LogError, limits::BEAT, logs::Logs, shared_log::SharedLog, upkeep};
+use super::{error::LogError, limits::BEAT, logs::Logs, maintenance, shared_log::SharedLog};
 use crate::log::host::LogHost;
 
 pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
@@ -71,7 +71,7 @@ async fn fill(host: &Arc<LogHost>, log: &Arc<SharedLog>) -> Option<()> {
         let status = log.state.lock().status();
         let began = Instant::now();
         offset = Some(status.next_missing(offset)).filter(|offset| status.is_member && *offset < status.end)?;
-        if upkeep::is_full(host) {
+        if maintenance::is_full(host) {
             return None;
         }
         let end = status.next_held(offset).unwrap_or(status.end);
@@ -88,7 +88,7 @@ async fn fill(host: &Arc<LogHost>, log: &Arc<SharedLog>) -> Option<()> {
                 _ => offset = end,
             }
         }
-        upkeep::write(host, log, rows).await.ok()?;
+        maintenance::write(host, log, rows).await.ok()?;
         sleep(began.elapsed()).await;
     }
 }

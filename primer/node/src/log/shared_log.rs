@@ -13,7 +13,7 @@ use primer_mesh::log::{
 use primer_storage::history::{Block, History};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{definition::LogDefinition, last::LastIndexes};
+use super::{definition::LogDefinition, last_records::LastIndexes};
 use crate::queue::shared_queue::SharedQueue;
 
 #[derive(Debug)]

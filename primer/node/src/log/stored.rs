@@ -7,21 +7,33 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    io,
     sync::Arc,
 };
 
 use primer_mesh::log::{
-    ReplicaWrite, StoredReplica, Writes,
-    wire::{Batch, Bytes, Entry, Identity, LogId, Message, Standing, StoredGenerations},
+    ReplicaWrite, StoredReplica, Writes, encoded,
+    wire::{Batch, Bytes, Entry, Identity, Layout, LogId, Message, Standing, StoredGenerations},
 };
 use primer_storage::{
     Change, Destinations, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts,
+    history::History,
 };
 
+use super::{
+    definition::LogDefinition,
+    offline::{LogHeader, StoredLog},
+};
+use crate::store::Disk;
+
 const COMMON: &[u8] = b"L";
+
 const LOG: &[u8] = b"l";
+
 const IDENTITY: &[u8] = b"i";
+
 const STANDING: &[u8] = b"s";
+
 const GENERATIONS: &[u8] = b"g";
 
 /// Batches of logs, collected while the store is opened.
@@ -114,6 +126,43 @@ impl FoundBatches {
             restored.places.logs.insert(id, place);
         }
         restored
+    }
+}
+
+/// Logs of a data directory that no node uses, or of the image of a store, for dumps.
+impl FoundBatches {
+    /// Returns the logs of a store.
+    ///
+    /// # Errors
+    /// Fails if the folder cannot be listed.
+    pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
+        let mut restored = self.restore(state);
+        let names = disk.list()?;
+        let log = |layout: &Layout| {
+            let mut replica = restored.replicas.remove(&layout.id).unwrap_or_default();
+            let mut end = replica.checkpoint.committed;
+            for batch in replica.batches.iter().filter(|batch| batch.end.index > replica.checkpoint.committed.index) {
+                batch.entries.iter().for_each(|entry| replica.entries.apply(entry));
+                end = batch.end;
+            }
+            let entries = replica.entries.to_vec().into_iter().map(|entry| (entry.key, entry.value.into())).collect();
+            StoredLog {
+                header: LogHeader {
+                    name: layout.name.clone(),
+                    definition: LogDefinition::of(layout),
+                    next_offset: end.offset,
+                    entries,
+                },
+                // A node that stops hands its place in the chain on.
+                is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
+                epoch: replica.checkpoint.epoch,
+                first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
+                is_only_copy: !restored.standing.voter.decided.rank.is_shared,
+                recent: encoded::rows(replica.batches.iter()).collect(),
+                history: History::open(Arc::clone(disk), layout.id, &names),
+            }
+        };
+        Ok(restored.standing.voter.decided.logs.iter().map(log).collect())
     }
 }
 

@@ -7,17 +7,14 @@ use std::{
 };
 
 use primer_core::{
-    limits::PEEK_MAX,
     queue::{Left, Peeked, Position, Standing},
     topic,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::shared_queue::SharedQueue;
-use super::{Envelope, Queue, at_leader::AtLeader, item::Shared, reading::read};
-use crate::journal::want;
-use crate::services::Services;
+use super::{Envelope, load::read, shared_queue::SharedQueue};
+use crate::{message::item::Shared, services::Services, store::want};
 
 /// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +48,7 @@ impl BrowseFrom {
     }
 }
 
-/// Query for [`Queue::browse`]. All conditions have to hold. The default selects the 100 oldest messages.
+/// Query for [`Queue::browse`](crate::Queue::browse). All conditions have to hold. The default selects the 100 oldest messages.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -100,7 +97,7 @@ pub struct Seen {
     pub standing: Standing,
 }
 
-/// Result of [`Queue::browse`].
+/// Result of [`Queue::browse`](crate::Queue::browse).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Page {
@@ -115,97 +112,8 @@ pub struct Page {
     pub is_partial: bool,
 }
 
-/// Maximum number of messages examined per page.
-const LOOKS_MAX: usize = 10_000;
-
-/// Maximum number of messages that are read at a time.
-const BATCH_MAX: usize = 256;
-
-/// Bytes of messages after which a page ends, and that are read from the disk at a time.
-const PAGE_BYTES_MAX: usize = 4 << 20;
-
 /// Longest time that one page waits for the disk.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-impl Queue {
-    /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
-    /// those of the leader, or of this node if no leader answers.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
-    pub async fn browse(&self, browse: &Browse) -> Page {
-        match self.browse_at_leader(browse).await {
-            AtLeader::Answered(page) => page,
-            AtLeader::Here => self.browse_here(browse).await,
-            AtLeader::Unanswered => Page { is_partial: true, ..self.browse_here(browse).await },
-        }
-    }
-
-    /// Returns the oldest message. Only a node that does not hold all messages asks another one.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
-    pub async fn oldest(&self) -> Option<Envelope> {
-        let first = Browse { messages_max: 1, ..Browse::default() };
-        let has_all = self.shared_queue.state.lock().figures_at_leader().is_none();
-        let page = if has_all { self.browse_here(&first).await } else { self.browse(&first).await };
-        page.messages.into_iter().next().map(|seen| seen.envelope)
-    }
-
-    /// Returns a page of the messages at this node.
-    pub(super) async fn browse_here(&self, browse: &Browse) -> Page {
-        let messages_max = browse.messages_max.clamp(1, PEEK_MAX);
-        let mut page = Page::default();
-        let (mut at, is_backward) = match browse.from {
-            BrowseFrom::Oldest => (Some(Position(0)), false),
-            BrowseFrom::Newest => (Some(Position(u64::MAX)), true),
-            BrowseFrom::Position(position) => (Some(position), false),
-            BrowseFrom::Before(position) => (position.0.checked_sub(1).map(Position), true),
-        };
-        // Without conditions, one message behind the page tells whether the queue goes on.
-        let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
-        let mut looks = 0;
-        let mut page_bytes = 0;
-        while let Some(from) = at
-            && looks < LOOKS_MAX
-            && page.messages.len() < messages_max
-            && page_bytes < PAGE_BYTES_MAX
-        {
-            let wanted = batch.min(LOOKS_MAX - looks);
-            let mut peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
-            let found = peeked.len();
-            peeked.truncate(readable_at_once(&peeked));
-            let is_at_end = found < wanted && peeked.len() == found;
-            looks += peeked.len();
-            let next = |position: Position| match is_backward {
-                true => position.0.checked_sub(1).map(Position),
-                false => position.0.checked_add(1).map(Position),
-            };
-            at = if is_at_end { None } else { peeked.last().and_then(|last| next(last.position)) };
-            let total = peeked.len();
-            let envelopes = read_all(&self.node.parts.services, &self.shared_queue, peeked).await;
-            for (index, (position, standing, envelope)) in envelopes.into_iter().enumerate() {
-                let Some(envelope) = envelope else {
-                    page.unreadable += 1;
-                    continue;
-                };
-                if !browse.wants(&envelope) {
-                    continue;
-                }
-                page_bytes += envelope.payload().len();
-                page.messages.push(Seen { envelope, standing });
-                if page.messages.len() == messages_max {
-                    if index + 1 < total {
-                        at = next(position);
-                    }
-                    break;
-                }
-            }
-        }
-        page.next = at.map(|at| browse.from.resumed_at(at));
-        page
-    }
-}
 
 /// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
 pub(crate) async fn peek(
@@ -264,24 +172,12 @@ pub(crate) async fn read_all(
     all
 }
 
-/// Returns the number of messages at the front that one read from the disk may bring; at least one.
-fn readable_at_once(peeked: &[Peeked<Shared>]) -> usize {
-    let mut bytes = 0;
-    let fills_page = |one: &Peeked<Shared>| {
-        if let Left::Stub(stub) = &one.left {
-            bytes += stub.len as usize;
-        }
-        bytes >= PAGE_BYTES_MAX
-    };
-    peeked.iter().position(fills_page).map_or(peeked.len(), |last| last + 1)
-}
-
 impl Browse {
-    const fn has_conditions(&self) -> bool {
+    pub(crate) const fn has_conditions(&self) -> bool {
         self.topic.is_some() || self.since.is_some() || self.until.is_some() || self.header.is_some()
     }
 
-    fn wants(&self, envelope: &Envelope) -> bool {
+    pub(crate) fn wants(&self, envelope: &Envelope) -> bool {
         let time = envelope.published_at();
         let header = |(name, value): &(String, Option<String>)| match value {
             Some(value) => envelope.headers().any(|(known, its)| known == name && its == value),

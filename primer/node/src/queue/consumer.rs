@@ -15,17 +15,19 @@ use super::{
     DeadLetter,
     envelope::Envelope,
     inbox::{Answer, Dispatcher, Inbox, Parcel},
-    item::PushOptions,
     options::ConsumeOptions,
     record::RULE,
-    shared_queue::{QueueState, SharedQueue},
+    shared_queue::SharedQueue,
+    state::QueueState,
 };
 use crate::{
     clock::millis,
     definition::Full,
     drops::Reason,
-    journal::{DiskError, QueueId},
-    {queue::queues::Queues, services::Handle},
+    message::item::PushOptions,
+    queue::queues::Queues,
+    services::Handle,
+    store::{DiskError, QueueId},
 };
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
@@ -419,7 +421,7 @@ impl Delivery {
     /// # Errors
     /// Fails if the lease is over. The answer was sent nevertheless.
     pub fn reply(self, payload: impl AsRef<[u8]>) -> Result<Settled, LeaseOver> {
-        crate::calls::reply(&self.lease.place.queues, &self.envelope, payload.as_ref());
+        crate::queue::request_reply::reply(&self.lease.place.queues, &self.envelope, payload.as_ref());
         self.ack()
     }
 

@@ -12,21 +12,14 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
     pending::{Decided, Pending},
     properties::{self, Properties, Property},
-    queue::{Death, GroupId, Left, Position, Stub},
+    queue::{Death, GroupId, Position},
 };
 
-use super::{
-    dead_letter_log::DeadLetterLog,
-    effects::PushInDraft,
-    item::{DeadLetter, Item, PushOptions, REASON, Shared},
-    reading::read,
-    record::REASONS,
-    shared_queue::{QueueState, SharedQueue},
-};
+use super::{dead_letter_log::DeadLetterLog, effects::PushInDraft, queues::Queues, shared_queue::SharedQueue};
 use crate::{
     drops::{Reason, reason_of},
-    journal::{Change, CommitId, Draft, Move, QueueId, Whereabouts, want},
-    queue::queues::Queues,
+    message::item::{DeadLetter, Item, PushOptions, REASON},
+    store::{Change, CommitId, Draft, Move, QueueId, Whereabouts},
 };
 
 /// Maximum length of the reason in a dead letter, in bytes.
@@ -35,25 +28,16 @@ pub(crate) const REASON_BYTES_MAX: usize = 1_024;
 /// Undeliverable message that is not in the queue of dead letters yet.
 #[derive(Debug)]
 pub(crate) struct PendingDeadLetter {
-    item: Arc<Item>,
-    letter: DeadLetter,
+    pub(crate) item: Arc<Item>,
+    pub(crate) letter: DeadLetter,
     /// Reason that the consumer gave for the rejection.
-    why: Option<Box<str>>,
+    pub(crate) why: Option<Box<str>>,
     /// Queue of the message, and its position there.
-    origin: Arc<SharedQueue>,
-    position: Position,
+    pub(crate) origin: Arc<SharedQueue>,
+    pub(crate) position: Position,
     /// Records to delete with the move: the message in its queue, and the state of its consumer group.
-    leaves: Vec<(QueueId, Position)>,
-    at: Whereabouts,
-}
-
-/// Undeliverable message that becomes a [`PendingDeadLetter`] once it is read from the store.
-struct UnreadDeadLetter {
-    stub: Stub,
-    letter: DeadLetter,
-    why: Option<Box<str>>,
-    leaves: Vec<(QueueId, Position)>,
-    at: Whereabouts,
+    pub(crate) leaves: Vec<(QueueId, Position)>,
+    pub(crate) at: Whereabouts,
 }
 
 /// Message that leaves its queue with a pending commit.
@@ -76,7 +60,7 @@ pub(crate) struct PendingDeadLetters {
 }
 
 /// Reason why a message is undeliverable, and the consumer group that could not process it.
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     pub(super) group: Option<GroupId>,
     pub(super) deliveries: u32,
     pub(super) death: Death,
@@ -84,121 +68,8 @@ pub(super) struct Verdict {
     pub(super) is_gone: bool,
 }
 
-impl SharedQueue {
-    /// Moves an undeliverable message to the dead letters. A message of a queue of dead letters is deleted.
-    pub(super) fn dead_letter(
-        self: &Arc<Self>,
-        queues: &Arc<Queues>,
-        state: &mut QueueState,
-        position: Position,
-        left: Left<Shared>,
-        verdict: &Verdict,
-    ) {
-        let leaves = state.leaves(position, verdict);
-        // The store keeps a message that other groups still need.
-        let at = match &left {
-            Left::Item(item) if verdict.is_gone => item.0.at.clone(),
-            _ => Whereabouts::Nowhere,
-        };
-        if self.is_dead() {
-            queues.services.drops.add(Reason::RejectedByConsumer, 1);
-            queues.replicator.end_moved(self.key.0, position.0, None);
-            leave(&mut state.draft, &leaves, at);
-            return;
-        }
-        let named = verdict.group.and_then(|wanted| state.machine.groups().find(|(group, ..)| *group == wanted));
-        let letter = DeadLetter {
-            queue: Arc::clone(&self.name),
-            group: named.map_or("", |(_, name, _)| name).into(),
-            reason: match verdict.death {
-                Death::Rejected => REASONS[0],
-                Death::Deliveries => REASONS[1],
-                Death::Overflow => REASONS[2],
-            },
-            deliveries: verdict.deliveries,
-            died_unix_ms: queues.services.clock.unix_ms(),
-        };
-        let why = state.reject_reason.take_if(|_| verdict.death == Death::Rejected);
-        queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
-        state.hold_floor(position);
-        match left {
-            Left::Item(item) => {
-                let origin = Arc::clone(self);
-                state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
-            }
-            Left::Stub(stub) => {
-                self.dead_letter_stored(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
-            }
-        }
-    }
-
-    /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
-    fn dead_letter_stored(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
-        let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
-        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
-        let wanted = want(kept.id, &stub);
-        let queues = queues.handle();
-        let origin = Arc::clone(self);
-        let position = stub.position;
-        journal.store().load(vec![wanted], move |loaded| {
-            let (Some(journal), Some(one)) = (queues.services.journal(), loaded.first()) else { return };
-            let mut draft = Draft::default();
-            let mut begun = None;
-            match read(&queues.services.clock, one, &stub) {
-                Some(item) => {
-                    let item = Arc::new(item);
-                    let of = Arc::clone(&origin);
-                    let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
-                    match dead_letter.attempt(&queues, queues.services.clock.now_ms(), &mut draft) {
-                        Ok(unsure) => begun = Some(unsure),
-                        Err(Ended) => origin.state.lock().let_go_of_floor(position),
-                    }
-                }
-                None if one.is_unreadable => {
-                    tracing::warn!(queue = &*letter.queue, "a dead letter cannot be read now: the next start finds it");
-                }
-                None => {
-                    queues.services.drops.add(Reason::Damaged, 1);
-                    leave(&mut draft, &leaves, at);
-                    origin.state.lock().let_go_of_floor(position);
-                }
-            }
-            let commit = journal.store().submit(draft);
-            queues.dead_letters.add(Some(commit), begun.into_iter().collect());
-            queues.timers.nudge();
-        });
-    }
-}
-
 /// Result of a move that needs no further work: the message is in a queue in memory, or deleted.
-struct Ended;
-
-impl QueueState {
-    fn leaves(&self, position: Position, verdict: &Verdict) -> Vec<(QueueId, Position)> {
-        let Some(kept) = &self.kept else { return Vec::new() };
-        let of_queue = verdict.is_gone.then_some(kept.id);
-        let of_group = verdict.group.and_then(|group| kept.groups.get(&group).copied());
-        of_queue.into_iter().chain(of_group).map(|queue| (queue, position)).collect()
-    }
-
-    /// Moves all collected messages to the dead letters, as part of the draft. Returns the pending moves, with true for
-    /// those in the draft and false for those that have to be repeated.
-    pub(super) fn dead_letter_all(&mut self, queues: &Arc<Queues>, now_ms: u64) -> Vec<(bool, PendingDeadLetter)> {
-        let dead_letters = std::mem::take(&mut self.dead_letters);
-        let draft = &mut self.draft;
-        let mut ended = Vec::new();
-        let mut unsure = Vec::new();
-        for dead_letter in dead_letters {
-            let position = dead_letter.position;
-            match dead_letter.attempt(queues, now_ms, draft) {
-                Ok(one) => unsure.push(one),
-                Err(Ended) => ended.push(position),
-            }
-        }
-        ended.into_iter().for_each(|position| self.let_go_of_floor(position));
-        unsure
-    }
-}
+pub(crate) struct Ended;
 
 impl PendingDeadLetters {
     /// Adds moves, each with true if it is part of the submitted commit.
@@ -212,7 +83,7 @@ impl PendingDeadLetters {
     }
 
     /// Adds a message that leaves its queue for a queue that a user has chosen.
-    pub(super) fn moved(&self, commit: CommitId, from: &Arc<SharedQueue>, position: Position) {
+    pub(crate) fn moved(&self, commit: CommitId, from: &Arc<SharedQueue>, position: Position) {
         self.leaving.lock().add(commit, Leaving::Moved(Arc::clone(from), position));
     }
 
@@ -259,7 +130,7 @@ impl PendingDeadLetters {
 
 impl PendingDeadLetter {
     /// Adds the move to the draft. Returns the pending move, with false if it has to be repeated.
-    fn attempt(self, queues: &Arc<Queues>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
+    pub(crate) fn attempt(self, queues: &Arc<Queues>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
         let mut extra = self.item.extra();
         extra.id = None;
         extra.due_unix_ms = None;
@@ -342,8 +213,8 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
 }
 
 /// Deletes a message that was not moved anywhere.
-fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Whereabouts) {
-    let mut at = crate::journal::done_with(at);
+pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Whereabouts) {
+    let mut at = crate::store::done_with(at);
     for (queue, position) in leaves {
         let its = std::mem::replace(&mut at, Whereabouts::Nowhere);
         draft.change(Change::Gone { queue: *queue, position: position.0, floor: 0, at: its });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use parking_lot::Mutex;
 
-use super::item::DeadLetter;
+use crate::message::item::DeadLetter;
 
 /// Time between log lines, in milliseconds.
 const QUIET_MS: u64 = 60_000;

@@ -26,13 +26,13 @@ impl Deferral {
 
 /// Queued message, not yet in the store.
 #[derive(Debug)]
-pub(super) struct Unwritten {
-    pub(super) due_ms: u64,
-    pub(super) ticket: Arc<Ticket>,
-    pub(super) place: (QueueId, u64),
-    pub(super) note: Vec<u8>,
-    pub(super) message: Message,
-    pub(super) confirmation: Option<Arc<Confirmation>>,
+pub(crate) struct Unwritten {
+    pub(crate) due_ms: u64,
+    pub(crate) ticket: Arc<Ticket>,
+    pub(crate) place: (QueueId, u64),
+    pub(crate) note: Vec<u8>,
+    pub(crate) message: Message,
+    pub(crate) confirmation: Option<Arc<Confirmation>>,
 }
 
 /// Unwritten messages of a queue.
@@ -44,13 +44,13 @@ pub(crate) struct DeferredWrites {
 }
 
 impl DeferredWrites {
-    pub(super) fn add(&mut self, one: Unwritten) {
+    pub(crate) fn add(&mut self, one: Unwritten) {
         self.bytes += one.message.len();
         self.lines[usize::from(one.confirmation.is_some())].push_back(one);
     }
 
     /// Forgets finished messages. Returns the rest for writing once a message is due, or if `is_urgent` is set.
-    pub(super) fn advance(&mut self, now_ms: u64, is_urgent: bool) -> Vec<Unwritten> {
+    pub(crate) fn advance(&mut self, now_ms: u64, is_urgent: bool) -> Vec<Unwritten> {
         for line in &mut self.lines {
             while let Some(finished) = line.pop_front_if(|one| one.ticket.is_unwanted()) {
                 self.bytes -= finished.message.len();

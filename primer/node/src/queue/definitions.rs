@@ -13,11 +13,11 @@ use primer_mesh::{
     queue::{Summary, wire::Message},
 };
 
+use super::replication::replicator::DELETED;
 use crate::{
     cluster::Cluster,
     definition::Definition,
-    queue::queues::Queues,
-    queue::{QueueError, cluster::replicator::DELETED},
+    queue::{QueueError, queues::Queues},
     table::Table,
 };
 

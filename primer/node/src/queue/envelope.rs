@@ -8,8 +8,10 @@ use primer_core::{
 };
 use serde::de::DeserializeOwned;
 
-use super::item::{DeadLetter, Item, REASON};
-use crate::journal::{Ticket, Whereabouts};
+use crate::{
+    message::item::{DeadLetter, Item, REASON},
+    store::{Ticket, Whereabouts},
+};
 
 /// A received message with its metadata. Cheap to clone.
 ///
@@ -139,7 +141,7 @@ impl Envelope {
 
     /// Returns the publish options.
     #[must_use]
-    pub fn sent(&self) -> super::Sent {
+    pub fn sent(&self) -> crate::message::item::Sent {
         self.item.sent
     }
 

@@ -7,7 +7,6 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::queue::{GroupId, Role};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -15,7 +14,7 @@ use super::{
 };
 use crate::{queue::queues::Queues, services::Handle};
 use primer_core::{
-    queue::{GroupOptions, name::check_group},
+    queue::{GroupId, GroupOptions, Role, name::check_group},
     shares::PartyId,
 };
 

@@ -10,7 +10,8 @@ use std::{
 use parking_lot::Mutex;
 use primer_mesh::queue::{replicated, wire::Consumer};
 
-use super::{item::Shared, options::ConsumeOptions};
+use super::options::ConsumeOptions;
+use crate::message::item::Shared;
 
 pub(crate) use primer_mesh::queue::replicated::{Answer, Dispatcher};
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::{PendingDeadLetters, Registry, SharedQueue, Timers, cluster::replicator::Replicator};
+use super::{PendingDeadLetters, Registry, SharedQueue, Timers, replication::replicator::Replicator};
 use crate::{
     message::Message,
     services::{Handle, Services},

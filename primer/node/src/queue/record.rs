@@ -23,7 +23,7 @@
 //! ```
 //! The records are in the encoding of Protocol Buffers. Notes are packed by hand, because each message has one: numbers
 //! are little-endian, and a string is preceded by its length (u32). Steady time is explained in [`crate::clock`].
-//! [`crate::journal::content`] specifies the content of a message.
+//! [`crate::store::content`] specifies the content of a message.
 
 use std::sync::Arc;
 
@@ -31,8 +31,10 @@ use primer_core::queue::{GroupOptions, Mode, Order};
 use primer_mesh::session::MessageId;
 use prost::Message as _;
 
-use super::item::{DeadLetter, Extra, Sent};
-use crate::journal::QueueId;
+use crate::{
+    message::item::{DeadLetter, Extra, Sent},
+    store::QueueId,
+};
 
 /// First byte of the name of a queue.
 pub const QUEUE: u8 = b'q';
@@ -354,7 +356,7 @@ mod tests {
     use primer_core::message::{Message, NEVER_MS, Parts};
 
     use super::*;
-    use crate::{journal::Whereabouts, queue::item::Item};
+    use crate::{message::item::Item, store::Whereabouts};
 
     #[test]
     fn notes_come_back_and_short_ones_are_none() {

@@ -17,11 +17,14 @@ use primer_core::{
     trie::Trie,
 };
 
-use super::shared_queue::{QueueKey, QueueState, SharedQueue};
+use super::{
+    shared_queue::{QueueKey, SharedQueue},
+    state::QueueState,
+};
 use crate::{
     definition::{Definition, DefinitionError, Patterns},
-    journal::Change,
     queue::queues::Queues,
+    store::Change,
 };
 
 /// Error of a queue that could not be created, changed or found. Nothing has changed.
@@ -268,7 +271,7 @@ impl Registry {
                 inbox.close(&mut wakers);
             }
             if let Some(kept) = state.kept.take() {
-                left.iter().for_each(|item| crate::journal::release(&item.0.at));
+                left.iter().for_each(|item| crate::store::release(&item.0.at));
                 for group in kept.groups.into_values().chain([kept.id]) {
                     state.draft.change(Change::Drop(group));
                 }

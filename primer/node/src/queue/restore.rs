@@ -13,18 +13,19 @@ use primer_core::{
 use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
 
 use super::{
-    item::{self, Shared},
     record::{self, GroupRecord, IdRecord, IdleRecord, Note},
-    shared_queue::{SharedQueue, StoredQueue},
+    shared_queue::SharedQueue,
+    state::StoredQueue,
 };
 use crate::{
     clock::Clock,
     definition::Definition,
     drops::Reason,
-    journal::{
+    message::item::{self, Shared},
+    queue::queues::Queues,
+    store::{
         self, Change, Draft, Intervals, Journal, Outline, QueueId, QueueState, Run, Shown, StoreState, Stored, content,
     },
-    queue::queues::Queues,
 };
 
 /// Messages of queues, collected while the store is opened.
@@ -94,7 +95,7 @@ impl FoundQueue {
             let FoundGroup { id, from } = self.groups[&group];
             position >= from && state.queue(id).is_some_and(|known| known.holds(position))
         };
-        let span = journal::span(clock, run, item::cost(0) as u32);
+        let span = store::span(clock, run, item::cost(0) as u32);
         let len = self.machine.len();
         let party = PartyId::from_bits(outline.party);
         if !self.machine.restore(outline.priority, due_ms, span, party, wants) {
@@ -290,8 +291,8 @@ mod tests {
     use primer_scratch::ScratchDir;
 
     use crate::{
-        journal::{Folder, Reading},
         node::Node,
+        store::{Folder, Reading},
     };
 
     /// Regression: the numbers of deliveries stayed in the store and in its memory, unless the group itself had

@@ -8,7 +8,7 @@
 //! no queue is locked while an inbox is.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,63 +19,74 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::{
     commit::{Accepted, Refused},
+    limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, Event, GroupId, GroupOptions, Overflow, Position, Pushed, Queue, Receipt, Role, Stale,
-        name, name::DEFAULT_GROUP,
+        ConsumerId, Credit, Death, Event, Fate, GroupId, GroupOptions, Left, Position, Pushed, Queue, Role, Stub,
+        name::{self, DEFAULT_GROUP},
     },
     shares::PartyId,
 };
-use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
+use primer_mesh::{
+    id::NodeId,
+    queue::{
+        Summary,
+        replicated::{Admission, Arrival, Loaded, Unsent},
+        wire::{Part, QueueMessage},
+    },
+    session::{MessageId, new_writer},
+};
 
 use super::{
-    cluster::replicated::Replicated,
-    dead_letter::PendingDeadLetter,
-    deferred::DeferredWrites,
-    effects::Holding,
-    inbox::{Answer, Dispatcher, Inbox},
-    item::{Item, PushOptions, Shared},
+    dead_letter::{Ended, PendingDeadLetter, Verdict, leave},
+    deferred::{Deferral, Unwritten},
+    effects::{Held, HeldBatch, Holding, PushInDraft, PushedInDraft, write_deferred},
+    inbox::{Inbox, Parcel},
+    load::{self, read},
     options::ConsumeOptions,
-    record,
+    queues::Queues,
+    record::{self, REASONS},
+    replication::{
+        copies::{Encoder, decode},
+        outbox::Outbox,
+        replicated::{Machine, RUN_BYTES, Replicated},
+        replicator::DELETED,
+    },
+    state::QueueState,
 };
 use crate::{
-    budget::{Budget, Charge, KeptCharge},
-    clock::millis,
+    budget::KeptCharge,
+    cluster::Confirmation,
     definition::{Definition, Keeping},
-    journal::{self, Change, Draft, Promptness, QueueId, Ticket, Whereabouts},
-    queue::queues::Queues,
+    drops::Reason,
+    limits::COPIES_DISK_PERCENT,
+    message::item::{DeadLetter, Item, PushOptions, Shared},
+    services::Handle,
+    store::{self, CommitId, Draft, QueueId, Ticket, Whereabouts, content, want},
 };
-
-/// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
-/// together have used up their share.
-const SMALL_PART: usize = 32;
+use prost::Message as _;
 
 /// Size of a usual note, in bytes.
 const NOTE_BYTES: usize = 112;
 
+/// Divisor of the free memory for the messages that one queue keeps there although they are stored.
+const HOT_MEMORY_PART: usize = 4;
+
+/// Bytes of such messages that a queue may always keep: as many as it reads at once.
+const HOT_BYTES_MIN: usize = 256 << 10;
+
+/// Approximate memory of a queue without its messages, in bytes.
+const QUEUE_BYTES: usize = 2_048;
+
+/// Maximum capacity of the list of events that a queue keeps for reuse.
+const EVENTS_KEPT_MAX: usize = 4_096;
+
+/// Delay before a failed read is retried, in milliseconds.
+const READ_AGAIN_MS: u64 = 200;
+
 /// Identifier of a queue within a process; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct QueueKey(pub(crate) u64);
-
-/// Records of the queue in the store.
-#[derive(Debug)]
-pub(crate) struct StoredQueue {
-    pub(crate) id: QueueId,
-    pub(crate) groups: BTreeMap<GroupId, QueueId>,
-    /// Groups that the store has recorded as idle.
-    pub(crate) noted: BTreeSet<GroupId>,
-    /// Messages below this position were restored when the process started.
-    pub(crate) restored_below: u64,
-    /// Messages below this position may have a number of deliveries in the store.
-    pub(crate) attempted_below: u64,
-    /// Positions of messages that have left the machine but not yet the store, because their arrival in another queue
-    /// is not durable, with the number of pending moves. The floor must not rise above these positions, as the store
-    /// forgets all messages below the floor.
-    pub(crate) unsure: BTreeMap<u64, u32>,
-    pub(crate) promptness: Promptness,
-    /// True if a group has finished a written message since the summary was last stored.
-    pub(crate) has_stored_gone: bool,
-}
 
 /// Queue as shared by all of its handles.
 pub(crate) struct SharedQueue {
@@ -87,61 +98,6 @@ pub(crate) struct SharedQueue {
     /// True if the queue was created by the mere use of its name, and no frontend has checked whether this is allowed.
     pub(crate) is_begun: AtomicBool,
     pub(crate) state: Mutex<QueueState>,
-}
-
-impl StoredQueue {
-    pub(crate) fn new(id: QueueId, restored_below: u64) -> Self {
-        Self {
-            id,
-            groups: BTreeMap::new(),
-            noted: BTreeSet::new(),
-            restored_below,
-            attempted_below: restored_below,
-            unsure: BTreeMap::new(),
-            promptness: Promptness::default(),
-            has_stored_gone: false,
-        }
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct QueueState {
-    pub(crate) machine: Queue<Shared>,
-    pub(crate) definition: Arc<Definition>,
-    /// True if the definition was set for this queue, and not taken from a pattern.
-    pub(crate) is_own: bool,
-    pub(crate) kept: Option<Box<StoredQueue>>,
-    pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<Inbox>>,
-    /// Users for whom this node has created groups since its start.
-    pub(crate) group_creators: BTreeMap<GroupId, PartyId>,
-    /// Buffer for events, empty between calls of `drive`.
-    pub(crate) events: Vec<Event<Shared>>,
-    /// Messages given up during the current call of `drive`.
-    pub(crate) dead_letters: Vec<PendingDeadLetter>,
-    /// Reason in words for the message that a consumer rejects in the current call of `drive`.
-    pub(crate) reject_reason: Option<Box<str>>,
-    /// Changes to be written to the store.
-    pub(crate) draft: Draft,
-    pub(crate) charge: KeptCharge,
-    /// Bytes that were trimmed for lack of memory or disk, and that new messages have not taken yet.
-    trimmed_bytes: u64,
-    /// Time at which the queue has last dropped a message for lack of room.
-    pub(crate) trimmed_at_ms: Option<u64>,
-    /// Time for which the node's timer is set for this queue.
-    pub(crate) armed_ms: u64,
-    pub(crate) is_loading: bool,
-    pub(crate) is_ended: bool,
-    /// Since when the queue has been unused, if it can be forgotten.
-    pub(crate) idle_since_ms: Option<u64>,
-    /// Budget of the party that created the queue, charged in addition to the node's.
-    pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
-    /// At-most-once messages that wait until their delivery is durable.
-    pub(crate) holding: Holding,
-    /// Messages whose writes wait; `None` unless a frontend has deferred a write.
-    pub(crate) deferred: Option<Box<DeferredWrites>>,
-    pub(crate) replicated: Option<Box<Replicated>>,
-    /// Replica of the last process, until the node is in its cluster.
-    pub(crate) found_replica: Option<Box<FoundReplica>>,
 }
 
 /// Result of a push.
@@ -279,7 +235,7 @@ impl SharedQueue {
         offer: Offer<'_>,
     ) -> Result<Taken, Refused> {
         let overflow = state.overflow_for(&offer, self.is_dead());
-        let cost = super::item::cost(offer.message.len()) as u64;
+        let cost = crate::message::item::cost(offer.message.len()) as u64;
         state.make_room(queues, &offer, overflow)?;
         self.make_known(queues, state);
         self.replicate(queues, state, now_ms);
@@ -426,231 +382,693 @@ impl SharedQueue {
     }
 }
 
-impl QueueState {
-    /// Checks that the queue and the node take a message; see [`Offer::is_own`]. A queue that may trim does so before
-    /// the memory runs out.
-    fn make_room(&mut self, queues: &Queues, offer: &Offer<'_>, overflow: Overflow) -> Result<(), Refused> {
-        let is_own = offer.is_own;
-        if self.is_ended {
-            return Err(Refused::Deleted);
+/// Calls of a queue into its [`Machine`], and the changes that the store and the consumers have to follow.
+impl SharedQueue {
+    /// Gives the queue a replica if the node is in a cluster, and the queue is not local.
+    pub(crate) fn replicate(&self, queues: &Queues, state: &mut QueueState, now_ms: u64) {
+        if state.replicated.is_some() || !queues.replicator.is_on() || state.definition.local || state.is_ended {
+            return;
         }
-        if queues.services.is_stopping() && !is_own {
-            return Err(Refused::Stopping);
+        let Some(view) = queues.services.queue_view() else { return };
+        let found = state.found_replica.take().unwrap_or_default();
+        let writer = new_writer(queues.services.clock.cluster_ms(), view.own, crate::system::random()) | 1;
+        let (machine, stored) =
+            Machine::new(Arc::clone(&self.name), writer, Arc::clone(&view), &mut state.machine, &found);
+        let is_paused = state.machine.is_paused();
+        state.replicated = Some(Box::new(Replicated::new(machine)));
+        state.machine.set_role(now_ms, Role::Follower);
+        let mut wakers = Vec::new();
+        state.merge(queues, &stored, &mut wakers);
+        self.merge_tombstone(queues, state, &mut wakers);
+        wakers.into_iter().for_each(Waker::wake);
+        if is_paused != stored.is_paused() {
+            state.set_paused(queues, is_paused);
         }
-        // A follower that is short of memory refuses a copy, which stops no device. Dead letters wait for a person.
-        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.role() == Role::Follower;
-        let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
-        if may_trim && offer.copy_of.is_some() {
-            self.machine.trim_excess(overflow, queues.services.clock.now_ms());
-        }
-        // Copies can come faster than the disk takes them. The leader of a stored queue refuses them as well.
-        let is_stored_copy = offer.copy_of.is_some() && self.kept.is_some();
-        if may_trim && !is_stored_copy && self.crowds_others(&queues.services.budget) {
-            self.make_way(&queues.services.budget, offer.message.len());
-            if queues.services.budget.free() > offer.message.len() {
-                return Ok(());
-            }
-        }
-        let party = PartyId::of_user(offer.options.extra.user.as_deref());
-        if is_own { Ok(()) } else { self.check_memory(queues, party, offer.message.len()) }
-    }
-
-    fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
-        // A copy does not say whether it came by a binding.
-        let may_be_bound = offer.copy_of.is_some() && !self.definition.bind.is_empty();
-        self.definition.overflow_of(offer.options.extra.is_tapped || may_be_bound, is_dead)
-    }
-
-    /// Checks that the store takes a message. A queue that the store cannot evict has only a share of the disk.
-    fn make_room_on_disk(&mut self, queues: &Queues, is_own: bool, overflow: Overflow) -> Result<(), Refused> {
-        let Some(journal) = queues.services.journal() else { return Ok(()) };
-        if is_own || self.machine.may_evict() {
-            return journal.admits();
-        }
-        let admitted = journal.admits_kept(&queues.services.budget);
-        if admitted.is_err() && overflow == Overflow::DropOldest && journal.admits().is_ok() {
-            // A short queue has not filled the disk, and fits into what the share leaves free.
-            let is_large = self.machine.bytes() > queues.services.budget.stored() / SMALL_PART as u64;
-            if is_large && self.trimmed_bytes == 0 {
-                self.thin_out();
-            }
-            return Ok(());
-        }
-        admitted
-    }
-
-    fn thin_out(&mut self) {
-        let before = self.machine.bytes();
-        self.machine.thin_out();
-        self.trimmed_bytes = before - self.machine.bytes();
-    }
-
-    /// Trims for a message of `len` bytes. The largest backlog shrinks. Any other only stops growing, because it would
-    /// otherwise lose all its messages to a neighbour that never trims.
-    fn make_way(&mut self, budget: &Budget, len: usize) {
-        let cost = super::item::cost(len) as u64;
-        if self.trimmed_bytes < cost || self.charge.bytes() > budget.kept() / 2 {
-            self.thin_out();
+        let groups: Vec<GroupId> = state.machine.groups().map(|(group, ..)| group).collect();
+        groups.into_iter().for_each(|group| state.share_group(queues, group));
+        let holders = state.holders(queues);
+        if let Some(replicated) = &mut state.replicated {
+            replicated.place(now_ms, view, holders);
         }
     }
 
-    /// Returns true if the backlog takes memory that other queues and retained messages are about to need.
-    fn crowds_others(&self, budget: &Budget) -> bool {
-        // Messages on their way to the disk give their memory back by themselves.
-        let bytes = if self.kept.is_some() { self.machine.index_memory() } else { self.machine.memory() };
-        let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
-        !is_small && !self.machine.is_compact(budget.limit()) && budget.is_crowding(bytes, budget.kept())
-    }
-
-    /// Checks that the node has the memory for `bytes` more of a party in this queue.
-    pub(super) fn check_memory(&self, queues: &Queues, party: PartyId, bytes: usize) -> Result<(), Refused> {
-        // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
-        // queue that one user has filled, but not with the last bytes.
-        let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
-        let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
-        let is_anothers = || self.machine.is_filled_by_another(party);
-        let has_reserve =
-            || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
-        let is_too_much = || queues.services.budget.lacks_room_to_keep() && is_large() && !has_reserve();
-        if queues.services.budget.free() <= bytes || is_too_much() {
-            return Err(Refused::MemoryFull);
-        }
-        Ok(())
-    }
-
-    /// Returns the position below which no message is left, neither in the machine nor in the store.
-    pub(crate) fn floor(&self) -> u64 {
-        let floor = self.machine.floor().0;
-        let unsure = self.kept.as_ref().and_then(|kept| kept.unsure.first_key_value());
-        unsure.map_or(floor, |(position, _)| floor.min(*position))
-    }
-
-    /// Keeps the floor below a message that has left the machine but may return from the store.
-    pub(crate) fn hold_floor(&mut self, position: Position) {
-        if let Some(kept) = &mut self.kept {
-            *kept.unsure.entry(position.0).or_default() += 1;
+    /// Removes the messages and groups that the last deletion of the queue has removed at another node.
+    pub(crate) fn merge_tombstone(&self, queues: &Queues, state: &mut QueueState, wakers: &mut Vec<Waker>) {
+        if let Some(Ok(tombstone)) = queues.tables.value(DELETED, &self.name).map(|bytes| Summary::decode(&*bytes)) {
+            state.merge(queues, &tombstone, wakers);
         }
     }
 
-    /// Releases the floor after the message has durably reached another queue.
-    pub(crate) fn let_go_of_floor(&mut self, position: Position) {
-        let Some(kept) = &mut self.kept else { return };
-        if let Some(count) = kept.unsure.get_mut(&position.0) {
-            *count -= 1;
-            if *count == 0 {
-                kept.unsure.remove(&position.0);
-            }
+    /// Sets the role of the queue before it dispatches, and lists the queue for the task.
+    #[cold]
+    pub(crate) fn prepare_dispatch(&self, queues: &Queues, state: &mut QueueState, now_ms: u64) {
+        if state.definition.local {
+            return state.end_replication(now_ms);
+        }
+        if self.is_known() || state.machine.groups().next().is_some() {
+            self.replicate(queues, state, now_ms);
+        }
+        state.place(queues, now_ms);
+        let Some(replicated) = &mut state.replicated else { return };
+        replicated.arrange(now_ms, &mut state.machine, &mut state.inboxes);
+        let is_awake = queues.services.cluster().is_some_and(|cluster| cluster.is_awake(now_ms));
+        state.machine.set_role(now_ms, if is_awake { replicated.role(now_ms) } else { Role::Follower });
+        if !std::mem::replace(&mut replicated.is_scheduled, true) {
+            queues.replicator.add(|work| work.changed.push(self.key.0));
         }
     }
 
-    /// Pauses or resumes the queue, also in the store and at other nodes.
-    pub(crate) fn set_paused(&mut self, queues: &Queues, is_paused: bool) {
-        if is_paused {
-            self.machine.pause();
-        } else {
-            self.machine.resume();
-        }
-        self.replicated
-            .iter_mut()
-            .for_each(|one| one.replica.set_paused(queues.services.clock.cluster_ms(), is_paused));
-        self.keep_paused();
+    /// Does the same as [`QueueState::await_copies`] without holding the lock.
+    pub(crate) fn await_copies(self: &Arc<Self>, queues: &Arc<Queues>, messages: u64) -> Option<Arc<Confirmation>> {
+        queues.replicator.is_on().then(|| self.with(queues, |state, _| state.await_copies(queues, messages)))?
     }
+}
 
-    /// Sets the definition, also for the present consumers: workers often start before their queue is defined.
-    pub(crate) fn set_definition(&mut self, definition: Definition, is_dead: bool) {
-        self.machine.set_terms(definition.terms(is_dead));
-        self.definition = Arc::new(definition);
-        for ((group, consumer), inbox) in self.inboxes.clone() {
-            let has_credit = self.machine.credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
-            if has_credit && !inbox.is_proxy {
-                self.fit_consumer(group, consumer, &inbox);
-            }
-        }
-    }
-
-    /// Gives a local consumer the terms that follow from its options and from the definition.
-    fn fit_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
-        let settings = self.definition.of_group(self.machine.name_of(group).unwrap_or_default());
-        inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
-        self.machine.set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
-        self.change_consumers();
-    }
-
-    /// Changes the number of messages that a local consumer may hold.
-    pub(crate) fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
-        if let Some((credit, _)) = self.machine.credit(group, consumer) {
-            self.machine.set_credit(group, consumer, Credit { messages, ..credit });
-            self.change_consumers();
-        }
-    }
-
-    /// Answers a delivery, at the node that has dispatched it. `why` is the reason of a rejection, for the dead letter.
-    #[inline]
-    pub(crate) fn answer(
-        &mut self,
+/// Copies of messages.
+impl SharedQueue {
+    /// Adds the next update for a node to `part`, as far as its outbox has room. Returns true if a message had to
+    /// wait. A page from the store takes a permit of the outbox until the page is sent.
+    pub(super) fn send_copies(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
         now_ms: u64,
-        receipt: Receipt,
-        dispatcher: Option<&Dispatcher>,
-        answer: Answer,
-        why: Option<Box<str>>,
-    ) -> Result<(), Stale> {
-        match (dispatcher, answer) {
-            (Some(dispatcher), _) => self.send_answer(receipt.group, receipt.consumer, dispatcher, answer, why),
-            (None, Answer::End(verdict)) => {
-                self.machine.end_lease(now_ms, receipt, verdict)?;
-                self.reject_reason = why;
-            }
-            (None, Answer::Extend(lease_ms)) => self.machine.extend(now_ms, receipt, lease_ms)?,
-            (None, Answer::Taken) => self.machine.taken(now_ms, receipt.group, receipt.consumer),
+        to: NodeId,
+        outbox: &Outbox,
+        part: &mut Part,
+    ) -> bool {
+        let Some(replicated) = &mut state.replicated else { return false };
+        let mut encoder = Encoder::default();
+        let encode = |item: &Shared, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
+        let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
+        replicated.release_permits();
+        if let Some(Unsent::Stored(from)) = unsent
+            && let Some((kept, journal)) = state.kept.as_ref().zip(queues.services.journal())
+            && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
+        {
+            replicated.permits.insert(to, permit);
+            let stubs = replicated.begin_load(&state.machine, to, from);
+            let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
+            let me = Arc::clone(self);
+            let queues = queues.handle();
+            journal.store().load(wants, move |loaded| me.end_load(&queues, to, &stubs, &loaded));
         }
-        Ok(())
+        unsent.is_some()
     }
 
-    /// Tells other nodes that a consumer has come, has gone, or has another credit.
-    pub(crate) fn change_consumers(&mut self) {
-        self.replicated.iter_mut().for_each(|one| one.change_consumers());
-    }
-
-    /// Limits the message's time to live to `ttl_ms`, or else to that of the queue.
-    fn bounded(&self, now_ms: u64, message: Message, ttl_ms: Option<u64>) -> Message {
-        match ttl_ms.or(self.definition.ttl.map(millis)) {
-            Some(ttl_ms) => message.expiring_at(message.expires_at_ms().min(now_ms.saturating_add(ttl_ms))),
-            None => message,
-        }
-    }
-
-    /// Removes a group and ends the streams of its consumers.
-    pub(crate) fn remove_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
-        if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.name_of(group)) {
-            replicated.replica.remove_group(name);
-            replicated.change_consumers();
-        }
-        self.machine.remove_group(group);
-        self.forget_group(group, wakers);
-    }
-
-    /// Ends the streams of a removed group's consumers, and removes the group from the store.
-    pub(super) fn forget_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
-        self.inboxes.retain(|(of, _), inbox| {
-            let stays = *of != group;
-            if !stays {
-                inbox.close(wakers);
-            }
-            stays
+    fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[store::Loaded]) {
+        let results = stubs.iter().zip(loaded).map(|(stub, one)| {
+            let result = match read(&queues.services.clock, one, stub) {
+                Some(item) => Loaded::Message(Shared(Arc::new(item))),
+                None if one.is_unreadable => Loaded::Unreadable,
+                None => Loaded::Damaged,
+            };
+            (stub.position, result)
         });
-        if let Some(kept) = &mut self.kept {
-            kept.noted.remove(&group);
-            if let Some(id) = kept.groups.remove(&group) {
-                self.draft.change(Change::Drop(id));
+        self.with(queues, |state, now_ms| {
+            if let Some(replicated) = &mut state.replicated {
+                replicated.end_load(now_ms, &mut state.machine, to, results);
             }
+        });
+    }
+
+    /// Carries out the update of a part, and adds its messages to the queue.
+    pub(super) fn receive_copies(
+        &self,
+        queues: &Queues,
+        state: &mut QueueState,
+        now_ms: u64,
+        from: NodeId,
+        part: &Part,
+        wakers: &mut Vec<Waker>,
+    ) {
+        let Some(received) = state.replicated.as_mut().and_then(|one| one.handle_update(now_ms, from, part)) else {
+            return;
+        };
+        state.apply(queues, &received.changes, wakers);
+        if let Some(replicated) = state.replicated.as_ref().filter(|_| received.is_from_leader) {
+            replicated.adopt_occupancy(&mut state.machine);
+        }
+        let is_in_use = state.machine.groups().next().is_some() || state.messages() > 0;
+        if received.proves_existence && is_in_use {
+            self.make_known(queues, state);
+        }
+        if !received.changes.takes_copies {
+            return;
+        }
+        Machine::handle_finished_ids(now_ms, &mut state.machine, &part.finished_ids);
+        let is_backlog = part.update.as_ref().is_some_and(|update| update.is_backlog);
+        for copy in &part.copies {
+            match self.hold(queues, state, now_ms, from, copy) {
+                Ok(true) if is_backlog => queues.replicator.count_merged(&self.name),
+                Ok(_) => {}
+                Err(why) => {
+                    tracing::debug!(queue = &*self.name, "Refused a copy: {why}");
+                    state.machine.chill();
+                    return state.replicated.iter_mut().for_each(|one| one.replica.refuse(now_ms));
+                }
+            }
+        }
+    }
+
+    /// Adds a message of another node to the queue. Returns false for a known message.
+    fn hold(
+        &self,
+        queues: &Queues,
+        state: &mut QueueState,
+        now_ms: u64,
+        from: NodeId,
+        copy: &QueueMessage,
+    ) -> Result<bool, Refused> {
+        let (Some(replicated), Some((item, Some(message_id)))) = (&mut state.replicated, decode(now_ms, copy)) else {
+            return Err(Refused::InvalidTopic);
+        };
+        let unique_id = item.unique_id();
+        let arrival = Arrival {
+            message_id,
+            unique_id: unique_id.as_deref(),
+            window_ms: copy.window_ms,
+            delay_ms: copy.delay_ms,
+            due_unix_ms: item.due_unix_ms(),
+            published_unix_ms: item.time_unix_ms,
+        };
+        let Some(Admission { delay_ms, finished }) = replicated.handle_copy(now_ms, &mut state.machine, from, &arrival)
+        else {
+            return Ok(false);
+        };
+        let is_last_resort = replicated.is_last_resort();
+        let journal = queues.services.journal().filter(|_| state.may_keep(queues));
+        if !is_last_resort && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
+            return Err(Refused::DiskLimit);
+        }
+        let extra = item.extra();
+        let Item { message, time_unix_ms, priority, .. } = item;
+        let is_acknowledged = extra.sent.qos > 0;
+        let ticket = journal.map(|_| Arc::default());
+        let options = PushOptions { priority, delay_ms, extra, ..PushOptions::default() };
+        let offer = Offer {
+            message: message.clone(),
+            options,
+            unix_ms: time_unix_ms,
+            time_unix_ms: None,
+            ticket: ticket.as_ref(),
+            is_own: false,
+            copy_of: Some((message_id, copy.window_ms)),
+            accepts_under_replication: true,
+        };
+        let taken = self.accept(queues, state, now_ms, offer)?;
+        if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {
+            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &message);
+            if is_acknowledged {
+                state.draft.sync_soon();
+            }
+        }
+        let position = taken.position.0;
+        finished.into_iter().for_each(|group| state.machine.settle(Some(group), position..position + 1));
+        Ok(true)
+    }
+}
+
+/// Deliveries and verdicts between the queue's leader and the consumers of other nodes.
+impl SharedQueue {
+    /// Carries out the verdicts, the consumers and the deliveries of a part.
+    pub(super) fn receive_dispatches(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
+        now_ms: u64,
+        from: NodeId,
+        part: Part,
+        wakers: &mut Vec<Waker>,
+    ) {
+        let Some(replicated) = &mut state.replicated else { return };
+        let own = replicated.writer();
+        replicated.handle_writer(now_ms, &mut state.machine, &mut state.inboxes, from, part.writer);
+        for verdict in &part.verdicts {
+            let lease = state.replicated.as_ref().and_then(|one| one.lease_of(from, verdict));
+            let Some((receipt, answer)) = lease else { continue };
+            let reason = verdict.reason.as_deref().map(Box::from);
+            if state.answer(now_ms, receipt, None, answer, reason).is_ok() && verdict.reason.is_some() {
+                self.drive(queues, state, now_ms, wakers); // each call has one reason
+            }
+        }
+        if let Some((replicated, consumers)) = state.replicated.as_mut().zip(part.consumers) {
+            replicated.handle_consumers(now_ms, &mut state.machine, from, consumers.all);
+        }
+        for dispatch in part.dispatches.iter().filter(|dispatch| dispatch.receiver == own) {
+            state.receive_dispatch(queues, now_ms, from, part.writer, dispatch, wakers);
         }
     }
 }
 
-/// Releases a message that has left its queue. Returns the place that the change about its end has to name.
-pub(crate) fn whereabouts(left: &primer_core::queue::Left<Shared>) -> Whereabouts {
-    match left {
-        primer_core::queue::Left::Item(item) => journal::done_with(item.0.at.clone()),
-        primer_core::queue::Left::Stub(_) => Whereabouts::Nowhere,
+/// Undeliverable message that becomes a [`PendingDeadLetter`] once it is read from the store.
+struct UnreadDeadLetter {
+    stub: Stub,
+    letter: DeadLetter,
+    why: Option<Box<str>>,
+    leaves: Vec<(QueueId, Position)>,
+    at: Whereabouts,
+}
+
+/// Moves of undeliverable messages from their queues to the queues of dead letters.
+impl SharedQueue {
+    /// Moves an undeliverable message to the dead letters. A message of a queue of dead letters is deleted.
+    pub(super) fn dead_letter(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
+        position: Position,
+        left: Left<Shared>,
+        verdict: &Verdict,
+    ) {
+        let leaves = state.leaves(position, verdict);
+        // The store keeps a message that other groups still need.
+        let at = match &left {
+            Left::Item(item) if verdict.is_gone => item.0.at.clone(),
+            _ => Whereabouts::Nowhere,
+        };
+        if self.is_dead() {
+            queues.services.drops.add(Reason::RejectedByConsumer, 1);
+            queues.replicator.end_moved(self.key.0, position.0, None);
+            leave(&mut state.draft, &leaves, at);
+            return;
+        }
+        let named = verdict.group.and_then(|wanted| state.machine.groups().find(|(group, ..)| *group == wanted));
+        let letter = DeadLetter {
+            queue: Arc::clone(&self.name),
+            group: named.map_or("", |(_, name, _)| name).into(),
+            reason: match verdict.death {
+                Death::Rejected => REASONS[0],
+                Death::Deliveries => REASONS[1],
+                Death::Overflow => REASONS[2],
+            },
+            deliveries: verdict.deliveries,
+            died_unix_ms: queues.services.clock.unix_ms(),
+        };
+        let why = state.reject_reason.take_if(|_| verdict.death == Death::Rejected);
+        queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
+        state.hold_floor(position);
+        match left {
+            Left::Item(item) => {
+                let origin = Arc::clone(self);
+                state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
+            }
+            Left::Stub(stub) => {
+                self.dead_letter_stored(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
+            }
+        }
     }
+
+    /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
+    fn dead_letter_stored(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
+        let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
+        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
+        let wanted = want(kept.id, &stub);
+        let queues = queues.handle();
+        let origin = Arc::clone(self);
+        let position = stub.position;
+        journal.store().load(vec![wanted], move |loaded| {
+            let (Some(journal), Some(one)) = (queues.services.journal(), loaded.first()) else { return };
+            let mut draft = Draft::default();
+            let mut begun = None;
+            match read(&queues.services.clock, one, &stub) {
+                Some(item) => {
+                    let item = Arc::new(item);
+                    let of = Arc::clone(&origin);
+                    let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
+                    match dead_letter.attempt(&queues, queues.services.clock.now_ms(), &mut draft) {
+                        Ok(unsure) => begun = Some(unsure),
+                        Err(Ended) => origin.state.lock().let_go_of_floor(position),
+                    }
+                }
+                None if one.is_unreadable => {
+                    tracing::warn!(queue = &*letter.queue, "a dead letter cannot be read now: the next start finds it");
+                }
+                None => {
+                    queues.services.drops.add(Reason::Damaged, 1);
+                    leave(&mut draft, &leaves, at);
+                    origin.state.lock().let_go_of_floor(position);
+                }
+            }
+            let commit = journal.store().submit(draft);
+            queues.dead_letters.add(Some(commit), begun.into_iter().collect());
+            queues.timers.nudge();
+        });
+    }
+}
+
+/// Effects of a queue's state machine.
+impl SharedQueue {
+    /// Assigns messages to consumers and carries out all events of the state machine.
+    pub(crate) fn drive(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
+        now_ms: u64,
+        wakers: &mut Vec<Waker>,
+    ) {
+        if queues.replicator.is_on() {
+            self.prepare_dispatch(queues, state, now_ms);
+        }
+        state.machine.dispatch(now_ms);
+        let mut held: Vec<Held> = Vec::new();
+        let mut events = std::mem::take(&mut state.events);
+        state.machine.swap_events(&mut events);
+        if events.iter().any(is_for_lack_of_room) {
+            state.trimmed_at_ms = Some(now_ms);
+        }
+        if state.replicated.is_some() {
+            state.share_events(now_ms, &events);
+        }
+        self.carry_out(queues, state, &mut events, &mut held, wakers);
+        if state.replicated.is_some() {
+            state.keep_summary(now_ms, !held.is_empty() || queues.services.is_stopping());
+        }
+        if events.capacity() <= EVENTS_KEPT_MAX {
+            state.events = events;
+        }
+        self.load(queues, state);
+        if state.kept.is_some() {
+            state.machine.chill_above(
+                (queues.services.budget.free() / HOT_MEMORY_PART).clamp(HOT_BYTES_MIN, 2 * READY_HOT_BYTES),
+            );
+        }
+        state.forget_ids(queues);
+        if let Some(deferred) = &mut state.deferred {
+            // The store has to know a message before the message moves.
+            write_deferred(
+                queues,
+                deferred.advance(now_ms, !state.dead_letters.is_empty() || queues.services.is_stopping()),
+            );
+        }
+        let dead_letters =
+            if state.dead_letters.is_empty() { Vec::new() } else { state.dead_letter_all(queues, now_ms) };
+        let mut commit = None;
+        if !held.is_empty() {
+            commit = self.deliver_when_durable(queues, state, held);
+        } else if let Some(journal) = queues.services.journal()
+            && !state.draft.is_empty()
+        {
+            commit = Some(journal.store().note(std::mem::take(&mut state.draft)));
+        }
+        if !dead_letters.is_empty() {
+            queues.dead_letters.add(commit, dead_letters);
+            queues.timers.nudge();
+        }
+        self.arm(queues, state);
+        let bytes = QUEUE_BYTES
+            + self.name.len()
+            + state.machine.memory()
+            + state.replicated.as_ref().map_or(0, |one| QUEUE_BYTES + one.replica.run_count() * RUN_BYTES);
+        let bytes = if state.is_ended { 0 } else { bytes };
+        let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
+        state.charge.keep(&queues.services.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
+        if let Some((party, charge)) = &mut state.begun_by {
+            charge.set(party, bytes);
+        }
+    }
+
+    #[inline]
+    fn carry_out(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
+        events: &mut Vec<Event<Shared>>,
+        held: &mut Vec<Held>,
+        wakers: &mut Vec<Waker>,
+    ) {
+        for event in events.drain(..) {
+            match event {
+                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                    state.note_attempt(group, position, attempts);
+                    let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
+                    // An at-most-once group has one dispatcher, also in a cut.
+                    let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
+                    let is_doubtful = replicated
+                        .is_some_and(|one| one.replica.is_doubtful(queues.services.clock.now_ms(), position.0));
+                    let parcel = Parcel { lease, position, attempts, is_doubtful, item, dispatcher: None };
+                    if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
+                        held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
+                    } else {
+                        inbox.put(parcel, wakers);
+                    }
+                }
+                Event::Done { group, position, fate, attempts, left } => match (fate, left) {
+                    (Fate::Dead(death), Some(left)) => {
+                        let verdict = Verdict { group: Some(group), deliveries: attempts, death, is_gone: false };
+                        self.dead_letter(queues, state, position, left, &verdict);
+                    }
+                    _ => state.group_is_done(group, position),
+                },
+                Event::Gone { group, position, fate: Fate::Dead(death), attempts, left } => {
+                    let verdict = Verdict { group, deliveries: attempts, death, is_gone: true };
+                    self.dead_letter(queues, state, position, left, &verdict);
+                }
+                Event::Gone { group, position, fate, attempts, left } => {
+                    count(queues, fate, 1);
+                    if let (Fate::Void, Left::Item(item)) = (fate, &left) {
+                        state.unremember(&item.0, position);
+                    }
+                    if fate != Fate::Void {
+                        state.forget_attempts(group, position, attempts);
+                        state.note_gone(queues, position, &left);
+                    }
+                }
+                Event::AllDone { group, positions, .. } => state.note_all_gone(Some(group), positions),
+                Event::AllGone { positions, fate } => {
+                    count(queues, fate, positions.end - positions.start);
+                    state.note_all_gone(None, positions);
+                }
+            }
+        }
+    }
+
+    /// Sets the node's timer to the next deadline of the queue.
+    fn arm(&self, queues: &Queues, state: &mut QueueState) {
+        let write_ms = state.deferred.as_ref().and_then(|deferred| deferred.due_ms());
+        if let Some(at_ms) = state.machine.next_deadline_ms().into_iter().chain(write_ms).min()
+            && at_ms < state.armed_ms
+        {
+            state.armed_ms = at_ms;
+            queues.timers.arm(at_ms, self.key);
+        }
+    }
+}
+
+impl SharedQueue {
+    /// Delivers messages after their removal is durable. Otherwise an at-most-once message could be delivered again
+    /// after a restart.
+    fn deliver_when_durable(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        state: &mut QueueState,
+        held: Vec<Held>,
+    ) -> Option<CommitId> {
+        let commit = state.submit(queues);
+        let known = state.await_summary(queues);
+        let runtime = queues.services.runtime()?;
+        state.holding.pending.push_back(HeldBatch { commit, known, held });
+        if !std::mem::replace(&mut state.holding.is_awaited, true) {
+            crate::system::spawn_on(runtime, Arc::clone(self).hand_over(queues.handle()));
+        }
+        commit
+    }
+
+    /// Puts held deliveries into the inboxes as their commits end. Each queue has one such task, which keeps the order.
+    async fn hand_over(self: Arc<Self>, queues: Handle<Queues>) {
+        loop {
+            let first = {
+                let holding = &mut self.state.lock().holding;
+                let first = holding.pending.pop_front();
+                holding.is_awaited = first.is_some();
+                first
+            };
+            let Some(HeldBatch { commit, known, held }) = first else { return };
+            if let Some(known) = known {
+                // A stopping node keeps the token.
+                let _ = known.wait().await;
+            }
+            let is_durable = match queues.services.journal().zip(commit) {
+                Some((journal, commit)) => journal.store().ended(commit).await,
+                None => true,
+            };
+            if is_durable {
+                let mut wakers = Vec::new();
+                for Held { group, consumer, inbox, parcel } in held {
+                    if self.state.lock().inboxes.contains_key(&(group, consumer)) {
+                        inbox.put(parcel, &mut wakers);
+                    } else {
+                        queues.services.drops.add(Reason::Abandoned, 1); // the consumer has left
+                    }
+                }
+                if queues.replicator.is_on() {
+                    self.with(&queues, |_, _| ()); // sends the messages of proxies
+                }
+                wakers.into_iter().for_each(Waker::wake);
+                continue;
+            }
+            queues.services.drops.add(Reason::DiskFailed, held.len() as u64);
+            self.with(&queues, |state, now_ms| {
+                for Held { group, consumer, .. } in &held {
+                    state.machine.taken(now_ms, *group, *consumer); // frees the consumer's place for another message
+                }
+            });
+        }
+    }
+
+    /// Returns the deferral for a message that nobody was promised, if messages only pass through this queue.
+    pub(crate) fn deferral_of_qos_0(&self) -> Option<Deferral> {
+        [name::OF_RULES, name::OF_BRIDGES].iter().any(|prefix| self.name.starts_with(prefix)).then_some(Deferral::QOS_0)
+    }
+
+    /// Writes the deferred messages now.
+    pub(crate) fn end_deferrals(&self, queues: &Arc<Queues>) {
+        if let Some(deferred) = &mut self.state.lock().deferred {
+            write_deferred(queues, deferred.advance(0, true));
+        }
+    }
+
+    /// Releases the holds of messages. The queue delivers again after the last one.
+    pub(crate) fn let_go(self: &Arc<Self>, queues: &Arc<Queues>, held: &[Position]) {
+        self.with(queues, |state, _| {
+            for position in held {
+                state.machine.unhold();
+                if let Some(replicated) = &mut state.replicated {
+                    replicated.release(position.0);
+                }
+            }
+        });
+    }
+
+    /// Pushes a message as part of a draft. A queue in memory adds nothing to the draft.
+    ///
+    /// # Errors
+    /// Returns the reason why the queue refused the message.
+    pub(crate) fn push_in_draft(
+        self: &Arc<Self>,
+        queues: &Arc<Queues>,
+        now_ms: u64,
+        PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral }: PushInDraft<'_>,
+        draft: &mut Draft,
+    ) -> Result<PushedInDraft, Refused> {
+        let ticket = queues.services.journal().map(|_| Arc::default());
+        let unix_ms = queues.services.clock.unix_ms();
+        let ticket_of_it = ticket.as_ref();
+        let message_of_it = message.compact();
+        let options = options.clone();
+        let offer = Offer {
+            message: message_of_it,
+            options,
+            unix_ms,
+            time_unix_ms,
+            ticket: ticket_of_it,
+            is_own,
+            copy_of: None,
+            accepts_under_replication: is_own,
+        };
+        let mut wakers = Vec::new();
+        let mut state = self.state.lock();
+        let taken = self.accept(queues, &mut state, now_ms, offer);
+        let pushed = taken.map(|taken| {
+            let position = taken.position;
+            let is_duplicate = taken.is_duplicate;
+            let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, queues.services.journal())
+            else {
+                return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
+            };
+            if !state.draft.is_empty() {
+                // The definition of the queue has to be stored before its first message, and before concurrent pushes.
+                journal.store().note(std::mem::take(&mut state.draft));
+            }
+            if let Some(Deferral { delay_ms, .. }) = deferral {
+                let due_ms = now_ms.saturating_add(delay_ms);
+                let place = (queue, position.0);
+                let one = Unwritten { due_ms, ticket, place, note, message: message.clone(), confirmation: None };
+                state.deferred.get_or_insert_default().add(one);
+            } else {
+                content::write(draft, journal, ticket, queue, position.0, &note, message);
+            }
+            let is_held = is_held && !is_duplicate;
+            if is_held {
+                state.machine.hold();
+                if let Some(replicated) = &mut state.replicated {
+                    replicated.withhold(position.0);
+                }
+            }
+            PushedInDraft { position, is_kept: true, is_held, is_duplicate }
+        });
+        self.drive(queues, &mut state, now_ms, &mut wakers);
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+        pushed
+    }
+}
+
+/// Reads messages that are only in the store back into memory when a consumer can take them.
+impl SharedQueue {
+    /// Starts to read the messages for which a consumer waits.
+    pub(super) fn load(self: &Arc<Self>, queues: &Arc<Queues>, state: &mut QueueState) {
+        if state.is_loading {
+            return;
+        }
+        let stubs = state.machine.take_to_load();
+        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
+        if stubs.is_empty() {
+            return;
+        }
+        state.is_loading = true;
+        let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
+        let clock = queues.services.clock.clone();
+        let me = Arc::clone(self);
+        let queues = queues.handle();
+        let mut last = None;
+        // Decoded before the lock is taken, so that the consumers can go on meanwhile.
+        journal.store().load_with(
+            wants,
+            move |index, one| load::decode(&clock, &one, &stubs[index], &mut last).map(Arc::new),
+            move |loaded| {
+                me.with(&queues, |state, now_ms| {
+                    state.is_loading = false;
+                    let mut is_unreadable = false;
+                    for one in loaded {
+                        let position = Position(one.want.position);
+                        match one.message.flatten() {
+                            Some(item) => state.machine.fill(position, Shared(item)),
+                            None if one.is_unreadable => is_unreadable = true,
+                            None => state.machine.lose(position),
+                        }
+                    }
+                    if is_unreadable {
+                        // Delays the next read, which the machine requests when it dispatches.
+                        state.is_loading = true;
+                        queues.timers.arm(now_ms + READ_AGAIN_MS, me.key);
+                    }
+                });
+            },
+        );
+    }
+}
+
+/// Releases a message that has left its queue. Returns the place that the change about its end has to name.
+pub(crate) fn whereabouts(left: &Left<Shared>) -> Whereabouts {
+    match left {
+        Left::Item(item) => store::done_with(item.0.at.clone()),
+        Left::Stub(_) => Whereabouts::Nowhere,
+    }
+}
+
+const fn is_for_lack_of_room(event: &Event<Shared>) -> bool {
+    let (Event::Gone { fate, .. } | Event::AllGone { fate, .. }) = event else { return false };
+    matches!(fate, Fate::Trimmed | Fate::Evicted)
+}
+
+fn count(queues: &Queues, fate: Fate, messages: u64) {
+    let reason = match fate {
+        Fate::Expired => Reason::Expired,
+        Fate::Trimmed => Reason::QueueOverflow,
+        Fate::Evicted => Reason::Evicted,
+        Fate::Lost => Reason::Damaged,
+        Fate::Acked | Fate::Removed | Fate::Void | Fate::Dead(_) => return,
+    };
+    queues.services.drops.add(reason, messages);
 }

@@ -16,9 +16,8 @@ use tokio::{
 use super::shared_queue::QueueKey;
 use crate::{
     clock::Clock,
-    journal::{Journal, Positions},
     queue::queues::Queues,
-    room,
+    store::{Journal, Positions, eviction},
 };
 
 /// Time between two looks at all queues.
@@ -159,7 +158,7 @@ fn make_room(queues: &Arc<Queues>, answered: &mut u64) {
     let Some(journal) = queues.services.journal().filter(|_| !queues.services.has_frontend()) else { return };
     let asked = journal.store().room();
     if asked.number > *answered {
-        let freed = room::make_room(&asked, room::holders(queues));
+        let freed = eviction::make_room(&asked, super::eviction::holders(queues));
         journal.store().evicted(asked.number, freed);
         *answered = asked.number;
     }

@@ -6,7 +6,11 @@
 use std::{fmt, net::IpAddr, sync::Weak};
 
 use super::keys::Secret;
-use crate::{cluster::NodeId, inner::NodeParts, node::Node, table::TableError};
+use crate::{
+    cluster::NodeId,
+    node::{Node, parts::NodeParts},
+    table::TableError,
+};
 
 /// Shared table of the secrets, each under its number and the node that has made it. The rotations on two sides of a
 /// cut therefore both stay, and all nodes agree on the newest.

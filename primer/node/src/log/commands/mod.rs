@@ -22,7 +22,6 @@ use super::{
     reader::Reader,
     record::Record,
 };
-use crate::services::Handle;
 use crate::{
     commands::{
         Call, Caller, CommandError, Router,
@@ -31,6 +30,7 @@ use crate::{
     definition::Definition,
     log::host::LogHost,
     message::Message,
+    services::Handle,
 };
 
 /// Largest first number of a producer, which leaves room for the numbers that follow.

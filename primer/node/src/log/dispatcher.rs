@@ -1,0 +1,305 @@
+//! Task of a consumer group: reads the log, answers consumers, and commits the progress. [`Dispatching`] makes the
+//! decisions.
+
+use std::{
+    collections::BTreeMap,
+    hash::BuildHasher,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use primer_core::{
+    address::LOG,
+    message::{self, Parts},
+    properties::{Property, put},
+    queue::name::DEAD_OF_LOG,
+};
+use primer_mesh::log::{
+    consumer_group::{Dispatching, Keeping, Source, split_key},
+    dispatcher::Death,
+    encoded::Row,
+    query::{Answer, Dispatch, Page, Pull, fault},
+    wire::{Progress, Put},
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
+
+use super::{
+    error::LogError,
+    limits::{PULLS_MAX, TICK},
+    logs::Logs,
+    provisional,
+    record::Record,
+    shared_log::{DispatcherInbox, SharedLog},
+};
+use crate::{
+    budget::KeptCharge,
+    queue::{ConsumeOptions, DeadLetter, Pusher, record::REASONS},
+    system::{HashState, hash_state, random},
+};
+
+/// Offset, time and bytes of the next records.
+type Fetched = Result<Vec<Row>, LogError>;
+type Fetching = Pin<Box<dyn Future<Output = Fetched> + Send>>;
+type Asker = oneshot::Sender<Answer>;
+
+struct GroupTask {
+    logs: Arc<Logs>,
+    log: Arc<SharedLog>,
+    machine: Dispatching<Asker>,
+    keys: HashState,
+    charge: KeptCharge,
+    /// Held while acknowledgements are not committed.
+    unfinished: Option<Arc<()>>,
+}
+
+/// Passes a request to the task of its group, which is started if needed.
+pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker: Asker) {
+    let dispatchers = &mut *log.dispatchers.lock();
+    let inbox = match &pull.provisional {
+        Some(if_new) => provisional_inbox(logs, log, &mut dispatchers.provisional, &pull.group, if_new),
+        None => inbox_at_head(logs, log, &mut dispatchers.at_head, &pull.group),
+    };
+    match inbox {
+        // If the inbox is full, the consumer asks again.
+        Ok(inbox) => drop(inbox.try_send((pull, asker))),
+        Err(fault) => drop(asker.send(Answer::failed(fault))),
+    }
+}
+
+fn inbox_at_head<'d>(
+    logs: &Arc<Logs>,
+    log: &Arc<SharedLog>,
+    inboxes: &'d mut BTreeMap<String, DispatcherInbox>,
+    group: &str,
+) -> Result<&'d DispatcherInbox, u32> {
+    let entry = log.state.lock().group_entry(group)?;
+    inboxes.retain(|_, inbox| !inbox.is_closed());
+    Ok(inboxes.entry(group.to_owned()).or_insert_with(|| {
+        let machine = Dispatching::at_head(&log.state.lock(), group, entry, random());
+        GroupTask::start(logs, log, machine)
+    }))
+}
+
+fn provisional_inbox<'d>(
+    logs: &Arc<Logs>,
+    log: &Arc<SharedLog>,
+    inboxes: &'d mut BTreeMap<String, DispatcherInbox>,
+    group: &str,
+    if_new: &Progress,
+) -> Result<&'d DispatcherInbox, u32> {
+    let now_ms = logs.clock.now_ms();
+    let is_running = inboxes.get(group).is_some_and(|inbox| !inbox.is_closed());
+    if !is_running || !log.state.lock().continues_provisional(now_ms, group) {
+        // The consumer of a group that the log has sends an empty progress.
+        let is_new = *if_new != Progress::default() && !log.state.lock().provisional.has_group(group);
+        let machine = Dispatching::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
+        inboxes.insert(group.to_owned(), GroupTask::start(logs, log, machine.ok_or(fault::NOT_NOW)?));
+        if is_new {
+            logs.spawn(create_after_outage(Arc::clone(logs), Arc::clone(log), group.to_owned(), if_new.clone()));
+        }
+    }
+    inboxes.get(group).ok_or(fault::NOT_NOW)
+}
+
+/// Creates a group that has begun during an outage, once the log is back. Its consumers may be gone by then.
+async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String, first: Progress) {
+    let name = log.name();
+    while log.has_name(&name) {
+        sleep(TICK).await;
+        if log.state.lock().is_provisional(logs.clock.now_ms()) {
+            continue;
+        }
+        match logs.create_provisional_group(&log, &group, &first).await {
+            Ok(()) => return,
+            Err(LogError::Blocked) => {}
+            Err(error) => return tracing::warn!("The log {name:?} does not keep the new group {group:?}: {error}"),
+        }
+    }
+}
+
+impl GroupTask {
+    /// Starts the task.
+    fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: Dispatching<Asker>) -> DispatcherInbox {
+        let task = Self {
+            logs: Arc::clone(logs),
+            log: Arc::clone(log),
+            machine,
+            keys: hash_state(),
+            charge: KeptCharge::default(),
+            unfinished: None,
+        };
+        let (inbox, pulls) = mpsc::channel(PULLS_MAX);
+        logs.spawn(task.run(pulls));
+        inbox
+    }
+
+    async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, Asker)>) {
+        self.serve(&mut pulls).await;
+        // The next dispatcher begins only once `pulls` is dropped.
+        self.machine.end(&mut self.log.state.lock());
+    }
+
+    async fn serve(&mut self, pulls: &mut mpsc::Receiver<(Pull, Asker)>) {
+        let mut fetching = None::<Fetching>;
+        let mut arrived = Vec::new();
+        pulls.recv_many(&mut arrived, usize::MAX).await;
+        while self.machine.is_in_charge(&self.log.state.lock()) {
+            arrived.drain(..).for_each(|(pull, asker)| self.handle(pull, asker));
+            if !self.dispatch().await || self.machine.is_idle(self.logs.clock.now_ms()) {
+                return;
+            }
+            fetching = fetching.or_else(|| self.fetch());
+            tokio::select! {
+                biased;
+                Some(fetched) = async { Some(fetching.as_mut()?.await) } => {
+                    fetching = None;
+                    self.offer(fetched);
+                    // Pages that are ready at once must not keep the consumers waiting.
+                    let waiting = pulls.len();
+                    arrived.extend(std::iter::from_fn(|| pulls.try_recv().ok()).take(waiting));
+                }
+                _ = pulls.recv_many(&mut arrived, usize::MAX) => {}
+                () = sleep(TICK) => {}
+            }
+        }
+    }
+
+    fn fetch(&self) -> Option<Fetching> {
+        let lacks_memory = self.logs.budget.lacks_room_to_keep();
+        let source = self.machine.wanted(self.logs.clock.now_ms(), &self.log.state.lock(), lacks_memory)?;
+        let logs = Arc::clone(&self.logs);
+        let log = Arc::clone(&self.log);
+        let provisional_group = self.machine.is_provisional().then(|| self.machine.group().to_owned());
+        Some(Box::pin(async move {
+            let overtakes = |group: &String| log.state.lock().overtake(logs.clock.now_ms(), group);
+            let offset = match source {
+                Source::Outbox(offset) => Some(offset),
+                Source::Log(offset) => match logs.fetch(&log, offset).await {
+                    Err(LogError::Blocked) => provisional_group.as_ref().is_some_and(overtakes).then_some(offset),
+                    fetched => return fetched.map(|page| page.into_iter().flat_map(Page::rows).collect()),
+                },
+            };
+            let rows = match offset {
+                Some(offset) => provisional::read_from(&logs, &log, offset).await,
+                None => Vec::new(),
+            };
+            if rows.is_empty() {
+                sleep(TICK).await;
+            }
+            Ok(rows)
+        }))
+    }
+
+    fn offer(&mut self, fetched: Fetched) {
+        if let Err(skipped @ LogError::Skipped { next, missing, .. }) = &fetched {
+            let group = self.machine.group();
+            tracing::warn!("The group {group:?} of the log {:?} is too far behind: {skipped}", self.log.name());
+            self.machine.skip(*next, *missing);
+        }
+        let definition = self.log.definition();
+        let key_of = |row: &Row| Some(self.keys.hash_one(Record::decode(row.clone())?.key_by(&definition.key)?));
+        for row in fetched.into_iter().flatten() {
+            let past = self.log.state.lock().past_of(self.machine.group(), &row);
+            self.machine.offer(&row, past, key_of);
+        }
+    }
+
+    fn handle(&mut self, pull: Pull, asker: Asker) {
+        let definition = self.log.definition();
+        let options = ConsumeOptions {
+            is_adaptive: pull.is_adaptive,
+            lease: pull.lease_ms.map(Duration::from_millis),
+            keeps_leases: true,
+            ..ConsumeOptions::prefetch(pull.prefetch)
+        };
+        let credit = options.credit(definition.lease, definition.of_group(split_key(self.machine.group()).0));
+        if !pull.verdicts.is_empty() {
+            self.unfinished.get_or_insert_with(|| Arc::clone(&self.logs.unfinished));
+        }
+        self.machine.handle_pull(self.logs.clock.now_ms(), pull, credit, definition.max_deliveries, asker);
+    }
+
+    /// Dispatches, commits if that is due, and answers. Returns false if the commit has failed.
+    async fn dispatch(&mut self) -> bool {
+        let now_ms = self.logs.clock.now_ms();
+        self.machine.expire(now_ms);
+        self.bury(now_ms).await;
+        self.machine.retain_askers(|asker| !asker.is_closed());
+        let is_flushing = self.logs.is_flushing.load(Ordering::Relaxed);
+        let round = self.machine.dispatch(now_ms, is_flushing);
+        self.machine.publish(&mut self.log.state.lock());
+        self.charge.keep(&self.logs.budget, self.machine.bytes(), 0);
+        if let Keeping::Commit(Put { entry, expected }) = &round.keeping
+            && self.logs.put(&self.log, entry.clone(), expected.clone()).await != Ok(true)
+        {
+            return false;
+        }
+        if round.keeping != Keeping::Deferred {
+            self.unfinished = None;
+        }
+        for (asker, answer) in self.machine.answer(now_ms, round) {
+            // If the asker is gone, its leases expire.
+            let _ = asker.send(answer);
+        }
+        true
+    }
+
+    /// Moves the records that the group has given up to the queue of dead letters.
+    async fn bury(&mut self, now_ms: u64) {
+        if self.machine.dead(now_ms).next().is_none() {
+            return;
+        }
+        let letter = |(dispatch, death, failed): (&Dispatch, _, _)| {
+            Some((dispatch.offset, self.dead_letter(dispatch, death, failed)?))
+        };
+        let (offsets, letters): (Vec<u64>, Vec<_>) = self.machine.dead(now_ms).filter_map(letter).unzip();
+        let Some(host) = self.logs.host() else { return };
+        let name = format!("{DEAD_OF_LOG}{}", self.log.name());
+        let Ok(shared_queue) = host.queues.registry.get_or_make(&host.queues, &name) else { return };
+        let queue = Pusher { queues: &host.queues, shared_queue: &shared_queue };
+        for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead(letters).await) {
+            self.machine.handle_burial(now_ms, offset, is_accepted);
+        }
+    }
+
+    /// Returns the message of a dead letter, its origin, and the reason in words.
+    fn dead_letter(
+        &self,
+        dispatch: &Dispatch,
+        death: &Death,
+        deliveries: u32,
+    ) -> Option<(message::Message, DeadLetter, Option<String>)> {
+        let record = Record::decode((dispatch.offset, dispatch.unix_ms, dispatch.record.clone()))?;
+        let mut properties = Vec::new();
+        if !record.is_provisional() {
+            // A number is never too long for a property.
+            let _ = put(&mut properties, Property::User("primer-offset", &dispatch.offset.to_string()));
+        }
+        properties.extend_from_slice(record.message().properties());
+        let (reason, why) = match death {
+            Death::Rejected(why) => (REASONS[0], why.clone()),
+            Death::Deliveries => (REASONS[1], None),
+            Death::Declined => {
+                (REASONS[0], Some("no consumer of the group may read the topic: give the group a filter".to_owned()))
+            }
+        };
+        let letter = DeadLetter {
+            queue: format!("{LOG}{}", self.log.name()).into(),
+            group: split_key(self.machine.group()).0.into(),
+            reason,
+            deliveries,
+            died_unix_ms: self.logs.clock.unix_ms(),
+        };
+        Some((message::Message::new(&Parts { properties: &properties, ..record.message().parts() }), letter, why))
+    }
+}
+
+impl Drop for GroupTask {
+    fn drop(&mut self) {
+        self.charge.keep(&self.logs.budget, 0, 0);
+    }
+}

@@ -1,0 +1,58 @@
+//! Last record of each topic. A node builds an index of a log at the first request, and later reads only new records.
+
+use std::sync::Arc;
+
+use primer_mesh::log::{last_index::LastIndex, limits::LAST_INDEX_BYTES_MAX};
+
+use super::{error::LogError, logs::Logs, shared_log::SharedLog};
+use crate::budget::{Budget, Charge};
+
+/// Index whose memory is charged to the node.
+#[derive(Debug, Default)]
+pub(super) struct ChargedIndex {
+    pub(crate) index: LastIndex,
+    charge: Option<(Arc<Budget>, Charge)>,
+}
+
+/// Indexes of one log.
+#[derive(Debug, Default)]
+pub(super) struct LastIndexes {
+    pub(crate) all: ChargedIndex,
+    /// Index of the last filter that was asked for, if the log has too many topics for `all`.
+    pub(crate) filtered: Option<(Box<str>, ChargedIndex)>,
+}
+
+impl ChargedIndex {
+    /// Reads the records that are new. The progress survives a cancellation.
+    pub(crate) async fn update(
+        &mut self,
+        logs: &Arc<Logs>,
+        log: &SharedLog,
+        filter: Option<&str>,
+    ) -> Result<(), LogError> {
+        let status = logs.status(log).await?;
+        self.index.trim(status.first);
+        while self.index.end() < status.end {
+            if self.index.bytes() > LAST_INDEX_BYTES_MAX {
+                return Err(LogError::TooManyTopics);
+            }
+            match logs.fetch_existing(log, self.index.end()).await {
+                Ok(page) => self.index.add(&page, filter),
+                Err(LogError::Skipped { next, .. }) => self.index.skip_to(next),
+                Err(error) => return Err(error),
+            }
+            let (budget, charge) = self.charge.get_or_insert_with(|| (Arc::clone(&logs.budget), Charge::default()));
+            charge.set(budget, self.index.bytes());
+            tokio::task::yield_now().await; // a log may have millions of records
+        }
+        Ok(())
+    }
+}
+
+impl Drop for ChargedIndex {
+    fn drop(&mut self) {
+        if let Some((budget, charge)) = &mut self.charge {
+            charge.set(budget, 0);
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! Upkeep of the files: records move out of the store, retention and the disk limit delete files, and blocks are
+//! verified.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use primer_mesh::{
+    log::{
+        TRIM,
+        arrival_times::{Arrivals, Ends},
+        encoded::Row,
+        limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
+        query::Page,
+        retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
+        retention_clock::{Aging, ClockReading},
+        wire::{Entry, Layout, LogId, Message},
+    },
+    wall_clock::WallTime,
+};
+use tokio::time::timeout;
+
+use super::{
+    definition::LogDefinition,
+    error::LogError,
+    host::LogHost,
+    limits::BEAT,
+    logs::{Input, Logs, OwnedTask},
+    outbox, reconcile, repair,
+    shared_log::{self, SharedLog},
+};
+use crate::{budget::Charge, clock::millis, system::random};
+
+/// Table with the times of the logs.
+const TABLE: &str = "$logs";
+
+/// Key of the stored [`Aging`].
+const AGING: &str = "time";
+
+/// Key of the stored [`Arrivals`].
+const ARRIVALS: &str = "arrivals";
+
+/// Memory of the upkeep about one log.
+#[derive(Debug, Default)]
+struct Chores {
+    mover: Mover,
+    /// Trim point that the files have.
+    trimmed: u64,
+    /// Offset of the record whose time the state has.
+    oldest: Option<u64>,
+    scrubber: Scrubber,
+    has_failed: bool,
+    /// True once the files of the start were compared with the store.
+    has_looked_for_holes: bool,
+    /// Work that waits for other nodes.
+    announcing: Option<OwnedTask>,
+    repairing: Option<OwnedTask>,
+    reconciling: Option<OwnedTask>,
+    /// Definition that the label of the files has.
+    labelled: Option<Arc<LogDefinition>>,
+}
+
+pub(super) async fn run(logs: Arc<Logs>) {
+    let mut chores = BTreeMap::<LogId, Chores>::new();
+    let mut charge = Charge::default();
+    let stored = |key| logs.host().and_then(|host| host.tables.value(TABLE, key)).unwrap_or_default();
+    let mut aging = Aging::from_bytes(&stored(AGING));
+    let mut arrivals = Arrivals::from_bytes(&stored(ARRIVALS));
+    while let Some(host) = logs.host() {
+        let all = logs.all();
+        let reading = if all.is_empty() { None } else { read_clocks(&host, &mut aging) };
+        chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
+        // All logs together keep a small part of the memory and of the store.
+        let share = (logs.budget.limit() as u64).min(limit(&host)) / 32 / all.len().max(1) as u64;
+        let steady_ms = host.services.clock.stamp().steady_ms;
+        for log in &all {
+            let expiry = expiry(log, reading, &mut arrivals, steady_ms);
+            chores.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
+        }
+        store(&host, ARRIVALS, arrivals.take_unstored(steady_ms, |id| chores.contains_key(&id)));
+        make_room(&host, all.clone()).await;
+        let is_full = is_full(&host);
+        for log in &all {
+            let mut state = log.state.lock();
+            state.may_have_evicted = is_full || state.evicted_at_ms.is_some();
+        }
+        let in_memory = |log: &Arc<SharedLog>| {
+            let state = log.state.lock();
+            state.recent_bytes() + if host.services.journal().is_none() { state.file_bytes as usize } else { 0 }
+        };
+        charge.set(&logs.budget, all.iter().map(in_memory).sum());
+        drop((host, all));
+        // A change and the end of the pause both lead to the next round.
+        let _ = timeout(BEAT, logs.has_records_to_move.notified()).await;
+    }
+}
+
+/// Reads the clocks. Returns `None` while the members disagree about the time of day.
+fn read_clocks(host: &Arc<LogHost>, aging: &mut Aging) -> Option<ClockReading> {
+    let clock = &host.services.clock;
+    let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
+    let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
+    if reading.has_leapt {
+        tracing::warn!(
+            "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box was \
+             not off for so long, check its clock"
+        );
+    }
+    store(host, AGING, aging.take_unstored());
+    Some(reading)
+}
+
+fn store(host: &Arc<LogHost>, key: &str, changed: Option<Vec<u8>>) {
+    if let Some(value) = changed {
+        // The next process does without an entry that is lost.
+        let _ = host.tables.open(TABLE).set(key, Some(&value));
+    }
+}
+
+/// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
+fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrivals, steady_ms: u64) -> Option<Expiry> {
+    let state = log.state.lock();
+    let age_ms = millis(log.definition().max_age?);
+    let ends = Ends { restored: state.restored_end, present: state.committed.offset };
+    let old_end = arrivals.old_end(steady_ms, log.id, ends, age_ms);
+    Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
+}
+
+/// Returns the disk limit, or the share of the memory that stands for it.
+fn limit(host: &Arc<LogHost>) -> u64 {
+    host.services
+        .journal()
+        .map_or(host.services.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
+}
+
+fn room(host: &Arc<LogHost>) -> Room {
+    let of_store = host.services.journal().map_or(0, |journal| journal.store().figures().file_bytes);
+    let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
+    Room::new(limit(host), of_store, used)
+}
+
+/// Returns true if the files have no room for older records.
+pub(super) fn is_full(host: &Arc<LogHost>) -> bool {
+    room(host).is_full()
+}
+
+/// Deletes the oldest files while the logs exceed their room: first of old replicas, then of the largest log.
+async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
+    let is_alone = host.services.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
+    loop {
+        let log = all.iter().max_by_key(|log| log.state.lock().eviction_rank()).cloned()?;
+        room(host).is_exceeded().then_some(())?;
+        let evicted =
+            log.with_files(|files| files.oldest_end().map(|offset| files.trim(offset).map(|()| offset)).transpose());
+        let Ok(Some(offset)) = evicted.await else {
+            all.retain(|other| other.id != log.id);
+            continue;
+        };
+        let mut state = log.state.lock();
+        if state.handle_eviction(host.services.clock.now_ms(), offset, is_alone) {
+            tracing::warn!(
+                "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its max_bytes",
+                state.layout.name
+            );
+        }
+    }
+}
+
+/// Writes records to the files, except those that the files have or retention has removed.
+pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
+    let first = log.state.lock().first;
+    let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(host));
+    // The files must not be ahead of the store.
+    if !host.logs().sync().await {
+        return Err(io::Error::other("the store cannot sync the newest records"));
+    }
+    let written = log.with_files(move |files| {
+        let held = files.held();
+        let before = files.bytes();
+        let new = rows.into_iter().filter(|row| row.0 >= first && !held.contains(row.0));
+        let blocks: Vec<_> =
+            Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| shared_log::block_of(&page)).collect();
+        files.append(&blocks, file_bytes).map(|()| files.bytes() - before)
+    });
+    written
+        .await
+        .map(|bytes| host.services.journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
+}
+
+/// Reports the records that the files of a lone node should have, and lack. A start cannot tell damage in an open file
+/// from an interrupted write, but the store still has the records of such a write. In a cluster, the repair fetches them.
+async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
+    let from = log.with_files(|files| Ok(files.complete_from())).await?;
+    let status = log.state.lock().status();
+    let missing = status.missing_of(from..status.end);
+    if missing == 0 {
+        return Ok(());
+    }
+    tracing::error!(
+        "The log {:?} has lost {missing} records from offset {} on: a file is damaged or missing. Check the disk",
+        log.name(),
+        status.next_missing(from)
+    );
+    log.with_files(|files| {
+        files.count_damage();
+        Ok(())
+    })
+    .await
+}
+
+/// Raises the trim point of all replicas.
+pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Result<(), LogError> {
+    logs.put(log, Entry::of(TRIM, &offset), None).await.map(drop)
+}
+
+impl Chores {
+    async fn carry_out(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>, move_bytes: u64, expiry: Option<Expiry>) {
+        if log.state.lock().must_reconcile {
+            if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
+                let logs = host.logs();
+                // All else that the upkeep knows is about a history that may have lost.
+                let reconciling = Some(OwnedTask(logs.spawn(reconcile::run(Arc::clone(logs), Arc::clone(log)))));
+                *self = Self { reconciling, ..Self::default() };
+            }
+            return;
+        }
+        if !std::mem::replace(&mut self.has_looked_for_holes, true) && host.services.cluster().is_none() {
+            // The next step reports the errors of the disk.
+            let _ = report_holes(log).await;
+        }
+        let done = self
+            .move_records(host, log, move_bytes)
+            .await
+            .and(self.retain(log, expiry).await)
+            .and(self.label(log).await)
+            .and(self.scrub(host, log).await);
+        if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
+            tracing::error!(
+                "Cannot update the files of the log {:?}: {error}. New records stay in the store. Check the disk",
+                log.name()
+            );
+        }
+        outbox::resume(host, &log.name());
+        let logs = host.logs();
+        let state = log.state.lock();
+        if state.is_member
+            && state.first > state.committed_first
+            && self.announcing.as_ref().is_none_or(|task| task.0.is_finished())
+        {
+            let own = Arc::clone(logs);
+            let log = Arc::clone(log);
+            let first = state.first;
+            self.announcing = Some(OwnedTask(logs.spawn(async move { drop(announce_trim(&own, &log, first).await) })));
+        }
+        if host.services.cluster().is_some() {
+            self.repairing.get_or_insert_with(|| OwnedTask(logs.spawn(repair::run(Arc::clone(logs), Arc::clone(log)))));
+        }
+    }
+
+    async fn move_records(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>, move_bytes: u64) -> io::Result<()> {
+        let now_ms = host.services.clock.now_ms();
+        let (index, rows) = {
+            let mut state = log.state.lock();
+            state.move_bytes = move_bytes.min(log.definition().max_bytes / RETENTION_STEPS) as usize;
+            if !self.mover.is_due(now_ms, &state) {
+                return Ok(());
+            }
+            (state.committed.index, state.recent_rows().collect())
+        };
+        write(host, log, rows).await?;
+        log.state.lock().release(index);
+        host.logs().tell(Input::Moved(log.id, index));
+        self.mover.handle_moved(index);
+        Ok(())
+    }
+
+    /// Raises the trim point, and deletes the files below it.
+    async fn retain(&mut self, log: &Arc<SharedLog>, expiry: Option<Expiry>) -> io::Result<()> {
+        let retention = Retention::of(&log.state.lock());
+        let status = &retention.status;
+        let definition = log.definition();
+        let mut first = retention.first_by_count(definition.max_messages);
+        if let Some(Cutoff { unix_ms, offset_max }) = expiry.and_then(|expiry| retention.cutoff(first, expiry)) {
+            first = first.max(log.seek(unix_ms).await?.unwrap_or(status.end).min(offset_max));
+        }
+        if retention.is_too_large(log.state.lock().file_bytes, definition.max_bytes) {
+            first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.max_bytes))).await?);
+        }
+        if first > self.trimmed {
+            log.trim(first).await?;
+            self.trimmed = first;
+        }
+        let oldest = status.next_held(first);
+        if std::mem::replace(&mut self.oldest, oldest) != oldest || status.first_unix_ms.is_none() {
+            let time = log.read(oldest.unwrap_or(u64::MAX)).await?.and_then(|page| page.unix_ms.first().copied());
+            log.state.lock().first_unix_ms = time;
+        }
+        Ok(())
+    }
+
+    /// Writes name and definition beside the files, so that they can be adopted without the store.
+    async fn label(&mut self, log: &Arc<SharedLog>) -> io::Result<()> {
+        let definition = log.definition();
+        let label = {
+            let state = log.state.lock();
+            if state.file_bytes == 0 || self.labelled.as_ref() == Some(&definition) {
+                return Ok(());
+            }
+            Layout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() }.encode_to_vec()
+        };
+        log.with_files(move |files| files.set_label(&label)).await?;
+        self.labelled = Some(definition);
+        Ok(())
+    }
+
+    /// Reads one block when its turn has come.
+    async fn scrub(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>) -> io::Result<()> {
+        let now_ms = host.services.clock.now_ms();
+        let due = self.scrubber.next(now_ms, &log.state.lock(), random);
+        if let Some(offset) = due {
+            self.scrubber.handle_page(now_ms, &log.read(offset).await?.unwrap_or_default());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! Members of the cluster, as a program sees them. They are in the store, so that a node knows the others from its
+//! start on, also those that stay off.
+//!
+//! ```text
+//! shared table "$cluster-members"     identifier in hexadecimal: name
+//! shared table "$cluster-addresses"   identifier in hexadecimal: addresses, one in each line
+//! shared table "$cluster-programs"    identifier in hexadecimal of each member without a broker: nothing
+//! ```
+//! Each node writes its own entries. Whoever sees a node leave deletes its entries.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use crate::{
+    cluster::{Cluster, HAS_MET_ALL, Member, NodeId, OWN_TABLE, Peer},
+    queue::replication::replicator::REMOVED,
+    table::Table,
+};
+
+const NAMES: &str = "$cluster-members";
+
+const ADDRESSES: &str = "$cluster-addresses";
+
+const PROGRAMS: &str = "$cluster-programs";
+
+/// Member of a cluster, as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberInfo {
+    /// Identifier of the node.
+    pub id: NodeId,
+    /// Name of the node, for people.
+    pub name: String,
+    /// Site of the node.
+    pub zone: String,
+    /// Addresses at which other nodes reach the node.
+    pub addresses: Vec<String>,
+    /// True if the node answers, or is this one.
+    pub is_up: bool,
+}
+
+/// Members of the cluster that a node has joined, from [`Node::members`]. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ClusterMembers(pub(super) Cluster);
+
+impl ClusterMembers {
+    /// Returns the identifier of this node.
+    #[must_use]
+    pub fn own_id(&self) -> NodeId {
+        self.0.node()
+    }
+
+    /// Returns the present members, this node first.
+    #[must_use]
+    pub fn list(&self) -> Vec<MemberInfo> {
+        let info = |peer: Peer| MemberInfo {
+            id: peer.id,
+            is_up: peer.is_steady(),
+            name: peer.member.name,
+            zone: peer.member.zone,
+            addresses: peer.member.addresses,
+        };
+        self.0.peers().into_iter().map(info).collect()
+    }
+
+    /// Takes another member out of the cluster for good. All nodes close its connections, and refuse it from then on.
+    pub fn forget(&self, member: NodeId) {
+        self.0.forget(member);
+    }
+
+    /// Lets a [forgotten](Self::forget) node in again. Returns false if the node was not forgotten.
+    #[must_use]
+    pub fn readmit(&self, member: NodeId) -> bool {
+        self.0.readmit(member)
+    }
+
+    /// Waits until another node says that the cluster has [forgotten](Self::forget) this one. The program should then
+    /// stop the node.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn removed(&self) {
+        self.0.removed().await;
+    }
+}
+
+/// Keeps the stored members and those of the running cluster equal.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    /// Members at the last tick.
+    known: BTreeSet<NodeId>,
+}
+
+impl Members {
+    pub(crate) fn tick(&mut self, node: &Node, cluster: &Cluster) {
+        let peers = cluster.peers();
+        let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
+        if node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
+            // A node whose disk loses the entry only waits once more.
+            let _ = node.table(OWN_TABLE).set(HAS_MET_ALL, Some(b"1"));
+        }
+        let names = node.shared_table(NAMES);
+        let addresses = node.shared_table(ADDRESSES);
+        let programs = node.shared_table(PROGRAMS);
+        // First, so that no node remembers a program as a broker.
+        keep(&programs, own.id, own.member.is_program.then_some(""));
+        keep(&names, own.id, Some(&own.member.name));
+        keep(&addresses, own.id, Some(&own.member.addresses.join("\n")));
+
+        let before = std::mem::replace(&mut self.known, peers.iter().map(|peer| peer.id).collect());
+        for gone in before.difference(&self.known) {
+            keep(&names, *gone, None);
+            keep(&addresses, *gone, None);
+            keep(&programs, *gone, None);
+        }
+
+        let was_deleted = |peer: &&Peer| !peer.has_introduced_itself() && names.get(&peer.id.to_string()).is_none();
+        for peer in peers.iter().filter(was_deleted) {
+            cluster.drop_remembered(peer.id);
+        }
+
+        for (key, name) in names.entries("") {
+            let Ok(id) = u64::from_str_radix(&key, 16).map(NodeId) else { continue };
+            if self.known.contains(&id) || node.parts.tables.value(REMOVED, &key).is_some() {
+                continue;
+            }
+            let lines = String::from_utf8_lossy(&addresses.get(&key).unwrap_or_default()).into_owned();
+            let name = String::from_utf8_lossy(&name).into_owned();
+            let addresses = lines.lines().map(str::to_owned).collect();
+            let is_program = programs.get(&key).is_some();
+            cluster.remember(id, Member { name, addresses, is_program, ..Member::default() });
+            self.known.insert(id); // the cluster may forget the member before the next tick
+        }
+    }
+}
+
+fn keep(table: &Table, node: NodeId, text: Option<&str>) {
+    let key = node.to_string();
+    let value = text.map(str::as_bytes);
+    if table.get(&key).as_deref() != value {
+        // Only a table of 8 MiB is full.
+        let _ = table.set(&key, value);
+    }
+}

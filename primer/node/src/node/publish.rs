@@ -1,0 +1,280 @@
+//! Publishes of the host program: one list of destinations for single publishes and for transactions.
+//!
+//! A message goes to the queues that its topic names or that are bound to the topic, to the subscriptions of the
+//! program, and to the subscribers of the [`Frontend`]. `primer-broker` does the same for the publishes of MQTT
+//! clients.
+//!
+//! A program without a frontend knows no sessions, retained messages or bridges. If its cluster has a broker, the
+//! message therefore goes to the queue of the delayed messages, from which one broker publishes it
+//! (docs/design/cluster.md#programs).
+
+use std::{borrow::Cow, sync::Arc, task::Waker};
+
+use primer_core::{
+    address::{Address, LOG, Target, queue_topic},
+    commit::Refused,
+    message::Message as Stored,
+};
+use primer_mesh::membership::ObservedMember;
+
+use super::{Node, parts::NodeParts, queue::Queue, transaction::Along};
+use crate::{
+    cluster::{Arrived, Cluster, Confirmation, Forwarded, Reach, Receivers},
+    drops::Reason,
+    log::appender::{self, PreparedRecord},
+    message::{
+        Message, MessageError,
+        ingress::{Admission, Product},
+        item::Sent,
+    },
+    queue::{PushError, QueueError, Underway, queues::Publish, request_reply},
+};
+
+/// Server for a network protocol, which has subscribers of its own.
+pub trait Frontend: Send + Sync + std::fmt::Debug {
+    /// Publishes messages of the host program to the subscribers of the frontend, to its retained store, and to other
+    /// nodes. Adds changes for the store to `along`, if given.
+    ///
+    /// # Errors
+    /// Returns the first refusal of a destination.
+    fn publish(&self, messages: &[(Stored, Sent)], along: Option<&mut Along>) -> Result<(), Refused>;
+
+    /// Delivers messages of other nodes to the subscribers of the frontend and of the host program. The frontend
+    /// answers each message that has a [`ReplyTo`](crate::cluster::ReplyTo), with
+    /// [`Cluster::answer`](crate::cluster::Cluster::answer).
+    fn deliver(&self, messages: &[Arrived]);
+
+    /// Takes over the retained messages of these topics from the cluster
+    /// ([`Cluster::retained`](crate::cluster::Cluster::retained)), because other nodes have changed them.
+    fn retain(&self, topics: &[Box<str>]);
+
+    /// Carries out the rows with these keys ([`Cluster::session_row`](crate::cluster::Cluster::session_row)), because
+    /// other nodes have changed them.
+    fn change_sessions(&self, keys: &[Box<str>]);
+
+    /// Notes that another node may have changed an entry of a shared table.
+    fn change_table(&self, name: &str);
+
+    /// Notes a change of the view ([`Cluster::membership`](crate::cluster::Cluster::membership)).
+    fn change_nodes(&self);
+}
+
+/// Error of a publish. Some subscribers may have received the message nevertheless.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// let error = node.publish(primer::Message::new("x").topic("a/#")).await.unwrap_err();
+/// assert!(error.to_string().starts_with("\"a/#\" is no topic to publish to"));
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PublishError {
+    /// The message is invalid.
+    #[error(transparent)]
+    Message(#[from] MessageError),
+    /// The topic names a queue that cannot exist.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
+    /// A queue, or a subscriber of a broker, refused the message.
+    #[error("{topic:?} was not published: {why}")]
+    Refused {
+        /// Topic of the message.
+        topic: String,
+        /// Reason of the refusal.
+        why: Refused,
+    },
+}
+
+/// Answers that a publish waits for.
+#[derive(Default)]
+pub(crate) struct Waits {
+    pub(crate) queues: Vec<(Queue, Underway)>,
+    pub(crate) logs: Vec<Arc<Confirmation>>,
+}
+
+/// Destinations of a message.
+pub(crate) struct Destinations {
+    pub(crate) queues: Vec<Queue>,
+    pub(crate) records: Vec<PreparedRecord>,
+    /// True if the message also goes to [`show`]: to subscribers, or to a program that waits for an answer.
+    pub(crate) is_shown: bool,
+}
+
+/// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
+pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
+    let message = &*outgoing(node, message);
+    let built = message.build(node.parts.services.clock.now_ms(), "")?;
+    let Some(ingress) = node.backend().ingress_of(built.topic()) else {
+        return route(node, message, None, &built, waits);
+    };
+    let admission = ingress.admit(&message.arriving(&built));
+    match admission {
+        Admission::Pass => route(node, message, None, &built, waits),
+        Admission::Refused(why) => {
+            let topic = built.topic().to_owned();
+            node.parts.services.drops.add(crate::drops::reason_of(why), 1);
+            Err(PublishError::Refused { topic, why })
+        }
+        Admission::Changed { message, products, draft, undo } => {
+            let is_dropped = message.is_none();
+            let done = route_all(node, message, products, waits);
+            if done.is_err() {
+                undo.run();
+                return done;
+            }
+            if let Some(journal) = node.parts.services.journal() {
+                journal.store().note(draft);
+            }
+            if is_dropped {
+                node.parts.services.drops.add(Reason::DroppedByRule, 1);
+            }
+            done
+        }
+    }
+}
+
+/// Publishes the changed message and the products of an ingress. Returns true if any of them had a destination.
+/// Stops at the first refusal.
+fn route_all(
+    node: &Node,
+    message: Option<Message>,
+    products: Vec<Product>,
+    mut waits: Option<&mut Waits>,
+) -> Result<bool, PublishError> {
+    // Queues come first, because they may refuse.
+    let (queued, shown): (Vec<Product>, Vec<Product>) = products.into_iter().partition(|one| one.queue.is_some());
+    let goes_on = message.map(|message| Product { queue: None, message });
+    let mut reached = false;
+    for Product { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
+        let topic = queue.as_ref().map_or_else(String::new, |queue| queue_topic(queue));
+        let built = message.build(node.parts.services.clock.now_ms(), &topic)?;
+        reached |= route(node, &message, queue.as_deref(), &built, waits.as_deref_mut())?;
+    }
+    Ok(reached)
+}
+
+fn route(
+    node: &Node,
+    message: &Message,
+    queue: Option<&str>,
+    built: &Stored,
+    mut waits: Option<&mut Waits>,
+) -> Result<bool, PublishError> {
+    let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
+    let Destinations { queues, records, is_shown } = destinations(node, queue, message, built)?;
+    let mut reached = !queues.is_empty() || !records.is_empty();
+    // Only an ingress names a queue here.
+    let is_tapped = is_shown || queue.is_some();
+    for queue in queues {
+        let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
+        match queue.pusher().begin_published(built, options) {
+            Ok(underway) => {
+                if let Some(waits) = &mut waits {
+                    waits.queues.push((queue, underway));
+                }
+            }
+            Err(PushError::Refused { why, .. }) => return Err(refused(why)),
+            Err(PushError::Message(error)) => return Err(error.into()),
+        }
+    }
+    for append in records {
+        let confirmation = append().map_err(refused)?;
+        if let Some(waits) = &mut waits {
+            waits.logs.push(confirmation);
+        }
+    }
+    if is_shown {
+        reached |= show(node, &[(built.clone(), message.sent)], None).map_err(refused)?;
+    }
+    Ok(reached)
+}
+
+/// Returns a message to a topic in the form in which this node publishes it.
+pub(crate) fn outgoing<'m>(node: &Node, message: &'m Message) -> Cow<'m, Message> {
+    // A member without a name has just connected, and has not said yet what it is.
+    let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
+    let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
+    let needs_broker = node.parts.frontend().is_none() && node.cluster().is_some_and(has_broker);
+    match needs_broker.then(|| Target::parse(message.topic_or_empty(), u32::MAX)) {
+        Some(Ok(Target { topic, address: Address::Topic, delay_s })) => {
+            Cow::Owned(message.for_broker(topic, delay_s.unwrap_or(0)))
+        }
+        _ => Cow::Borrowed(message),
+    }
+}
+
+/// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
+///
+/// # Errors
+/// The named queue cannot exist, or the named log does not.
+pub(crate) fn destinations(
+    node: &Node,
+    queue: Option<&str>,
+    message: &Message,
+    built: &Stored,
+) -> Result<Destinations, PublishError> {
+    if message.broker_delay_ms.is_some() {
+        return Ok(Destinations {
+            queues: vec![node.backend().delayed_queue()?],
+            records: Vec::new(),
+            is_shown: false,
+        });
+    }
+    if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
+        return Ok(Destinations { queues: vec![node.queue(name)?], records: Vec::new(), is_shown: false });
+    }
+    let topic = queue.unwrap_or(built.topic());
+    let records = appender::prepare_records(&node.parts.log_host, topic, &built.parts(), message.origin());
+    let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
+    let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
+    Ok(Destinations { queues: node.backend().queues_of(topic)?, records, is_shown })
+}
+
+/// Gives messages to the subscribers of the program and of the frontend, and answers to the calls that wait for
+/// them. Returns true if the program wanted one of the messages.
+///
+/// # Errors
+/// Returns the first refusal of the frontend, after all messages were offered.
+pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&mut Along>) -> Result<bool, Refused> {
+    let parts = &node.parts;
+    let unix_ms = node.parts.services.clock.unix_ms();
+    let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
+    let mut reached = false;
+    let mut wakers = Vec::new();
+    // A frontend sends the messages to other nodes by itself, because it knows which share groups it has served.
+    let cluster = node.cluster().filter(|cluster| cluster.has_routes() && parts.frontend().is_none());
+    for (message, sent) in messages {
+        if is_answer(message) {
+            reached |= request_reply::deliver(&parts.calls, &parts.services, message);
+            continue;
+        }
+        reached |= parts.subscriptions.deliver(message, unix_ms, &parts.services.drops);
+        if let Some(cluster) = cluster {
+            let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
+            if let (Some(Receivers::Awaited(sent)), Some(along)) =
+                (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut along)
+            {
+                along.confirmations.push(sent);
+            }
+        }
+    }
+    wakers.into_iter().for_each(Waker::wake);
+    let Some(frontend) = parts.frontend() else { return Ok(reached) };
+    let mut refused = None;
+    // Answers are rare, so that the messages between them usually go to the frontend together.
+    for messages in messages.split(|(message, _)| is_answer(message)).filter(|messages| !messages.is_empty()) {
+        if let Err(why) = frontend.publish(messages, along.as_deref_mut()) {
+            refused.get_or_insert(why);
+        }
+    }
+    refused.map_or(Ok(reached), Err)
+}
+
+impl Publish for NodeParts {
+    fn publish_unawaited(self: Arc<Self>, message: &Message) {
+        // No acknowledgement depends on the confirmation.
+        let _ = publish_now(&Node { parts: self }, message, None);
+    }
+}

@@ -1,0 +1,242 @@
+//! Commands on queues: `$CONTROL/queue/v1`. [`frontend::call`](crate::frontend::call) carries them out. All changes are
+//! durable on return.
+
+mod answers;
+pub(crate) mod counts;
+mod requests;
+
+use primer_core::{queue::name, topic::check_filter};
+
+pub use self::{answers::*, counts::gather_counts, requests::*};
+use super::QueueInfo;
+use crate::{
+    clock::time_of,
+    commands::{
+        Call, CommandError, Router,
+        page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
+    },
+    node::{Node, queue::Queue},
+    queue::{Browse, Page, QueueError},
+};
+
+/// Maximum number of bytes of a request. Definitions of queues are small.
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+/// Default number of queues in a list.
+const LIST_DEFAULT: usize = 100;
+
+/// Maximum number of payload bytes of a message in an answer. Consumers get the whole payload.
+const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
+
+type Outcome<T> = Result<T, CommandError>;
+
+impl From<QueueError> for CommandError {
+    fn from(error: QueueError) -> Self {
+        let message = error.to_string();
+        match error {
+            QueueError::Unknown(_) => Self::not_found(message),
+            QueueError::Exists(_) => Self::exists(message),
+            QueueError::OutOfReach(_) => Self::unavailable(message),
+            _ => message.into(),
+        }
+    }
+}
+
+pub(crate) fn router(node: Node) -> Router<Node> {
+    Router::new(move || Some(node.clone()))
+        .with_request_bytes_max(REQUEST_BYTES_MAX)
+        .on_call(list)
+        .on(get)
+        .on(create)
+        .on(update)
+        .on(delete)
+        .on(purge)
+        .on(pause)
+        .on(resume)
+        .on(move_messages)
+        .on_call(browse)
+        .on(remove_group)
+        .on(totals)
+}
+
+async fn list(node: Node, request: ListQueues, call: Call) -> Outcome<QueueList> {
+    let limit = within("limit", request.limit, LIST_DEFAULT, 1..=PAGE_MAX)?;
+    let queues = node.queues(request.after.as_deref(), limit);
+    catch_up(&queues).await;
+    let mut page = Filling::new(call.room);
+    for queue in &queues {
+        if !page.add(QueueSummary::of(queue).await) {
+            break;
+        }
+    }
+    let has_more = queues.len() == limit || page.items.len() < queues.len();
+    let next = page.items.last().filter(|_| has_more).map(|last| last.name.clone());
+    let missing = gather_counts(&node, page.items.iter_mut().collect(), request.node.as_deref()).await?;
+    Ok(QueueList { queues: page.items, next, missing })
+}
+
+async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> Outcome<QueueDetails> {
+    catch_up(registered(&node, &name).as_slice()).await;
+    let mut details = QueueDetails::of(&existing(&node, &name)?).await;
+    details.missing = gather_counts(&node, vec![&mut details.summary], only.as_deref()).await?;
+    Ok(details)
+}
+
+async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
+    let definition = definition.unwrap_or_default().apply(&node.backend().defined_as(&name))?;
+    let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
+    settle(&node, &name).await?;
+    Ok(details)
+}
+
+async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Outcome<QueueDetails> {
+    if definition.0.is_empty() {
+        return Err("`definition` is missing: an object with what is to change".into());
+    }
+    let queue = existing(&node, &name)?;
+    queue.redefine(definition.apply(&*queue.definition())?)?;
+    settle(&node, &name).await?;
+    Ok(QueueDetails::of(&queue).await)
+}
+
+async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<RemovedMessages> {
+    catch_up(registered(&node, &name).as_slice()).await;
+    existing(&node, &name)?;
+    let messages = node.delete_queue(&name)? as u64;
+    settle(&node, &name).await?;
+    Ok(RemovedMessages { name, messages })
+}
+
+async fn purge(node: Node, PurgeQueue { name }: PurgeQueue) -> Outcome<RemovedMessages> {
+    let messages = existing(&node, &name)?.purge().await? as u64;
+    settle(&node, &name).await?;
+    Ok(RemovedMessages { name, messages })
+}
+
+async fn pause(node: Node, PauseQueue { name }: PauseQueue) -> Outcome<QueuePause> {
+    existing(&node, &name)?.pause();
+    settle(&node, &name).await?;
+    Ok(QueuePause { name, is_paused: true })
+}
+
+async fn resume(node: Node, ResumeQueue { name }: ResumeQueue) -> Outcome<QueuePause> {
+    existing(&node, &name)?.resume();
+    settle(&node, &name).await?;
+    Ok(QueuePause { name, is_paused: false })
+}
+
+async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages) -> Outcome<MovedMessages> {
+    let max = within("max", max, usize::MAX, 1..=usize::MAX)?;
+    let source = existing(&node, &from)?;
+    let target = target_of_move(&node, &from, to.as_deref())?;
+    let counts = source.move_to(target.as_ref(), max).await?;
+    settle(&node, &from).await?;
+    Ok(MovedMessages { from, to, counts })
+}
+
+/// Returns `None` for dead letters that return to their queues.
+fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
+    match to {
+        None if from.starts_with(name::DEAD_OF_LOG) => {
+            Err("`to` is missing: records cannot return to their log, where all groups would get them again. Move \
+                 them to a queue, or consume them where they are"
+                .into())
+        }
+        None if from.starts_with(name::DEAD) => Ok(None),
+        None => Err(format!(
+            "`to` is missing: only the messages of `$dead/NAME` know where they came from, and {from:?} is no queue of \
+             dead letters"
+        )
+        .into()),
+        Some(to) if to == from => Err(format!("`to` and `from` are the same queue: {from:?}").into()),
+        Some(to) if node.backend().knows_queue(to) => Ok(Some(node.queue(to)?)),
+        Some(to) => Err(QueueError::Unknown(to.to_owned()).into()),
+    }
+}
+
+async fn browse(node: Node, request: BrowseQueue, call: Call) -> Outcome<BrowsedMessages> {
+    if let Some(filter) = &request.topic {
+        check_filter(filter)
+            .map_err(|why| format!("`topic` is to be a topic filter, and {filter:?} is none: {why}"))?;
+    }
+    let payload_max = within("payload_max", request.payload_max, PAYLOAD_BYTES_MAX, 0..=PAYLOAD_BYTES_MAX)?;
+    let browse = Browse {
+        from: request.from.unwrap_or_default(),
+        messages_max: within("max", request.max, MESSAGES_DEFAULT, 1..=PAGE_MAX)?,
+        topic: request.topic,
+        since: request.since_unix_ms.map(time_of),
+        until: request.until_unix_ms.map(time_of),
+        header: request.header.map(|header| (header.name, header.value)),
+    };
+    let Page { messages, mut next, unreadable, is_partial } = existing(&node, &request.name)?.browse(&browse).await;
+    if is_partial && messages.is_empty() {
+        return Err(QueueError::OutOfReach(request.name).into());
+    }
+    let mut page = Filling::new(call.room);
+    for seen in &messages {
+        if !page.add(QueuedMessage::of(seen, payload_max, &node.parts.services.clock)) {
+            next = Some(browse.from.resumed_at(seen.envelope.position()));
+            break;
+        }
+    }
+    Ok(BrowsedMessages { name: request.name, messages: page.items, next, unreadable, is_partial })
+}
+
+async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> Outcome<RemovedGroup> {
+    let queue = existing(&node, &name)?;
+    if !queue.info().groups.iter().any(|known| known.name == group) {
+        return Err(CommandError::not_found(format!("the queue {name:?} has no group {group:?}")));
+    }
+    queue.group(&group)?.remove();
+    settle(&node, &name).await?;
+    Ok(RemovedGroup { name, group })
+}
+
+async fn totals(node: Node, request: GetTotals) -> Outcome<QueueTotals> {
+    let (counts, missing) = counts::total(&node, request.node.as_deref()).await?;
+    let mut totals =
+        QueueTotals { counts, missing, uptime_ms: node.parts.services.clock.now_ms(), ..QueueTotals::default() };
+    visit_all(&node, |info| totals.add(info)).await;
+    Ok(totals)
+}
+
+/// Reads the queues page by page, so that other tasks get their turn.
+async fn visit_all(node: &Node, mut visit: impl FnMut(&QueueInfo)) {
+    let mut page = node.queues(None, PAGE_MAX);
+    while let Some(last) = page.last() {
+        page.iter().for_each(|queue| visit(&queue.info()));
+        tokio::task::yield_now().await;
+        page = node.queues(Some(last.name()), PAGE_MAX);
+    }
+}
+
+fn existing(node: &Node, name: &str) -> Outcome<Queue> {
+    node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
+}
+
+/// Returns a queue, also one that is deleted or not yet known here.
+fn registered(node: &Node, name: &str) -> Option<Queue> {
+    node.parts.queues.registry.get(name).map(|queue| Queue::new(node.clone(), queue))
+}
+
+/// Waits until the figures of these queues have all acknowledged messages, also at a node that does not hold them.
+async fn catch_up(queues: &[Queue]) {
+    let asked: Vec<_> =
+        queues.iter().filter(|one| !one.info().is_holder).filter_map(|one| one.backend().known_everywhere()).collect();
+    for answer in asked {
+        // The answer of the leader brings its figures. Without one, the last figures have to do.
+        let _ = answer.wait().await;
+    }
+}
+
+/// Waits until the other nodes know the change of a queue, and the disk has it.
+async fn settle(node: &Node, name: &str) -> Outcome<()> {
+    if let Some(known) = registered(node, name).and_then(|queue| queue.backend().known_everywhere()) {
+        // Absent nodes learn of the change when they return.
+        let _ = known.wait().await;
+    }
+    node.sync().await.map_err(|_| CommandError::not_stored())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! Valid requests, and the errors for invalid requests.
+
+use serde_json::{Value, json};
+
+use crate::{
+    Definition, Full, KeyOf,
+    commands::{
+        DefinitionChanges,
+        request::{COMMANDS_MAX, read},
+    },
+};
+
+#[test]
+fn requests_that_are_none_say_what_one_is() {
+    for (body, word) in [
+        ("", "no JSON"),
+        ("{", "line 1 column 1"),
+        ("[]", "an object"),
+        ("{}", "`commands` is missing"),
+        (r#"{"commands":{}}"#, "a list"),
+        (r#"{"commands":[]}"#, "empty"),
+        (r#"{"commands":[{"command":"stats"}],"comands":1}"#, "`comands`"),
+    ] {
+        let why = read(body.as_bytes()).unwrap_err();
+        assert!(why.contains(word), "{body}: {why}");
+    }
+    let many = json!({"commands": vec![json!({"command": "stats"}); COMMANDS_MAX + 1]}).to_string();
+    assert!(read(many.as_bytes()).unwrap_err().contains("101 commands"));
+    assert!(read("[".repeat(50_000).as_bytes()).is_err(), "nothing that is nested deeply takes the stack");
+}
+
+#[test]
+fn one_wrong_command_leaves_the_others() {
+    let body = json!({"commands": [
+        {"command": "stats", "correlationData": {"n": 1}},
+        {"command": "getQueues"},
+        7,
+        {"correlationData": "x"},
+    ]});
+    let all = read(body.to_string().as_bytes()).unwrap();
+    let names: Vec<String> = all.iter().map(|one| one.name.clone()).collect();
+    assert_eq!(names, ["stats", "getQueues", "unknown", "unknown"]);
+    assert_eq!(all[0].correlation, Some(json!({"n": 1})));
+    assert_eq!(all[3].correlation, Some(json!("x")));
+    let are_commands: Vec<bool> = all.iter().map(|one| one.fields.is_ok()).collect();
+    assert_eq!(are_commands, [true, true, false, false]);
+}
+
+#[test]
+fn a_definition_is_changed_field_by_field() {
+    let base = Definition { max_messages: 7, ..Definition::default() };
+    let change = |changes: Value| serde_json::from_value::<DefinitionChanges>(changes).unwrap().apply(&base);
+    let wanted = Definition { overflow: Full::DropOldest, key: KeyOf::Property("unit".to_owned()), ..base.clone() };
+    assert_eq!(change(json!({"overflow": "drop_oldest", "key": "property:unit"})), Ok(wanted));
+    assert_eq!(change(json!({"ttl": null})), Ok(base.clone()));
+    for (changes, words) in [
+        (json!({"overflw": 1}), ["overflw", "overflow"]),
+        (json!({"overflow": "drop"}), ["`overflow`", "drop_oldest"]),
+        (json!({"max_messages": "many"}), ["`max_messages`", "many"]),
+        (json!({"priority": 300}), ["`priority`", "300"]),
+    ] {
+        let why = change(changes).unwrap_err();
+        assert!(words.iter().all(|word| why.contains(word)), "{why}");
+    }
+}

@@ -1,0 +1,794 @@
+//! The [`Queue`] that a program uses.
+
+pub(crate) mod backend;
+pub(crate) mod commands;
+pub(crate) mod leader_answer;
+pub(crate) mod leader_queries;
+pub(crate) mod publisher;
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use primer_core::{
+    limits::PEEK_MAX,
+    queue::{Counts, GroupOptions, Left, Peeked, Position, Standing, name},
+    shares::PartyId,
+};
+use primer_mesh::{
+    limits::WINDOW_BYTES_MAX,
+    queue::{
+        query::{Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
+        replicated::{Route, stats::count},
+    },
+};
+use prost::Message as _;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout_at},
+};
+
+use self::{backend::QueueBackend, leader_answer::AtLeader, leader_queries::CALL, publisher::Publisher};
+use super::Node;
+use crate::{
+    cluster::{Cluster, Confirmation, NoReply, NodeId},
+    definition::{Definition, DefinitionError},
+    drops::reason_of,
+    limits::QUERY_PATIENCE,
+    message::{
+        Message,
+        item::{PushOptions, Shared},
+    },
+    queue::{
+        Consumer, DEFAULT_GROUP, Envelope, Group, GroupInfo, Moved, Pusher, QueueError,
+        browse::{Browse, BrowseFrom, Page, Seen, read_all},
+        definitions,
+        effects::PushInDraft,
+        push::{PushError, Receipt},
+        queues::Queues,
+        replication::copies,
+        request_reply::CallError,
+        shared_queue::SharedQueue,
+    },
+    store::{CommitId, Draft, Move, Whereabouts},
+};
+
+/// Maximum number of messages examined per page.
+const LOOKS_MAX: usize = 10_000;
+
+/// Maximum number of messages that are read at a time.
+const BATCH_MAX: usize = 256;
+
+/// Bytes of messages after which a page ends, and that are read from the disk at a time.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// Pause between two looks for a new leader.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+
+/// A message queue of a node. Cheap to clone; all clones refer to the same queue.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = primer::Node::builder().start().await?;
+/// let jobs = node.queue("jobs")?;
+/// let mut worker = jobs.consume(10)?;
+/// jobs.push("print 7 pages").await?;
+/// let job = worker.next().await.expect("the node runs");
+/// assert_eq!(job.text(), Some("print 7 pages"));
+/// job.ack()?;
+/// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Queue {
+    node: Node,
+    shared_queue: Arc<SharedQueue>,
+}
+
+/// State and figures of a queue.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// let jobs = node.queue("jobs")?;
+/// jobs.push("a").await?;
+/// let info = jobs.info();
+/// assert_eq!((info.messages, info.counts.pushed, info.groups.len()), (1, 1, 0));
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct QueueInfo {
+    /// Name of the queue.
+    pub name: Arc<str>,
+    /// Settings of the queue.
+    pub definition: Arc<Definition>,
+    /// Number of messages, including leased ones. A node that is no holder learns of changes within 0.1 seconds.
+    pub messages: usize,
+    /// Number of the messages that take room at this node.
+    pub messages_here: usize,
+    /// Bytes of the messages, including those that are only on the disk.
+    pub bytes: u64,
+    /// True while deliveries are paused.
+    pub is_paused: bool,
+    /// True if the messages survive the process.
+    pub is_kept: bool,
+    /// Counters of messages by outcome, since the process started.
+    pub counts: Counts,
+    /// True if this node has dropped messages of the queue for lack of room within the last minute.
+    pub has_trimmed: bool,
+    /// Publishing time of the oldest message; `None` if the queue is empty or this message is only on the disk.
+    pub oldest: Option<SystemTime>,
+    /// Groups of the queue.
+    pub groups: Vec<GroupInfo>,
+    /// Node of the cluster that dispatches the messages; `None` without a cluster, and for a local queue.
+    pub leader: Option<NodeId>,
+    /// True if this node holds all messages. Any other node of a cluster keeps only those that were published at it.
+    pub is_holder: bool,
+    /// Other holders, as far as they have all messages of this node.
+    pub followers: Vec<NodeId>,
+}
+
+impl Queue {
+    pub(crate) const fn new(node: Node, shared_queue: Arc<SharedQueue>) -> Self {
+        Self { node, shared_queue }
+    }
+
+    /// Returns the name of the queue.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.shared_queue.name
+    }
+
+    /// Returns the settings of the queue.
+    #[must_use]
+    pub fn definition(&self) -> Arc<Definition> {
+        self.shared_queue.definition()
+    }
+
+    /// Replaces the settings of the queue. Messages, groups and consumers stay as they are.
+    ///
+    /// # Errors
+    /// Fails if the definition is invalid, the queue was deleted, or a replicated queue with messages would become
+    /// local.
+    pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
+        let state = self.shared_queue.state.lock();
+        let has_copies = state.replicated.is_some() && state.messages() > 0;
+        drop(state);
+        if definition.local && has_copies {
+            let why = DefinitionError {
+                field: "local",
+                why: "each node would deliver its copies: empty the queue first".to_owned(),
+            };
+            return Err(QueueError::Definition { name: self.name().to_owned(), why });
+        }
+        self.node.parts.queues.registry.redefine(&self.node.parts.queues, &self.shared_queue, definition)?;
+        definitions::share(&self.node.parts.queues, self.name(), &self.definition());
+        Ok(())
+    }
+
+    /// Returns the state and figures of the queue.
+    #[must_use]
+    pub fn info(&self) -> QueueInfo {
+        let state = self.shared_queue.state.lock();
+        let groups = state.machine.groups().map(|(group, name, options)| GroupInfo {
+            name: name.to_owned(),
+            options,
+            figures: state.group_figures(name, state.machine.group_figures(group)),
+        });
+        QueueInfo {
+            name: Arc::clone(&self.shared_queue.name),
+            definition: Arc::clone(&state.definition),
+            messages: state.messages(),
+            messages_here: state.machine.len(),
+            bytes: state.bytes(),
+            is_paused: state.machine.is_paused(),
+            is_kept: state.kept.is_some(),
+            counts: *state.machine.counts(),
+            has_trimmed: state
+                .trimmed_at_ms
+                .is_some_and(|at_ms| self.node.parts.services.clock.now_ms() < at_ms + 60_000),
+            oldest: state.oldest(),
+            groups: groups.collect(),
+            leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),
+            is_holder: state.replicated.as_ref().is_none_or(|one| one.is_holder()),
+            followers: state.replicated.iter().flat_map(|one| one.replica.in_step()).collect(),
+        }
+    }
+
+    /// Returns the group with this name. A missing group is created with the options in the queue's definition, and
+    /// receives all messages that are in the queue.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or the queue has too many groups.
+    pub fn group(&self, name: &str) -> Result<Group, QueueError> {
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, None, false, PartyId::NOBODY)
+    }
+
+    /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
+    /// With `from_now`, the new group receives only messages pushed from now on; if the queue has no other group, the
+    /// messages already in the queue are removed. An existing group does not change.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or the queue has too many groups.
+    pub fn group_with(&self, name: &str, options: GroupOptions, from_now: bool) -> Result<Group, QueueError> {
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, Some(options), from_now, PartyId::NOBODY)
+    }
+
+    /// Adds a consumer to the default group, with at most `prefetch` messages at a time.
+    ///
+    /// # Errors
+    /// Fails if the queue was deleted or has too many groups.
+    pub fn consume(&self, prefetch: u32) -> Result<Consumer, QueueError> {
+        self.group(DEFAULT_GROUP)?.consume(prefetch)
+    }
+
+    /// Pauses all deliveries until [`resume`](Self::resume), also across restarts. Pushes and acknowledgements
+    /// continue.
+    pub fn pause(&self) {
+        self.set_paused(true);
+    }
+
+    /// Resumes deliveries.
+    pub fn resume(&self) {
+        self.set_paused(false);
+    }
+
+    fn set_paused(&self, is_paused: bool) {
+        let queues = &self.node.parts.queues;
+        self.shared_queue.with(queues, |state, _| {
+            self.shared_queue.make_known(queues, state);
+            state.set_paused(queues, is_paused);
+        });
+    }
+
+    /// Removes all messages that no consumer holds and returns their number.
+    ///
+    /// # Errors
+    /// Fails in a cluster if other nodes hold the messages, and do not answer.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the messages may still be removed.
+    pub async fn purge(&self) -> Result<usize, QueueError> {
+        match self.purge_at_leader().await {
+            AtLeader::Answered(count) => Ok(count),
+            AtLeader::Here => Ok(self.purge_here()),
+            AtLeader::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
+        }
+    }
+
+    /// Returns true if the queue has no message at any node that holds it. Unlike the count of [`info`](Self::info),
+    /// this is false while the local node cannot know: just after its start, or while it is cut off from all holders.
+    #[must_use]
+    pub fn is_surely_empty(&self) -> bool {
+        let state = self.shared_queue.state.lock();
+        state.messages() == 0 && state.knows_all_messages(&self.node.parts.queues)
+    }
+
+    fn purge_here(&self) -> usize {
+        self.shared_queue.with(&self.node.parts.queues, |state, _| {
+            // The ends of purged messages must not be among the hidden ones, or the next leader would deliver them.
+            if let Some(replicated) = &mut state.replicated {
+                replicated.replica.reveal_ends();
+            }
+            state.machine.purge()
+        })
+    }
+
+    /// Returns true once the queue has been defined or has received a message.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.shared_queue.is_known()
+    }
+
+    /// Returns true if the queue was deleted. A new queue with the same name is a different queue.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.shared_queue.state.lock().is_ended
+    }
+
+    /// Returns the node of the queue.
+    #[must_use]
+    pub const fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(crate) fn pusher(&self) -> Pusher<'_> {
+        Pusher { queues: &self.node.parts.queues, shared_queue: &self.shared_queue }
+    }
+
+    pub(crate) const fn shared_queue(&self) -> &Arc<SharedQueue> {
+        &self.shared_queue
+    }
+}
+
+/// Request and response over queues.
+impl Queue {
+    /// Pushes a message and waits for the answer of the consumer, sent with [`crate::Delivery::reply`] or by a publish
+    /// to the message's response topic. The message expires after `timeout`, unless it has a time to live of its own.
+    ///
+    /// # Errors
+    /// Fails if the queue does not accept the message, or if no answer arrives in time.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, a consumer may get the message even if the
+    /// future is dropped.
+    pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
+        let (waiting, told) = self.node().parts.calls.begin(&self.node().parts.services);
+        let message = waiting.ask(message.into()).within(timeout);
+        let answer = async {
+            self.push(message).await?;
+            Ok(told.await.ok())
+        };
+        match tokio::time::timeout(timeout, answer).await {
+            Ok(Ok(Some(answer))) => Ok(answer),
+            Ok(Err(error)) => Err(CallError::Push(error)),
+            Ok(Ok(None)) | Err(_) => Err(CallError::TimedOut(timeout)),
+        }
+    }
+}
+
+/// Browsing.
+impl Queue {
+    /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
+    /// those of the leader, or of this node if no leader answers.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn browse(&self, browse: &Browse) -> Page {
+        match self.browse_at_leader(browse).await {
+            AtLeader::Answered(page) => page,
+            AtLeader::Here => self.browse_here(browse).await,
+            AtLeader::Unanswered => Page { is_partial: true, ..self.browse_here(browse).await },
+        }
+    }
+
+    /// Returns the oldest message. Only a node that does not hold all messages asks another one.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: it changes nothing.
+    pub async fn oldest(&self) -> Option<Envelope> {
+        let first = Browse { messages_max: 1, ..Browse::default() };
+        let has_all = self.shared_queue.state.lock().figures_at_leader().is_none();
+        let page = if has_all { self.browse_here(&first).await } else { self.browse(&first).await };
+        page.messages.into_iter().next().map(|seen| seen.envelope)
+    }
+
+    /// Returns a page of the messages at this node.
+    pub(super) async fn browse_here(&self, browse: &Browse) -> Page {
+        let messages_max = browse.messages_max.clamp(1, PEEK_MAX);
+        let mut page = Page::default();
+        let (mut at, is_backward) = match browse.from {
+            BrowseFrom::Oldest => (Some(Position(0)), false),
+            BrowseFrom::Newest => (Some(Position(u64::MAX)), true),
+            BrowseFrom::Position(position) => (Some(position), false),
+            BrowseFrom::Before(position) => (position.0.checked_sub(1).map(Position), true),
+        };
+        // Without conditions, one message behind the page tells whether the queue goes on.
+        let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
+        let mut looks = 0;
+        let mut page_bytes = 0;
+        while let Some(from) = at
+            && looks < LOOKS_MAX
+            && page.messages.len() < messages_max
+            && page_bytes < PAGE_BYTES_MAX
+        {
+            let wanted = batch.min(LOOKS_MAX - looks);
+            let mut peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
+            let found = peeked.len();
+            peeked.truncate(readable_at_once(&peeked));
+            let is_at_end = found < wanted && peeked.len() == found;
+            looks += peeked.len();
+            let next = |position: Position| match is_backward {
+                true => position.0.checked_sub(1).map(Position),
+                false => position.0.checked_add(1).map(Position),
+            };
+            at = if is_at_end { None } else { peeked.last().and_then(|last| next(last.position)) };
+            let total = peeked.len();
+            let envelopes = read_all(&self.node.parts.services, &self.shared_queue, peeked).await;
+            for (index, (position, standing, envelope)) in envelopes.into_iter().enumerate() {
+                let Some(envelope) = envelope else {
+                    page.unreadable += 1;
+                    continue;
+                };
+                if !browse.wants(&envelope) {
+                    continue;
+                }
+                page_bytes += envelope.payload().len();
+                page.messages.push(Seen { envelope, standing });
+                if page.messages.len() == messages_max {
+                    if index + 1 < total {
+                        at = next(position);
+                    }
+                    break;
+                }
+            }
+        }
+        page.next = at.map(|at| browse.from.resumed_at(at));
+        page
+    }
+}
+
+/// Operations that the leader carries out for other nodes.
+impl Queue {
+    /// Returns a page of the leader's messages.
+    pub(crate) async fn browse_at_leader(&self, browse: &Browse) -> AtLeader<Page> {
+        self.ask_leader(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
+            let now_ms = self.node.parts.services.clock.now_ms();
+            let messages = messages.iter().filter_map(|one| decode_seen(now_ms, one)).collect();
+            Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
+        })
+    }
+
+    /// Lets the leader purge the queue.
+    pub(crate) async fn purge_at_leader(&self) -> AtLeader<usize> {
+        self.ask_leader(Operation::Purge(())).await.map(|reply| count(reply.removed))
+    }
+
+    /// Lets the leader move messages.
+    pub(crate) async fn move_at_leader(&self, target: Option<&Self>, messages_max: usize) -> AtLeader<Moved> {
+        let target = target.map(|target| target.name().to_owned());
+        self.ask_leader(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(|reply| {
+            let Reply { removed, refused, unreadable, .. } = reply;
+            Moved { moved: count(removed), refused: count(refused), unreadable: count(unreadable) }
+        })
+    }
+
+    /// Asks the leader, or waits for the next one if the local node lacks messages.
+    async fn ask_leader(&self, operation: Operation) -> AtLeader<Reply> {
+        let queues = &self.node.parts.queues;
+        let deadline = Instant::now() + QUERY_PATIENCE;
+        while Instant::now() < deadline {
+            let Some(cluster) = queues.services.cluster().filter(|_| queues.replicator.is_on()) else {
+                return AtLeader::Here;
+            };
+            let route = self.shared_queue.state.lock().replicated.as_ref().map(|one| one.route(&cluster.membership()));
+            let (leader, has_all) = match route {
+                None | Some(Route::Here) => return AtLeader::Here,
+                Some(Route::OutOfReach) => return AtLeader::Unanswered,
+                Some(Route::Leader { node, has_all }) => (node, has_all),
+            };
+            match self.ask(cluster, leader, operation.clone(), deadline).await {
+                Some(outcome) => return outcome,
+                None if has_all => return AtLeader::Here,
+                None => sleep(LOOK_PAUSE).await,
+            }
+        }
+        AtLeader::Unanswered
+    }
+
+    /// Asks one node. Returns `None` if that node is silent, and it does no harm to ask another one.
+    async fn ask(&self, cluster: &Cluster, to: NodeId, operation: Operation, end: Instant) -> Option<AtLeader<Reply>> {
+        let is_move = matches!(operation, Operation::Move(_));
+        let is_browse = matches!(operation, Operation::Browse(_));
+        let query = Query { queue: self.name().to_owned(), operation: Some(operation) };
+        let call = cluster.call_bytes(to, CALL, query.encode_to_vec());
+        let reply = if is_move { call.await } else { timeout_at(end, call).await.unwrap_or(Err(NoReply::Unanswered)) };
+        match reply {
+            Ok(body) => Some(Reply::decode(body).map_or(AtLeader::Unanswered, AtLeader::Answered)),
+            Err(NoReply::Unsent) => None,
+            // A second move would double messages, and a second purge would remove those that have come since.
+            Err(NoReply::Unconfirmed) => is_move.then_some(AtLeader::Unanswered),
+            Err(NoReply::Unanswered) => (!is_browse).then_some(AtLeader::Unanswered),
+        }
+    }
+
+    async fn carry_out(&self, operation: Operation) -> Reply {
+        let moved = match operation {
+            Operation::Browse(query) => return self.reply_with_page(&query.into()).await,
+            Operation::Purge(()) => Moved { moved: self.purge_here(), ..Moved::default() },
+            Operation::Move(MoveQuery { target, messages_max }) => {
+                let find = |name: String| self.node.find_queue(&name).map_or_else(|| self.node.queue(&name), Ok);
+                match target.map(find).transpose() {
+                    Ok(target) => self.move_here(target.as_ref(), count(messages_max)).await,
+                    Err(_) => Moved { refused: self.info().messages, ..Moved::default() },
+                }
+            }
+        };
+        if let Some(known) = self.backend().known_everywhere() {
+            // Absent nodes learn of the change when they return.
+            let _ = known.wait().await;
+        }
+        let Moved { moved, refused, unreadable } = moved;
+        Reply { removed: moved as u64, refused: refused as u64, unreadable: unreadable as u64, ..Reply::default() }
+    }
+
+    /// Returns a page, cut to a size that leaves the link to others.
+    async fn reply_with_page(&self, browse: &Browse) -> Reply {
+        let Page { messages, next, unreadable, .. } = self.browse_here(browse).await;
+        let mut reply = Reply { unreadable: unreadable as u64, next: next.map(Cursor::from), ..Reply::default() };
+        let mut bytes = 0;
+        for seen in messages {
+            if bytes > WINDOW_BYTES_MAX {
+                reply.next = Some(browse.from.resumed_at(seen.envelope.position()).into());
+                break;
+            }
+            let one = encode_seen(&self.node.parts.queues, &seen);
+            bytes += one.encoded_len();
+            reply.messages.push(one);
+        }
+        reply
+    }
+}
+
+/// Message that has left its queue at this node, and that other nodes still keep there.
+#[derive(Debug)]
+struct PendingMove {
+    position: Position,
+    /// Commit of the move; `None` for a node in memory.
+    commit: Option<CommitId>,
+    /// Confirmation of the copies in the new queue.
+    copied: Option<Arc<Confirmation>>,
+}
+
+/// Moving messages between queues, in particular dead letters back to their original queues.
+impl Queue {
+    /// Moves up to `messages_max` messages that no consumer holds, oldest first, to the queue `target`. With `None`,
+    /// each dead letter returns to its original queue. Priority and key stay the same, and the count of deliveries
+    /// starts again. In a cluster, the call ends when the moved messages have their copies in the other queue.
+    ///
+    /// The leader moves the messages, because only it knows which ones consumers hold. A move to a
+    /// [local](crate::Definition::local) queue therefore fills the one at the leader.
+    ///
+    /// # Errors
+    /// Fails in a cluster if the leader does not answer. It may have moved some of the messages, or all.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some of the messages may have been moved, or all. No message is lost.
+    pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Result<Moved, QueueError> {
+        match self.move_at_leader(target, messages_max).await {
+            AtLeader::Answered(moved) => Ok(moved),
+            AtLeader::Here => Ok(self.move_here(target, messages_max).await),
+            AtLeader::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
+        }
+    }
+
+    /// Moves messages that this node has.
+    pub(super) async fn move_here(&self, target: Option<&Self>, messages_max: usize) -> Moved {
+        let mut moved = Moved::default();
+        let end = self.shared_queue.state.lock().machine.next_position();
+        let mut from = Some(BrowseFrom::Oldest);
+        let mut left = messages_max;
+        let mut endings = Vec::new();
+        while let Some(at) = from
+            && left > 0
+        {
+            let page = self.browse_here(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
+            moved.unreadable += page.unreadable;
+            from = page.next;
+            let mut pending = Vec::new();
+            for seen in &page.messages {
+                if seen.envelope.position() >= end {
+                    from = None; // this message returned or arrived during the move
+                    break;
+                }
+                match self.move_one(target, seen, &mut pending) {
+                    Some(true) => moved.moved += 1,
+                    Some(false) => moved.refused += 1,
+                    None => continue,
+                }
+                left -= 1;
+            }
+            endings.extend(self.end_at_other_nodes(pending));
+            tokio::task::yield_now().await; // the queue may contain millions of messages
+        }
+        for ending in endings {
+            // The task fails only if the runtime ends.
+            let _ = ending.await;
+        }
+        moved
+    }
+
+    /// Moves one message. Returns `None` if a consumer holds the message, or if the message has no destination.
+    fn move_one(&self, target: Option<&Self>, seen: &Seen, pending: &mut Vec<PendingMove>) -> Option<bool> {
+        let queues = &self.node.parts.queues;
+        let item = seen.envelope.item();
+        let origin = || queues.registry.get_or_make(queues, &item.dead()?.queue).ok();
+        let target = target.map_or_else(origin, |target| Some(target.shared_queue.clone()))?;
+        if queues.services.journal().is_some_and(|journal| journal.admits().is_err()) {
+            return Some(false); // neither queue accepts messages, so the message keeps its place
+        }
+        let mut draft = Draft::default();
+        if !self.take_out(seen.envelope.position(), &mut draft) {
+            return None;
+        }
+        let mut extra = item.extra();
+        extra.id = None;
+        extra.is_tapped = false;
+        extra.due_unix_ms = None;
+        if !target.name.starts_with(name::DEAD) {
+            extra.dead = None;
+        }
+        let options = PushOptions { priority: item.priority, extra, ..PushOptions::default() };
+        let now_ms = queues.services.clock.now_ms();
+        let time = Some(item.time_unix_ms);
+        let message = &item.message;
+        let push = PushInDraft {
+            message,
+            options: &options,
+            time_unix_ms: time,
+            is_own: true,
+            is_held: false,
+            deferral: None,
+        };
+        let is_taken = target.push_in_draft(queues, now_ms, push, &mut draft);
+        if is_taken.is_err() {
+            let options = PushOptions { extra: item.extra(), ..options };
+            let push = PushInDraft { options: &options, ..push };
+            if let Err(why) = self.shared_queue.push_in_draft(queues, now_ms, push, &mut draft) {
+                if queues.services.journal().is_none() {
+                    queues.services.drops.add(reason_of(why), 1);
+                }
+                // The store keeps its record, so the next start finds the message in its old place.
+                return Some(false);
+            }
+        }
+        let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(queues, 1);
+        let position = seen.envelope.position();
+        let commit = queues.services.journal().map(|journal| journal.store().submit(draft));
+        if let Some(commit) = commit {
+            queues.dead_letters.moved(commit, &self.shared_queue, position);
+        }
+        pending.push(PendingMove { position, commit, copied });
+        Some(is_taken.is_ok())
+    }
+
+    /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
+    /// because the caller may give up. Returns `None` without a cluster.
+    fn end_at_other_nodes(&self, pending: Vec<PendingMove>) -> Option<JoinHandle<()>> {
+        let queues = self.node.parts.queues.handle();
+        let queue = Arc::clone(&self.shared_queue);
+        if !queues.replicator.is_on() || pending.is_empty() {
+            return None;
+        }
+        Some(crate::system::spawn(async move {
+            let mut safe = Vec::new();
+            for PendingMove { position, commit, copied } in pending {
+                if let Some((journal, commit)) = queues.services.journal().zip(commit)
+                    && !journal.store().ended(commit).await
+                {
+                    continue;
+                }
+                if let Some(copied) = copied {
+                    // With too few copies, the message is still durable here.
+                    let _ = copied.wait().await;
+                }
+                safe.push(position);
+            }
+            queue.with(&queues, |state, now_ms| {
+                safe.iter().for_each(|position| state.end_move(&queues, position.0));
+                // Without the summary in the store, other nodes would send the messages back after a restart.
+                state.keep_summary(now_ms, true);
+            });
+        }))
+    }
+
+    /// Removes a message from the machine. The store learns of the removal from the draft.
+    fn take_out(&self, position: Position, draft: &mut Draft) -> bool {
+        let mut state = self.shared_queue.state.lock();
+        state.deferred.iter_mut().for_each(|deferred| {
+            crate::queue::effects::write_deferred(&self.node.parts.queues, deferred.advance(0, true));
+        });
+        let left = state.machine.remove_one(position);
+        // The move in the draft replaces the event about the removal.
+        drop(state.machine.take_events());
+        let Some(left) = left else { return false };
+        state.replicated.iter_mut().for_each(|one| one.begin_move(position.0));
+        if let Some(kept) = &state.kept {
+            let queue = kept.id;
+            let position = position.0;
+            let at = match &left {
+                Left::Item(item) => item.0.at.clone(),
+                Left::Stub(_) => Whereabouts::Nowhere,
+            };
+            draft.when_durable(Move::Gone { queue, position, at });
+            state.hold_floor(Position(position));
+        }
+        true
+    }
+}
+
+/// Publisher.
+impl Queue {
+    /// Returns a publisher with this name. `next` is the number of its first message, and `window` the maximum number
+    /// of unconfirmed messages, at least 1.
+    #[must_use]
+    pub fn publisher(&self, name: &str, next: u64, window: usize) -> Publisher {
+        Publisher {
+            queue: self.clone(),
+            name: name.into(),
+            next,
+            window: window.max(1),
+            underway: VecDeque::new(),
+            confirmed: next.saturating_sub(1),
+            has_gap: false,
+        }
+    }
+}
+
+/// Pushing messages into a queue, from the program or from a frontend of the node.
+impl Queue {
+    /// Pushes a message. Once this returns a receipt, the message is in memory or on the disk, as the queue's
+    /// definition promises.
+    ///
+    /// # Errors
+    /// Fails if the message is invalid, the queue is full or deleted, the disk does not take the message, too few nodes
+    /// answer, or the node is stopping.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
+    /// is dropped. Give the message an [identifier](Message::id) to repeat the push safely.
+    pub async fn push(&self, message: impl Into<Message>) -> Result<Receipt, PushError> {
+        self.pusher().push(message.into()).await
+    }
+
+    /// Pushes messages in order and waits for all of them together, which costs less than single pushes. Returns one
+    /// result for each message. A refused message does not affect the others.
+    ///
+    /// # Errors
+    /// Each message fails as in [`push`](Self::push).
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: once the future has been polled, the messages may be delivered even if the
+    /// future is dropped.
+    pub async fn push_all(&self, messages: &[Message]) -> Vec<Result<Receipt, PushError>> {
+        let begun = self.pusher().begin_all(messages);
+        let mut receipts = Vec::with_capacity(begun.len());
+        for underway in begun {
+            receipts.push(match underway {
+                Ok(underway) => self.pusher().finish_push(underway).await,
+                Err(error) => Err(error),
+            });
+        }
+        receipts
+    }
+}
+
+/// Not public API: see [`internal`](crate::internal).
+#[doc(hidden)]
+impl Queue {
+    /// Returns the functions for frontends.
+    #[must_use]
+    pub const fn backend(&self) -> QueueBackend<'_> {
+        QueueBackend { queue: self }
+    }
+
+    /// Drops the handle. Forgets the queue's name if the queue is empty and has no other handle.
+    pub fn forget_unless_used(self) {
+        let Self { node, shared_queue } = self;
+        node.parts.queues.registry.forget(&node.parts.queues, &shared_queue);
+    }
+}
+
+/// Returns the number of messages at the front that one read from the disk may bring; at least one.
+fn readable_at_once(peeked: &[Peeked<Shared>]) -> usize {
+    let mut bytes = 0;
+    let fills_page = |one: &Peeked<Shared>| {
+        if let Left::Stub(stub) = &one.left {
+            bytes += stub.len as usize;
+        }
+        bytes >= PAGE_BYTES_MAX
+    };
+    peeked.iter().position(fills_page).map_or(peeked.len(), |last| last + 1)
+}
+
+fn encode_seen(queues: &Queues, Seen { envelope, standing }: &Seen) -> SeenMessage {
+    let now_ms = queues.services.clock.now_ms();
+    SeenMessage {
+        position: envelope.position().0,
+        message: copies::Encoder::default().encode(queues, now_ms, envelope.item(), None),
+        is_leased: *standing == Standing::Leased,
+        wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
+    }
+}
+
+fn decode_seen(now_ms: u64, seen: &SeenMessage) -> Option<Seen> {
+    let (item, _) = copies::decode(now_ms, &seen.message)?;
+    let standing = match seen.wait_ms {
+        Some(wait_ms) => Standing::Waiting(now_ms.saturating_add(wait_ms)),
+        None if seen.is_leased => Standing::Leased,
+        None => Standing::Ready,
+    };
+    Some(Seen { envelope: Envelope::new(Arc::new(item), Position(seen.position)), standing })
+}

@@ -1,0 +1,96 @@
+//! Publisher: pushes numbered messages in order without waiting for each one.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::Queue;
+use crate::{
+    message::Message,
+    queue::{PushError, Receipt, push::Underway},
+};
+
+/// Pushes messages in order without waiting for each one; at most `window` messages are unconfirmed at a time. A
+/// message without an identifier gets `NAME:NUMBER`. After a restart, the publisher can therefore resend all messages
+/// since the last confirmed number, and a queue with a dedupe window drops the duplicates.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// let mut publisher = node.queue("readings")?.publisher("meter-7", 1, 100);
+/// for reading in 0..1000 {
+///     publisher.send(format!("{reading} W")).await?;
+/// }
+/// publisher.flush().await?;
+/// assert_eq!(publisher.confirmed(), 1000);
+/// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Publisher {
+    pub(crate) queue: Queue,
+    pub(crate) name: Arc<str>,
+    pub(crate) next: u64,
+    pub(crate) window: usize,
+    pub(crate) underway: VecDeque<Underway>,
+    pub(crate) confirmed: u64,
+    /// True after a refused message. Later messages do not count as confirmed.
+    pub(crate) has_gap: bool,
+}
+
+impl std::fmt::Debug for Underway {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Underway")
+    }
+}
+
+impl Publisher {
+    /// Sends a message. Waits only while the window is full.
+    ///
+    /// # Errors
+    /// Fails if this message or an earlier one was not accepted. [`confirmed`](Self::confirmed) returns the last number
+    /// before the gap.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: if the future is dropped, this message was not sent, and earlier ones stay in the
+    /// window.
+    pub async fn send(&mut self, message: impl Into<Message>) -> Result<(), PushError> {
+        while self.underway.len() >= self.window {
+            self.confirm_first().await?;
+        }
+        let message = message.into().identified(&self.name, self.next);
+        let underway = self.queue.pusher().begin_push(&message)?;
+        self.next += 1;
+        self.underway.push_back(underway);
+        Ok(())
+    }
+
+    /// Waits until all sent messages are accepted.
+    ///
+    /// # Errors
+    /// Fails if a message was not accepted. Later messages were sent nevertheless and may be in the queue.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
+    pub async fn flush(&mut self) -> Result<(), PushError> {
+        while !self.underway.is_empty() {
+            self.confirm_first().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the highest number up to which all messages were accepted.
+    #[must_use]
+    pub const fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    async fn confirm_first(&mut self) -> Result<Option<Receipt>, PushError> {
+        // The message stays in the window during the wait, so that cancelling the wait does not confirm it.
+        if let Some(first) = self.underway.front() {
+            self.queue.pusher().await_push(first).await;
+        }
+        let Some(first) = self.underway.pop_front() else { return Ok(None) };
+        let receipt = self.queue.pusher().finish_push(first).await;
+        self.has_gap |= receipt.is_err();
+        self.confirmed += u64::from(!self.has_gap);
+        receipt.map(Some)
+    }
+}

@@ -1,0 +1,562 @@
+//! Transactions: pushes, acknowledgements and table entries in one commit (consume, transform, produce).
+//!
+//! With a data directory, a transaction is atomic. If the process ends at any moment, an acknowledged message is either
+//! delivered again, or all results of its transaction are in their queues exactly once. [`Transaction::commit`] submits
+//! the pushed messages to the store; until then, their queues deliver nothing. After that, the messages can be consumed
+//! before they are durable, and a transaction that acknowledges them waits until they are.
+//!
+//! The parts of a transaction that concern queues in memory take effect at once. Records for logs are appended first,
+//! and stay if the rest fails.
+//!
+//! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
+//! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
+//! if a node dies meanwhile. If the results have too few copies, other nodes keep the acknowledged messages for a
+//! while.
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+
+use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
+
+use super::{
+    Node,
+    publish::{self, Destinations, PublishError},
+};
+use crate::{
+    cluster::Confirmation,
+    drops::{Reason, reason_of},
+    log::appender::PreparedRecord,
+    message::{
+        Message,
+        ingress::Product,
+        item::{PushOptions, Sent},
+    },
+    queue::{Delivery, PushInDraft, QueueKey, SharedQueue, with_reason},
+    store::{CommitId, Draft, Move, Store, Ticket, Whereabouts},
+    table::{Table, TableError},
+};
+
+/// Maximum number of checks whether a message is durable, which take a few seconds.
+const ROUNDS_MAX: usize = 5_000;
+
+/// Changes that join the commit of somebody else, with functions to call after the submission.
+#[derive(Default)]
+pub struct Along {
+    /// Changes to write.
+    pub draft: Draft,
+    /// True if the commit also vouches for earlier drafts, even with an empty `draft`.
+    pub awaits_earlier: bool,
+    /// Answers of other nodes that the commit waits for.
+    pub confirmations: Vec<Arc<Confirmation>>,
+    /// True if the messages were made from publishes at QoS 0, and so need no more care than those.
+    pub is_from_qos_0: bool,
+    told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
+    records: Vec<PreparedRecord>,
+}
+
+impl std::fmt::Debug for Along {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Along").field("draft", &self.draft).finish_non_exhaustive()
+    }
+}
+
+impl Along {
+    /// Calls `tell` with the commit once the draft is submitted.
+    pub fn when_handed_over(&mut self, tell: impl FnOnce(CommitId) + Send + 'static) {
+        self.told.push(Box::new(tell));
+    }
+
+    fn append(&mut self, other: Self) {
+        self.draft.append(other.draft);
+        self.awaits_earlier |= other.awaits_earlier;
+        self.told.extend(other.told);
+        self.records.extend(other.records);
+        self.confirmations.extend(other.confirmations);
+    }
+}
+
+/// Messages, acknowledgements and table entries that become durable together.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// let orders = node.queue("orders")?;
+/// orders.push("7 pumps").await?;
+/// let order = orders.consume(1)?.next().await.expect("it is there");
+/// let mut step = node.transaction();
+/// step.push("invoices", format!("invoice for {}", order.text().unwrap_or("?")))?;
+/// step.ack(order);
+/// step.commit().await?;
+/// assert_eq!(node.queue("invoices")?.info().messages, 1);
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Transaction {
+    node: Node,
+    along: Along,
+    acked: Vec<Delivery>,
+    pushed: Vec<Pushed>,
+    /// Messages for subscribers, published with the commit.
+    published: Vec<(Stored, Sent)>,
+    /// Number of dead letters that the commit deletes.
+    ended: u64,
+    entries: Vec<Entry>,
+}
+
+/// Pushed message. Its queue delivers nothing until the draft is submitted. Otherwise another transaction could consume
+/// the message and become durable first.
+#[derive(Debug)]
+struct Pushed {
+    shared_queue: Arc<SharedQueue>,
+    position: Position,
+    is_held: bool,
+}
+
+/// Table entry to write, or to delete if the value is `None`.
+type Entry = (Table, String, Option<Vec<u8>>);
+
+/// Error of a transaction that the store could not make durable. The transaction had no effect. Contains the deliveries
+/// again; when they are dropped, the messages are delivered again. Left out are messages that the disk has refused
+/// after their delivery. Their publishers repeat them, or other nodes do.
+///
+/// ```
+/// # async fn work(step: primer::Transaction) {
+/// if let Err(failed) = step.commit().await {
+///     eprintln!("{failed}: {} messages come again", failed.deliveries.len());
+/// }
+/// # }
+/// ```
+#[derive(Debug, thiserror::Error)]
+#[error("the transaction was not committed: {why}")]
+#[non_exhaustive]
+pub struct NotCommitted {
+    /// Refusal of the disk or of a log.
+    pub why: Refused,
+    /// Deliveries that the transaction should have acknowledged.
+    pub deliveries: Vec<Delivery>,
+}
+
+impl Transaction {
+    pub(crate) fn new(node: Node) -> Self {
+        Self {
+            node,
+            along: Along::default(),
+            acked: Vec::new(),
+            pushed: Vec::new(),
+            published: Vec::new(),
+            ended: 0,
+            entries: Vec::new(),
+        }
+    }
+
+    /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so that a crash may lose
+    /// their results too. With [`commit_lazily`](Self::commit_lazily), results that leave through an outbox soon then
+    /// cost no write, and the messages do not come back if the commit fails. Call this before anything is added.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    pub const fn give_up_atomicity(&mut self) {
+        self.along.is_from_qos_0 = true;
+    }
+
+    /// Pushes a message into a queue. Its consumers receive the message after the commit.
+    ///
+    /// # Errors
+    /// Fails if the message is invalid or if the queue refuses it.
+    pub fn push(&mut self, queue: &str, message: impl Into<Message>) -> Result<(), PublishError> {
+        self.produce(&[Product { queue: Some(queue.to_owned()), message: message.into() }])
+    }
+
+    /// Publishes a message to its topic with the commit.
+    ///
+    /// # Errors
+    /// Fails if the message is invalid or if a queue that is bound to the topic refuses it.
+    pub fn publish(&mut self, message: Message) -> Result<(), PublishError> {
+        self.produce(&[Product { queue: None, message }])
+    }
+
+    /// Pushes and publishes all of the messages, or none of them if a queue refuses one. Refusals of the frontend's
+    /// subscribers are only counted.
+    ///
+    /// # Errors
+    /// Fails if a message is invalid or if a queue refuses it. No message of this call stays in a queue.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    pub fn produce(&mut self, products: &[Product]) -> Result<(), PublishError> {
+        self.take(products, None, false)
+    }
+
+    /// Acknowledges a message and pushes the messages that were produced from it. With `why_dead`, the message also
+    /// goes to the dead letters of its queue, as with [`dead_letter`](Self::dead_letter).
+    ///
+    /// # Errors
+    /// Fails if a queue refuses a message. No message of this call stays in a queue, and the delivery is returned.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+    pub fn finish(
+        &mut self,
+        delivery: Delivery,
+        products: &[Product],
+        why_dead: Option<&str>,
+    ) -> Result<(), (Delivery, PublishError)> {
+        match self.take(products, why_dead.map(|why| (&delivery, why)), delivery.is_tapped_by_rule()) {
+            Ok(()) => {
+                self.ack(delivery);
+                Ok(())
+            }
+            Err(error) => Err((delivery, error)),
+        }
+    }
+
+    fn take(
+        &mut self,
+        products: &[Product],
+        dead: Option<(&Delivery, &str)>,
+        is_tapped: bool,
+    ) -> Result<(), PublishError> {
+        let mut step = Step::default();
+        step.along.is_from_qos_0 = self.along.is_from_qos_0;
+        let mut published = Vec::new();
+        let mut taken =
+            products.iter().try_for_each(|product| step.push(&self.node, product, is_tapped, &mut published));
+        if let Some((delivery, why)) = dead {
+            taken = taken.and_then(|()| step.dead_letter(&self.node, delivery, why));
+        }
+        if let Err(error) = taken {
+            step.take_back(&self.node);
+            return Err(error);
+        }
+        // From here on, nothing can be refused.
+        self.published.append(&mut published);
+        self.along.append(step.along);
+        self.pushed.append(&mut step.pushed);
+        self.ended += step.ended;
+        Ok(())
+    }
+
+    /// Acknowledges a message with the commit. Until then, the message stays with its consumer.
+    pub fn ack(&mut self, delivery: Delivery) {
+        self.acked.push(delivery);
+    }
+
+    /// Moves a message to the dead letters of its queue with the commit, with `why` as the reason. A message that is a
+    /// dead letter already is deleted.
+    ///
+    /// # Errors
+    /// Fails if the dead letters do not accept the message. The delivery is returned.
+    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+    pub fn dead_letter(&mut self, delivery: Delivery, why: &str) -> Result<(), (Delivery, PublishError)> {
+        self.finish(delivery, &[], Some(why))
+    }
+
+    /// Writes a table entry, or deletes it if `value` is `None`.
+    ///
+    /// # Errors
+    /// Fails if the key or the value is too long, or if the table is full.
+    pub fn set(&mut self, table: &Table, key: &str, value: Option<Vec<u8>>) -> Result<(), TableError> {
+        table.check(key, value.as_deref())?;
+        if let Some(change) = table.moves(key, value.as_deref()) {
+            self.along.draft.when_durable(change);
+        }
+        self.entries.push((table.clone(), key.to_owned(), value));
+        Ok(())
+    }
+
+    /// Returns the changes of a frontend that join the commit.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    pub const fn along(&mut self) -> &mut Along {
+        &mut self.along
+    }
+
+    /// Returns true if the transaction is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.acked.is_empty()
+            && self.pushed.is_empty()
+            && self.published.is_empty()
+            && self.entries.is_empty()
+            && self.along.records.is_empty()
+            && self.along.draft.is_empty()
+    }
+
+    /// Commits the transaction and waits until it is durable.
+    ///
+    /// # Errors
+    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
+    /// acknowledged messages are delivered again.
+    pub async fn commit(self) -> Result<(), NotCommitted> {
+        self.commit_with(Store::submit).await
+    }
+
+    /// Like [`commit`](Self::commit), but spares the disk a sync where possible. A power cut may undo the whole
+    /// transaction, and the acknowledged messages then come again. Acknowledgements of unwritten messages cost no
+    /// write.
+    ///
+    /// # Errors
+    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
+    /// acknowledged messages are delivered again.
+    pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
+        let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.along.records.is_empty();
+        let has_changes = !self.entries.is_empty() || !self.along.draft.is_empty();
+        // A log may refuse its records for now, and the sources then have to come again.
+        let may_lose_outputs = self.along.is_from_qos_0 && self.along.records.is_empty();
+        if may_lose_outputs || !has_outputs && !has_changes {
+            Delivery::ack_all(std::mem::take(&mut self.acked));
+        }
+        // In a cluster, the other nodes learn that the sources are done, and would not deliver them again.
+        let unsynced_qos_max = u8::from(!self.node.parts.queues.replicator.is_on());
+        let must_sync = has_outputs && self.acked.iter().any(|source| source.sent().qos > unsynced_qos_max);
+        self.commit_with(if must_sync { Store::submit } else { Store::write }).await
+    }
+
+    async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
+        let node = self.node.clone();
+        let prepared = match await_sources(&node, &self.acked).await {
+            Ok(()) => append(std::mem::take(&mut self.along.records)).await,
+            refused => refused,
+        };
+        if let Err(why) = prepared {
+            // Dropping the transaction removes the pushed messages.
+            return Err(NotCommitted { why, deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
+        }
+        for (queue, position) in self.acked.iter().filter_map(Delivery::in_store) {
+            self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
+        }
+        if let Err(why) = publish::show(&node, &std::mem::take(&mut self.published), Some(&mut self.along)) {
+            node.parts.services.drops.add(reason_of(why), 1);
+        }
+        let commit = match node.parts.services.journal() {
+            Some(journal) if !self.along.draft.is_empty() || self.along.awaits_earlier => {
+                let commit = submit(journal.store(), std::mem::take(&mut self.along.draft));
+                self.along.told.drain(..).for_each(|tell| tell(commit));
+                Some(commit)
+            }
+            _ => None,
+        };
+        let acked = std::mem::take(&mut self.acked);
+        let pushed = std::mem::take(&mut self.pushed);
+        let_go(&node, &pushed);
+        let mut elsewhere = std::mem::take(&mut self.along.confirmations);
+        if node.parts.queues.replicator.is_on() {
+            elsewhere.extend(
+                by_queue(&pushed).filter_map(|(queue, all)| queue.await_copies(&node.parts.queues, all.len() as u64)),
+            );
+        }
+        if let (Some(commit), Some(journal)) = (commit, node.parts.services.journal())
+            && !journal.store().ended(commit).await
+        {
+            end_refused(&node, &pushed);
+            return Err(NotCommitted { why: journal.refusal(), deliveries: acked });
+        }
+        // Other nodes get the results before they learn that the sources are done.
+        for confirmation in elsewhere {
+            // The results are durable at this node, whatever the others answer.
+            let _ = confirmation.wait().await;
+        }
+        if node.parts.queues.replicator.is_under_replicated() {
+            acked.iter().for_each(Delivery::hide_end);
+        }
+        let entries: BTreeMap<_, _> =
+            self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();
+        for ((_, key), (table, value)) in entries {
+            table.take_in(key, value.as_deref());
+            table.share(key, value.as_deref());
+        }
+        Delivery::ack_all(acked);
+        node.parts.services.drops.add(Reason::RejectedByConsumer, self.ended);
+        Ok(())
+    }
+}
+
+/// Returns the messages that the store could not write to their queues, which drop them. No transaction with such a
+/// message can succeed. An acknowledgement would be wrong, because another node may have stored the message.
+fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
+    let is_withdrawn =
+        |one: &mut Delivery| one.in_store().and(one.envelope().ticket()).is_some_and(Ticket::is_withdrawn);
+    for delivery in deliveries.extract_if(.., is_withdrawn) {
+        // The lease may have ended meanwhile.
+        let _ = delivery.release();
+    }
+    deliveries
+}
+
+/// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
+/// messages would be published again. Fails if the store could not write one of the messages.
+async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
+    let Some(journal) = node.parts.services.journal() else { return Ok(()) };
+    let store = journal.store();
+    let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
+    deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
+    // At-most-once messages have left the store before their delivery.
+    let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
+    let mut underway: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
+    for round in 0..ROUNDS_MAX {
+        if underway.iter().any(|ticket| ticket.is_withdrawn()) {
+            return Err(journal.refusal());
+        }
+        underway.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
+        if underway.is_empty() {
+            return Ok(());
+        }
+        let last = store.last();
+        store.hurry();
+        store.ended(last).await;
+        // The publisher may not have submitted the message yet, which takes microseconds.
+        if round > 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+    Ok(()) // the publisher has panicked, and the message will never be stored
+}
+
+async fn append(records: Vec<PreparedRecord>) -> Result<(), Refused> {
+    for appending in records.into_iter().map(|append| append()).collect::<Result<Vec<_>, _>>()? {
+        appending.wait().await?;
+    }
+    Ok(())
+}
+
+impl Drop for Transaction {
+    /// Reverts a transaction that was not committed.
+    fn drop(&mut self) {
+        if !self.pushed.is_empty() {
+            let along = std::mem::take(&mut self.along);
+            let pushed = std::mem::take(&mut self.pushed);
+            Step { along, pushed, ended: 0 }.take_back(&self.node);
+        }
+    }
+}
+
+/// Effects of one call of [`Transaction::produce`].
+#[derive(Default)]
+struct Step {
+    along: Along,
+    pushed: Vec<Pushed>,
+    /// Number of deleted dead letters.
+    ended: u64,
+}
+
+impl Step {
+    fn push(
+        &mut self,
+        node: &Node,
+        product: &Product,
+        is_tapped: bool,
+        published: &mut Vec<(Stored, Sent)>,
+    ) -> Result<(), PublishError> {
+        let queues = &node.parts.queues;
+        let Product { queue, message } = product;
+        let message = &*if queue.is_none() { publish::outgoing(node, message) } else { Cow::Borrowed(message) };
+        let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
+        let built = message.build(queues.services.clock.now_ms(), &default_topic)?;
+        let Destinations { queues, records, is_shown } =
+            publish::destinations(node, queue.as_deref(), message, &built)?;
+        for queue in queues {
+            let definition = queue.definition();
+            let options = message.push_options(&built, &definition).tapped(is_tapped || is_shown);
+            self.push_one(node, queue.shared_queue(), &built, &options)?;
+        }
+        self.along.records.extend(records);
+        if is_shown {
+            published.push((built, message.sent));
+        }
+        Ok(())
+    }
+
+    fn dead_letter(&mut self, node: &Node, delivery: &Delivery, why: &str) -> Result<(), PublishError> {
+        let Some(dead) = delivery.dead_letters()? else {
+            self.ended += 1;
+            return Ok(());
+        };
+        let options = delivery.as_dead_letter(node.parts.services.clock.unix_ms());
+        if let Some(letter) = &options.extra.dead {
+            node.parts.queues.dead_letters.log.note(node.parts.services.clock.now_ms(), letter, Some(why));
+        }
+        let push = PushInDraft {
+            message: &with_reason(delivery.message(), Some(why)),
+            options: &options,
+            time_unix_ms: Some(delivery.time_unix_ms()),
+            is_own: true,
+            is_held: true,
+            deferral: None,
+        };
+        self.push_in_draft(node, &dead, push)
+    }
+
+    fn push_one(
+        &mut self,
+        node: &Node,
+        shared_queue: &Arc<SharedQueue>,
+        message: &Stored,
+        options: &PushOptions,
+    ) -> Result<(), PublishError> {
+        let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.along.is_from_qos_0);
+        let push = PushInDraft { message, options, time_unix_ms: None, is_own: false, is_held: true, deferral };
+        self.push_in_draft(node, shared_queue, push)
+    }
+
+    fn push_in_draft(
+        &mut self,
+        node: &Node,
+        shared_queue: &Arc<SharedQueue>,
+        push: PushInDraft<'_>,
+    ) -> Result<(), PublishError> {
+        let queues = &node.parts.queues;
+        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.along.draft);
+        let pushed = pushed.map_err(|why| PublishError::Refused { topic: push.message.topic().to_owned(), why })?;
+        if !pushed.is_duplicate {
+            self.pushed.push(Pushed {
+                shared_queue: Arc::clone(shared_queue),
+                position: pushed.position,
+                is_held: pushed.is_held,
+            });
+        }
+        Ok(())
+    }
+
+    /// Removes the pushed messages, except those that consumers have already received from queues in memory.
+    fn take_back(mut self, node: &Node) {
+        self.along.draft.withdraw();
+        end_refused(node, &self.pushed);
+        for Pushed { shared_queue, position, .. } in &self.pushed {
+            shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));
+        }
+        let_go(node, &self.pushed);
+    }
+}
+
+/// Removes messages from their queues that the store has refused.
+fn end_refused(node: &Node, pushed: &[Pushed]) {
+    for (shared_queue, _) in by_queue(pushed) {
+        shared_queue.with(&node.parts.queues, |state, _| state.machine.end_void());
+    }
+}
+
+/// Lets the queues deliver again.
+fn let_go(node: &Node, pushed: &[Pushed]) {
+    for (shared_queue, all) in by_queue(pushed) {
+        let held: Vec<Position> = all.iter().filter(|one| one.is_held).map(|one| one.position).collect();
+        if !held.is_empty() {
+            shared_queue.let_go(&node.parts.queues, &held);
+        }
+    }
+}
+
+/// Returns the queues, each with its messages.
+fn by_queue(pushed: &[Pushed]) -> impl Iterator<Item = (&Arc<SharedQueue>, Vec<&Pushed>)> {
+    let mut queues: BTreeMap<QueueKey, (&Arc<SharedQueue>, Vec<&Pushed>)> = BTreeMap::new();
+    for one in pushed {
+        queues.entry(one.shared_queue.key).or_insert((&one.shared_queue, Vec::new())).1.push(one);
+    }
+    queues.into_values()
+}

@@ -1,0 +1,31 @@
+//! Decodes messages that were read back from the store.
+
+use std::sync::Arc;
+
+use primer_core::queue::Stub;
+
+use super::record;
+use crate::{
+    clock::Clock,
+    message::item::Item,
+    store::{Loaded, LoadedMessage, Whereabouts, content},
+};
+
+/// Decodes a message that was read from the store.
+pub(crate) fn read(clock: &Clock, loaded: &Loaded, stub: &Stub) -> Option<Item> {
+    decode(clock, loaded.message.as_ref()?, stub, &mut None)
+}
+
+/// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
+pub(super) fn decode(
+    clock: &Clock,
+    loaded: &LoadedMessage<impl AsRef<[u8]>>,
+    stub: &Stub,
+    last: &mut Option<Arc<str>>,
+) -> Option<Item> {
+    let note = record::read_note_after(loaded.note.as_ref(), last)?;
+    let expires_at_ms = stub.deadline_ms(clock.from_steady_ms(note.expires_unix_ms(loaded.expires_unix_ms)));
+    let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
+    let at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
+    Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))
+}

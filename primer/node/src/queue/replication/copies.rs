@@ -1,0 +1,65 @@
+//! Encoding of the copies of messages that go to other nodes.
+
+use primer_mesh::{
+    link::wire::Content as _,
+    queue::wire::{Bytes, BytesMut, QueueMessage},
+    session::MessageId,
+};
+
+use crate::{
+    cluster::Forwarded,
+    limits::{COPIES_BUFFER_BYTES, COPY_HEAD_BYTES},
+    message::item::Item,
+    queue::{queues::Queues, record},
+    store::Whereabouts,
+};
+
+/// Encoder of messages for another node.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    scratch: Vec<u8>,
+    buffer: BytesMut,
+}
+
+impl Encoder {
+    /// Encodes a message. Deadlines travel as the time left.
+    pub(crate) fn encode(
+        &mut self,
+        queues: &Queues,
+        now_ms: u64,
+        item: &Item,
+        message_id: Option<MessageId>,
+    ) -> QueueMessage {
+        let scratch = &mut self.scratch;
+        scratch.reserve(item.message.len() + COPY_HEAD_BYTES);
+        record::note(scratch, item.priority, item.time_unix_ms, &item.extra(), message_id);
+        let note_len = scratch.len();
+        Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
+        let mut content = self.take_encoded();
+        let note = content.split_to(note_len);
+        let due_ms = item.due_unix_ms().map(|due| queues.services.clock.from_steady_ms(Some(due)));
+        QueueMessage { note, content, delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms), window_ms: 0 }
+    }
+
+    /// Empties `scratch`. A small message moves to the shared buffer, and a large one keeps its allocation.
+    fn take_encoded(&mut self) -> Bytes {
+        if self.scratch.len() > COPIES_BUFFER_BYTES / 2 {
+            return std::mem::take(&mut self.scratch).into();
+        }
+        if self.buffer.capacity() < self.scratch.len() {
+            self.buffer = BytesMut::with_capacity(COPIES_BUFFER_BYTES);
+        }
+        self.buffer.extend_from_slice(&self.scratch);
+        self.scratch.clear();
+        self.buffer.split().freeze()
+    }
+}
+
+pub(crate) fn decode(now_ms: u64, message: &QueueMessage) -> Option<(Item, Option<MessageId>)> {
+    let note = record::read_note(&message.note)?;
+    let content = Forwarded::decode(now_ms, &message.content)?;
+    Some((
+        Item::new(content.message, Whereabouts::Nowhere, note.time_unix_ms, note.priority, note.extra),
+        note.message_id,
+    ))
+}

@@ -1,0 +1,98 @@
+//! Packets about queues for one node. Queues take turns when the link is full.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
+use primer_mesh::{
+    id::NodeId,
+    limits::PAGE_BYTES_MAX,
+    link::congestion_window::CongestionWindow,
+    queue::{
+        schedule::RoundRobin,
+        wire::{Message as _, Packet},
+    },
+};
+use tokio::{sync::Semaphore, time::Instant};
+
+use super::replicator::Replicator;
+use crate::cluster::{Cluster, Encoded};
+
+/// Maximum number of pages from the store in memory, for each node.
+const READS_MAX: usize = 64;
+
+/// Packets for one node. No packet is dropped while the node is a member.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    pub(crate) reads: Arc<Semaphore>,
+    /// Encoded packets. Packets that are joined decode as one packet.
+    filling: Vec<u8>,
+    unsent: VecDeque<Encoded<Packet>>,
+    window: Arc<Mutex<CongestionWindow>>,
+    /// Queues that wait for room.
+    line: RoundRobin,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            filling: Vec::new(),
+            unsent: VecDeque::new(),
+            window: Arc::default(),
+            line: RoundRobin::default(),
+        }
+    }
+}
+
+impl Outbox {
+    pub(crate) fn room(&self, now_ms: u64) -> usize {
+        self.window.lock().room(now_ms)
+    }
+
+    pub(super) fn restart(&self) {
+        self.window.lock().restart();
+    }
+
+    pub(super) fn line_up(&mut self, queue: u64) {
+        self.line.add(queue);
+    }
+
+    /// Returns the next waiting queue, if there is room.
+    pub(super) fn next_in_line(&mut self, now_ms: u64) -> Option<u64> {
+        self.line.take_if(|| self.window.lock().room(now_ms) > 0)
+    }
+
+    pub(super) fn add(&mut self, now_ms: u64, packet: &Packet) {
+        let before = self.filling.len();
+        // Encoding into a vector cannot fail.
+        let _ = packet.encode(&mut self.filling);
+        self.window.lock().add(now_ms, self.filling.len() - before);
+        if self.filling.len() >= PAGE_BYTES_MAX {
+            self.seal();
+        }
+    }
+
+    pub(super) fn send(&mut self, cluster: &Cluster, to: NodeId, replicator: &Arc<Replicator>, now_ms: u64) {
+        self.seal();
+        while let Some(answer) = self.unsent.front().and_then(|packet| cluster.try_send(to, packet)) {
+            let bytes = self.unsent.pop_front().map_or(0, |packet| packet.encoded_len());
+            let window = Arc::clone(&self.window);
+            let replicator = Arc::clone(replicator);
+            let sent = Instant::now();
+            answer.then(move |_| {
+                let mut window = window.lock();
+                if window.room(now_ms) == 0 {
+                    replicator.has_work.notify_one();
+                }
+                window.answer(now_ms + sent.elapsed().as_millis() as u64, now_ms, bytes);
+            });
+        }
+    }
+
+    fn seal(&mut self) {
+        let payload = &std::mem::take(&mut self.filling);
+        if !payload.is_empty() {
+            self.unsent.push_back(Encoded::of_bytes(payload));
+        }
+    }
+}

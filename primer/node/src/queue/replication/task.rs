@@ -1,0 +1,265 @@
+//! Task that exchanges the packets about queues, and keeps the time of the replicas.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak, atomic::Ordering},
+    task::Waker,
+    time::Duration,
+};
+
+use primer_core::commit::Refused;
+use primer_mesh::{
+    limits::QUEUES_PER_TURN_MAX,
+    queue::{
+        schedule::{Leftover, Schedule},
+        wire::{Packet, Part},
+    },
+    session::View,
+};
+
+use super::{
+    handover,
+    outbox::Outbox,
+    replicated::Holds,
+    replicator::{REMOVED, Replicator, Work},
+};
+use crate::{
+    cluster::{Cluster, NodeId, Redundancy, Responder, UnderReplicated},
+    limits::COPIES_DISK_PERCENT,
+    queue::{
+        queues::Queues,
+        shared_queue::{QueueKey, SharedQueue},
+        state::QueueState,
+    },
+    store::{CommitId, Journal},
+};
+
+/// Share of the disk limit below which a full node has room again, in percent.
+const ROOM_PERCENT: u64 = 50;
+
+/// Gives all queues replicas from now on.
+pub(crate) fn begin_replication(queues: &Queues, cluster: &Cluster, redundancy: Redundancy) {
+    // Only the first call has an effect.
+    let _ = queues.replicator.redundancy.set(redundancy);
+    let replicator = Arc::clone(&queues.replicator);
+    queues
+        .services
+        .channels
+        .serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
+    Task::new(cluster).tell_disk_state(queues);
+    queues.replicator.is_on.store(true, Ordering::Release);
+}
+
+/// Starts the task, which ends with the cluster or with the last handle of the node.
+pub(crate) fn run_replication(queues: &Arc<Queues>, cluster: &Cluster) {
+    crate::system::spawn(Task::new(cluster).run(Arc::downgrade(queues), Arc::clone(&queues.replicator)));
+}
+
+#[derive(Debug)]
+struct Task {
+    cluster: Cluster,
+    outboxes: BTreeMap<NodeId, Outbox>,
+    schedule: Schedule,
+    /// View for which all queues have got a turn.
+    view: Arc<View>,
+    /// Last failed commit whose messages have left their queues.
+    cleared: Option<CommitId>,
+}
+
+impl Task {
+    fn new(cluster: &Cluster) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            outboxes: BTreeMap::new(),
+            schedule: Schedule::default(),
+            view: Arc::default(),
+            cleared: None,
+        }
+    }
+
+    async fn run(mut self, weak: Weak<Queues>, replicator: Arc<Replicator>) {
+        while let Some(queues) = weak.upgrade().map(|queues| queues.handle()) {
+            if self.cluster.has_ended() {
+                return handover::end_replication(&queues);
+            }
+            self.tick(&queues);
+            drop(queues);
+            if let Some(pause) = self.schedule.pause_ms().map(Duration::from_millis) {
+                // New work and the end of the pause both lead to the next tick.
+                let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
+            }
+            tokio::task::yield_now().await; // more work shares a packet
+        }
+    }
+
+    fn tick(&mut self, queues: &Arc<Queues>) {
+        let now_ms = queues.services.clock.now_ms();
+        let Work { packets, changed, moved } = std::mem::take(&mut *queues.replicator.work.lock());
+        self.schedule.add(changed);
+        let view = Arc::clone(self.cluster.membership().queues());
+        if !Arc::ptr_eq(&view, &self.view) {
+            self.view = view;
+            self.outboxes.values().for_each(Outbox::restart);
+            self.schedule.restart(queues.registry.all().iter().map(|queue| queue.key.0));
+        }
+        if self.schedule.tick(now_ms) {
+            self.tell_disk_state(queues);
+            let peers = self.cluster.peers();
+            self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
+        }
+        for (queue, position) in moved {
+            let Some(queue) = queues.registry.by_key(QueueKey(queue)) else { continue };
+            queue.with(queues, |state, _| state.end_move(queues, position));
+        }
+        let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
+        self.clear_refused(queues);
+        Self::receive(queues, packets);
+        for _ in 0..QUEUES_PER_TURN_MAX {
+            let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
+            queues.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(queues, queue));
+        }
+        self.schedule.add(std::mem::take(&mut queues.replicator.work.lock().changed));
+        for key in self.schedule.take_due() {
+            queues.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(queues, queue));
+        }
+        queues.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
+        if !self.schedule.is_behind() && self.view.others().next().is_some() {
+            queues.replicator.handle_queues_in_step();
+        }
+        responders.into_iter().for_each(Responder::confirm);
+        self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &queues.replicator, now_ms));
+    }
+
+    /// Tells all nodes when the local disk becomes full or unwritable, or recovers.
+    fn tell_disk_state(&self, queues: &Queues) {
+        let view = Arc::clone(self.cluster.membership().sessions());
+        let (was_full, was_unwritable) =
+            view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
+        let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
+        let is_hung = queues.services.journal().is_some_and(Journal::look_for_hang);
+        let is_full = is_hung
+            || queues
+                .services
+                .journal()
+                .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
+        let is_unwritable = is_hung || queues.services.journal().is_some_and(|one| one.takes_writes().is_err());
+        if (is_full, is_unwritable) != (was_full, was_unwritable) {
+            self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
+        }
+    }
+
+    /// Removes the messages of failed commits before the store takes the next copies. Until then they count as seen, so
+    /// that other nodes would send the later messages first.
+    fn clear_refused(&mut self, queues: &Arc<Queues>) {
+        let Some(journal) = queues.services.journal().filter(|journal| journal.admits().is_ok()) else { return };
+        let failed = journal.store().last_failed();
+        if std::mem::replace(&mut self.cleared, failed) != failed {
+            for queue in queues.registry.all() {
+                queue.with(queues, |state, _| state.machine.end_void());
+            }
+        }
+    }
+
+    fn receive(queues: &Arc<Queues>, packets: Vec<Packet>) {
+        let mut wakers = Vec::new();
+        for Packet { from, parts } in packets {
+            for part in parts {
+                let Ok(queue) = queues.registry.get_or_add(&part.queue) else { continue };
+                queue.with(queues, |state, now_ms| {
+                    queue.replicate(queues, state, now_ms);
+                    state.place(queues, now_ms);
+                    queue.receive_copies(queues, state, now_ms, NodeId(from), &part, &mut wakers);
+                    let commit = state.commit_to_confirm(queues, &part);
+                    state.sync_first(queues, queue.key, commit, Holds::Updates);
+                    queue.receive_dispatches(queues, state, now_ms, NodeId(from), part, &mut wakers);
+                });
+            }
+        }
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Lets one queue act, and adds its parts to the outboxes.
+    fn poll(&mut self, queues: &Arc<Queues>, queue: &Arc<SharedQueue>) {
+        let mut guard = queue.state.lock();
+        let state = &mut *guard;
+        let now_ms = queues.services.clock.now_ms();
+        let mut wakers = Vec::new();
+        let is_awake = self.cluster.is_awake(now_ms);
+        let mut is_waiting = !is_awake;
+        state.place(queues, now_ms);
+        if let Some(replicated) = &mut state.replicated {
+            replicated.is_scheduled = true;
+            is_waiting |= replicated.end_lost_consumers(now_ms);
+            replicated.release_permits();
+        }
+        if is_awake {
+            is_waiting |= self.elect(queues, queue, state, now_ms);
+            state.answer_waiters(queues, now_ms);
+        }
+        let holds = state.holds(queues);
+        queue.drive(queues, state, now_ms, &mut wakers);
+        let may_lack_copies = state.redundancy(queues).under_replicated == UnderReplicated::Accept;
+        let message_bytes = state.machine.bytes().checked_div(state.machine.len() as u64);
+        let known = state.replicated.as_mut().map(|replicated| {
+            replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
+            replicated.review_hidden_ends(now_ms, &state.machine, queues.replicator.is_under_replicated());
+            replicated.share_figures(&state.machine);
+            (Arc::clone(replicated.view()), replicated.writer())
+        });
+        let known = known.filter(|_| holds != Some(Holds::Everything));
+        let mut has_more = false;
+        for (to, writer) in known.iter().flat_map(|(view, writer)| view.others().map(|to| (to, *writer))) {
+            let outbox = self.outboxes.entry(to).or_default();
+            let mut part = Part::default();
+            let room = outbox.room(now_ms);
+            let has_copies = holds.is_none() && queue.send_copies(queues, state, now_ms, to, outbox, &mut part);
+            let has_rest = state.send_dispatches(queues, now_ms, to, room, &mut part) || has_copies;
+            if has_rest && room == 0 {
+                outbox.line_up(queue.key.0);
+            }
+            is_waiting |= has_rest;
+            has_more |= !part.copies.is_empty() || !part.dispatches.is_empty();
+            if part != Part::default() {
+                let parts = vec![Part { queue: queue.name.to_string(), writer, exists: queue.is_known(), ..part }];
+                outbox.add(now_ms, &Packet { from: self.cluster.node().0, parts });
+            }
+        }
+        if let Some(replicated) = &mut state.replicated {
+            replicated.is_scheduled = has_more;
+            let is_waiting = is_waiting || !replicated.replica.is_idle();
+            let is_behind = replicated.replica.is_behind() || replicated.replica.owes_copies();
+            let leftover = Leftover { has_more, is_waiting, is_behind };
+            self.schedule.end_turn(queue.key.0, leftover);
+        }
+        drop(guard);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Moves leader and token, and drops surplus copies. Returns true while groups wait for the token.
+    fn elect(&self, queues: &Arc<Queues>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
+        let name = &*queue.name;
+        let Some(replicated) = &mut state.replicated else { return false };
+        let is_removed = |node: NodeId| queues.tables.value(REMOVED, &node.to_string()).is_some();
+        let election = replicated.elect(now_ms, &state.machine, is_removed);
+        if election.is_adopted {
+            queues.replicator.counters.lock().adopted += 1;
+        }
+        if let Some(token_holder) = election.silent_token_holder {
+            tracing::warn!(
+                "The at-most-once groups of the queue {name:?} wait for {}, which may still deliver their messages. If \
+                 that node is gone for good, run `primer cluster forget {token_holder}`",
+                self.cluster.name_of(token_holder)
+            );
+        }
+        if election.has_token_moved {
+            state.keep_summary(now_ms, true);
+            let commit = state.submit(queues);
+            state.sync_first(queues, queue.key, commit, Holds::Everything);
+        }
+        if let Some(messages @ 1..) = state.replicated.as_mut().map(|one| one.drop_surplus(now_ms, &mut state.machine))
+        {
+            tracing::debug!(queue = name, messages, "Dropped copies that other nodes hold");
+        }
+        election.awaits_token
+    }
+}

@@ -1,0 +1,113 @@
+//! Request and response over queues. The caller sets a response topic, `$reply/ID`, and waits for a message there.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use primer_core::address::{REPLY, Target};
+use tokio::sync::oneshot;
+
+use super::{Envelope, PushError, queues::Queues};
+use crate::{
+    cluster::NodeId,
+    message::{Message, item::Item},
+    services::Services,
+};
+
+/// Calls that wait for an answer.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    waiting: Mutex<HashMap<Box<str>, oneshot::Sender<Envelope>, foldhash::fast::RandomState>>,
+    next: AtomicU64,
+}
+
+/// Error of a call without an answer.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// use std::time::Duration;
+/// use primer::error::CallError;
+/// let soon = Duration::from_millis(10);
+/// let nobody = node.queue("jobs")?.call("are you there?", soon).await;
+/// assert_eq!(nobody.unwrap_err(), CallError::TimedOut(soon));
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The queue did not accept the message.
+    #[error(transparent)]
+    Push(#[from] PushError),
+    /// No answer arrived in time. A consumer may have handled the message nevertheless. The message expires with the
+    /// call, unless it has a time to live of its own.
+    #[error("no answer came within {0:?}")]
+    TimedOut(Duration),
+}
+
+/// Registration of a waiting call. Dropping the registration removes the call.
+pub(crate) struct Waiting<'c> {
+    calls: &'c Calls,
+    topic: Box<str>,
+    number: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.calls.waiting.lock().remove(&self.topic);
+    }
+}
+
+impl Waiting<'_> {
+    /// Gives a request the response topic and the correlation data of the call.
+    pub(crate) fn ask(&self, request: Message) -> Message {
+        request.answered_at(&self.topic, &self.number.to_be_bytes())
+    }
+}
+
+impl Calls {
+    /// Registers a call, and returns the receiver of its answer.
+    pub(crate) fn begin(&self, services: &Services) -> (Waiting<'_>, oneshot::Receiver<Envelope>) {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let node = services.cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
+        let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", services.clock.unix_ms()).into();
+        let (tell, told) = oneshot::channel();
+        self.waiting.lock().insert(topic.clone(), tell);
+        (Waiting { calls: self, topic, number }, told)
+    }
+
+    /// Passes an answer to the waiting call. Returns true if the call still waited.
+    pub(crate) fn answer(&self, topic: &str, answer: Envelope) -> bool {
+        let waiting = self.waiting.lock().remove(topic);
+        waiting.is_some_and(|waiting| waiting.send(answer).is_ok())
+    }
+}
+
+/// Answers a message that has a response topic.
+pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
+    let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
+    let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
+    let mut message = Message::new(payload).topic(topic);
+    if let Some(data) = asked.correlation_data() {
+        message = message.correlation_data(data);
+    }
+    if let Some(node) = queues.node.upgrade() {
+        node.publish_unawaited(&message);
+    }
+}
+
+/// Passes a message published to a response topic to its waiting call, at the node that the topic names.
+pub(crate) fn deliver(calls: &Calls, services: &Services, message: &primer_core::message::Message) -> bool {
+    let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
+    if let Some((cluster, node)) = services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
+        return cluster.send_reply(node, message);
+    }
+    let item = Item::plain(message.clone(), services.clock.unix_ms());
+    calls.answer(message.topic(), Envelope::new(Arc::new(item), primer_core::queue::Position(0)))
+}

@@ -1,0 +1,381 @@
+//! Durable store of a node: wraps the store of `primer-storage` and converts times and refusals.
+
+pub mod content;
+pub(crate) mod eviction;
+pub(crate) mod table_name;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use parking_lot::Mutex;
+use primer_core::{
+    backlog::{Position, Span, Stub, Tolerance},
+    commit::{Durable, Refused},
+};
+use primer_mesh::disk_stall::StallDetector;
+use primer_storage::Refusal;
+use prost::Message as _;
+
+use crate::{
+    budget::Budget,
+    clock::{Clock, millis},
+    watched::Watched,
+};
+
+pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
+pub use crate::clock::Stamp;
+pub use primer_storage::{
+    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, Figures, Folder, FolderError, Image, ImageHandle,
+    Intervals, Loaded, LoadedMessage, Move, OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions,
+    Promptness, QueueId, QueueState, Report, Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear,
+    Whereabouts,
+    limits::BUDGET_BYTES_MIN,
+    offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
+};
+
+/// Internal queue of the node, for its retained messages.
+#[derive(Debug)]
+pub struct OwnQueue {
+    /// Number of the queue in the store.
+    pub id: QueueId,
+    next: AtomicU64,
+}
+
+impl OwnQueue {
+    /// Creates a queue whose next message gets this position.
+    #[must_use]
+    pub const fn new(id: QueueId, next: u64) -> Self {
+        Self { id, next: AtomicU64::new(next) }
+    }
+
+    /// Marks a position as taken by a message that was found in the store. The store's state lists only positions of
+    /// messages that are gone.
+    pub fn take(&self, position: u64) {
+        self.next.fetch_max(position.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// Returns the position for a new message.
+    pub fn next(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
+/// Place of a message in an internal queue and in the store.
+#[derive(Debug, Clone)]
+pub struct StoredMessage {
+    /// Position in the queue.
+    pub position: u64,
+    /// Place in the store.
+    pub at: Whereabouts,
+}
+
+impl StoredMessage {
+    /// Creates the place of a message that is about to be submitted.
+    #[must_use]
+    pub fn with(position: u64, ticket: &Arc<Ticket>) -> Self {
+        Self { position, at: Whereabouts::With(Arc::clone(ticket)) }
+    }
+
+    /// Returns the change that removes the message from the queue.
+    #[must_use]
+    pub fn gone(self, queue: QueueId) -> Change {
+        Change::Gone { queue, position: self.position, floor: 0, at: done_with(self.at) }
+    }
+
+    /// Returns the move that removes the message from the queue if the rest of its commit becomes durable.
+    #[must_use]
+    pub fn moves(self, queue: QueueId) -> Move {
+        Move::Gone { queue, position: self.position, at: self.at }
+    }
+}
+
+/// Releases a message that may not be written yet. Returns the place that the change about its end has to name.
+#[must_use]
+pub fn done_with(at: Whereabouts) -> Whereabouts {
+    match at {
+        Whereabouts::With(ticket) => Store::release(&ticket),
+        other => other,
+    }
+}
+
+/// Releases a message whose queue is dropped, so that the store need not write it.
+pub fn release(at: &Whereabouts) {
+    if let Whereabouts::With(ticket) = at {
+        // No change names the message.
+        let _ = Store::release(ticket);
+    }
+}
+
+/// Returns the request for a stored message of a queue.
+#[must_use]
+pub const fn want(queue: QueueId, stub: &Stub) -> Want {
+    Want { sequence: stub.reference, slack: stub.tolerance.references, queue, position: stub.position.0 }
+}
+
+/// Returns the messages of a run as a queue keeps them. Each costs `overhead_bytes` beside its content.
+#[must_use]
+pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
+    let all = Stub {
+        position: Position(run.position),
+        reference: run.sequence,
+        len: run.len,
+        cost: run.content_len.saturating_add(u32::from(run.count) * overhead_bytes),
+        expires_at_ms: clock.from_steady_ms(run.outline.expires_unix_ms),
+        tolerance: Tolerance { references: run.slack, expiry_ms: run.expiry_slack_ms },
+    };
+    Span { all, count: run.count }
+}
+
+/// Durable store of a node, with the node's clock and its queue of retained messages.
+#[derive(Debug)]
+pub struct Journal {
+    store: Store,
+    /// Disk of the store, which also has the files of logs.
+    pub(crate) disk: Arc<dyn Disk>,
+    /// True if the start has found damage.
+    pub(crate) is_damaged: bool,
+    clock: Clock,
+    /// Time of the last comparison with the wall clock.
+    stamped: Mutex<Stamp>,
+    /// Sequence number above those of all records that the start has found.
+    restored_below: u64,
+    /// True while the disk finishes no commit.
+    is_hung: Watched<bool>,
+    stall_detector: Mutex<StallDetector<CommitId>>,
+    /// Queue of the retained messages.
+    pub retained: OwnQueue,
+}
+
+impl Journal {
+    /// Opens the store, as [`Store::open`] does.
+    ///
+    /// # Errors
+    /// Fails if the disk can neither be read nor written, or if another version wrote the files.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        clock: &Clock,
+        outliner: Outliner,
+        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+    ) -> Result<(Self, StoreState, Report), OpenError> {
+        // The store's state lists only positions of messages that are gone; positions in use are collected here.
+        let mut retained_below = 0;
+        let mut has_time = false;
+        let mut restored_below = 0;
+        let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
+        let (store, state, report) = crate::system::open_store(disk, options, outliner, &mut |state, shown| {
+            if !std::mem::replace(&mut has_time, true) {
+                stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
+            }
+            let run = match shown {
+                Shown::Message(stored) => Run::of(&stored, Outline::default()),
+                Shown::Run(run) => run,
+            };
+            if state.queue(run.queue).is_some_and(|queue| &*queue.name == RETAINED) {
+                retained_below = run.position.saturating_add(run.count.into()).max(retained_below);
+            }
+            restored_below = restored_below.max(run.sequence + u64::from(run.count) + u64::from(run.slack));
+            visit(state, shown);
+        })?;
+        let mut draft = Draft::default();
+        let known = state.queues().find(|(_, queue)| &*queue.name == RETAINED);
+        let retained = if let Some((id, queue)) = known {
+            OwnQueue::new(id, queue.next_free().max(retained_below))
+        } else {
+            let queue = store.new_queue();
+            draft.change(Change::Define { queue, name: RETAINED.into() });
+            OwnQueue::new(queue, 0)
+        };
+        if !has_time {
+            stamp_of(&state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
+        }
+        store.note(draft);
+        let queue = retained.id;
+        let stamped = clock.clone();
+        store.on_commit(move || stamp(queue, stamped.stamp()));
+        let stamped = Mutex::new(clock.stamp());
+        let is_damaged = report.files_damaged() > 0 || report.damaged > 0;
+        Ok((
+            Self {
+                store,
+                disk: borrowed,
+                is_damaged,
+                restored_below,
+                clock: clock.clone(),
+                stamped,
+                is_hung: Watched::default(),
+                stall_detector: Mutex::default(),
+                retained,
+            },
+            state,
+            report,
+        ))
+    }
+
+    /// Returns true if the record with this sequence number was written by an earlier process.
+    #[must_use]
+    pub const fn is_restored(&self, sequence: u64) -> bool {
+        sequence < self.restored_below
+    }
+
+    /// Returns the underlying store.
+    #[must_use]
+    pub const fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Checks that the store accepts new messages now.
+    ///
+    /// # Errors
+    /// Returns the reason why new messages are refused.
+    pub fn admits(&self) -> Result<(), Refused> {
+        self.store.admits().map_err(refused)
+    }
+
+    /// Returns the refusal for the messages of a commit that has failed.
+    pub(crate) fn refusal(&self) -> Refused {
+        self.admits().err().unwrap_or(Refused::DiskFull)
+    }
+
+    /// Checks the disk itself. Neither the disk limit nor a backlog of writes counts.
+    ///
+    /// # Errors
+    /// The disk has failed, or its file system has no free space.
+    pub fn takes_writes(&self) -> Result<(), Refused> {
+        match self.admits() {
+            Err(why @ (Refused::DiskFailed | Refused::DiskFull)) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true if the disk hangs, and logs a change. Call this every 400 ms, or more often.
+    pub fn look_for_hang(&self) -> bool {
+        let mut detector = self.stall_detector.lock();
+        let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
+        let options = self.store.options();
+        let delay = options.delivery_wait + options.gather;
+        let is_hung = detector.look(self.clock.now_ms(), oldest, millis(delay));
+        if is_hung != self.is_hung() {
+            self.is_hung.set(is_hung);
+            if is_hung {
+                tracing::error!("The disk has finished no write for seconds: check it");
+            } else {
+                tracing::info!("The disk finishes writes again");
+            }
+        }
+        is_hung
+    }
+
+    /// Returns a commit that makes all earlier drafts durable; `None` if the node is told never to wait for a sync.
+    #[must_use]
+    pub fn sync_unless_never(&self) -> Option<CommitId> {
+        (self.store.options().sync != Sync::Background).then(|| self.store().flush())
+    }
+
+    /// Returns true while the disk hangs.
+    #[must_use]
+    pub fn is_hung(&self) -> bool {
+        *self.is_hung.borrow()
+    }
+
+    /// Waits until the disk hangs.
+    pub async fn hung(&self) {
+        self.is_hung.wait_for(|is_hung| *is_hung).await;
+    }
+
+    /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, and retained
+    /// messages. Together they have one share of the disk, which leaves room for all other messages.
+    ///
+    /// # Errors
+    /// Returns the reason why such messages are refused.
+    pub fn admits_kept(&self, budget: &Budget) -> Result<(), Refused> {
+        self.admits()?;
+        let (taken, room) = self.store.taken_of_room();
+        if budget.lacks_disk_to_keep(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
+    }
+
+    /// Returns the time until the store is at its high watermark; see [`Figures::full_in`].
+    #[must_use]
+    pub fn full_in_ms(&self) -> Option<u64> {
+        self.store.figures().full_in.map(millis)
+    }
+
+    /// Returns true if the store has used more than `percent` of its disk limit.
+    #[must_use]
+    pub fn is_above(&self, percent: u64) -> bool {
+        let (taken, room) = self.store.taken_of_room();
+        taken > room / 100 * percent
+    }
+
+    /// Returns true while the disk refuses all writes. A confirmation to a client then covers memory alone, or has to
+    /// be withheld.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.store.is_read_only()
+    }
+
+    /// Converts a deadline of the node for the store; see [`Clock::to_steady_ms`].
+    #[must_use]
+    pub fn to_steady_ms(&self, at_ms: u64) -> Option<u64> {
+        self.clock.to_steady_ms(at_ms)
+    }
+
+    /// Records in the store that the wall clock was set, because the next process uses the recorded time. Call this
+    /// every few seconds.
+    pub fn look_at_clock(&self) {
+        let mut last = self.stamped.lock();
+        let now = self.clock.stamp();
+        if now.is_set_since(std::mem::replace(&mut *last, now)) {
+            self.note_time(now);
+        }
+    }
+
+    /// Writes all pending changes and the current time, and closes the store.
+    pub fn close(&self) {
+        self.note_time(self.clock.stamp());
+        self.store.close();
+    }
+
+    fn note_time(&self, now: Stamp) {
+        let mut draft = Draft::default();
+        draft.change(stamp(self.retained.id, now));
+        self.store.note(draft);
+    }
+}
+
+/// Key of the time stamp, which is an entry of the queue of retained messages.
+const TIME: &[u8] = b"t";
+
+fn stamp(queue: QueueId, now: Stamp) -> Change {
+    Change::Put { queue, key: TIME.into(), value: now.encode_to_vec().into() }
+}
+
+/// Returns the time at which the store was last written, if recorded.
+#[must_use]
+pub fn stamp_of(state: &StoreState) -> Option<Stamp> {
+    let (_, own) = state.queues().find(|(_, queue)| &*queue.name == RETAINED)?;
+    Stamp::decode(own.entries.get(TIME)?).ok()
+}
+
+/// Name of the internal queue of retained messages.
+pub const RETAINED: &[u8] = b"r";
+
+const fn refused(refusal: Refusal) -> Refused {
+    match refusal {
+        Refusal::DiskFailed => Refused::DiskFailed,
+        Refusal::Overloaded => Refused::Overloaded,
+        Refusal::BudgetUsedUp => Refused::DiskLimit,
+        _ => Refused::DiskFull,
+    }
+}
+
+impl Durable for Journal {
+    type CommitId = CommitId;
+
+    fn outcome(&self, commit: CommitId) -> Option<Result<(), Refused>> {
+        let is_durable = self.store.outcome(commit)?;
+        Some(if is_durable { Ok(()) } else { Err(self.refusal()) })
+    }
+}

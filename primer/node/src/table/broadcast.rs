@@ -1,0 +1,90 @@
+//! Broadcasts of the host program, after the broadcast handlers of `riak_core`.
+//!
+//! A handler there has four duties: `merge`, `is_stale`, `graft` and `exchange`. Here the program only merges. Its
+//! values are entries of a shared table, each under the identifier of its sender, so the cluster does the rest.
+
+use std::task::Poll;
+
+use tokio::task::AbortHandle;
+
+use super::{PutReceipt, Table, TableChange, TableError, Tables};
+use crate::cluster::NodeId;
+
+/// Receiver of the values of a [`Broadcast`]. A closure with the arguments of [`merge`](Self::merge) is one.
+pub trait BroadcastHandler: Send + 'static {
+    /// Merges the value that a node has last sent for a key into the state of the program. `value` is `None` if the
+    /// node has withdrawn it. The function runs in a task of the runtime, and must not block.
+    ///
+    /// The handler gets the values of all nodes, also of the local one, and at first all that were sent before it was
+    /// set. It may not see a value that was replaced soon.
+    fn merge(&mut self, from: NodeId, key: &str, value: Option<&[u8]>);
+}
+
+impl<F: FnMut(NodeId, &str, Option<&[u8]>) + Send + 'static> BroadcastHandler for F {
+    fn merge(&mut self, from: NodeId, key: &str, value: Option<&[u8]>) {
+        self(from, key, value);
+    }
+}
+
+/// Sender of values to the handlers with one name at all nodes. Dropping it ends the local handler.
+///
+/// In a [shared table](crate::Node::shared_table) the last write of a key wins. Here no node replaces the value of another,
+/// and the handler decides how the values add up. Counters and sets thus lose no change that was made during a cut.
+/// Values also reach nodes that are off, or join later. A broadcast has the limits of a table.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = primer::Node::builder().start().await?;
+/// use primer::NodeId;
+/// let (totals, mut total) = tokio::sync::mpsc::unbounded_channel();
+/// let mut counts = std::collections::BTreeMap::new();
+/// let visitors = node.broadcast("visitors", move |from: NodeId, _key: &str, count: Option<&[u8]>| {
+///     counts.insert(from, count.map_or(0, |count| count[0]));
+///     totals.send(counts.values().sum::<u8>()).ok();
+/// });
+/// visitors.send("today", Some(&[7]))?;
+/// assert_eq!(total.recv().await, Some(7));
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug)]
+pub struct Broadcast {
+    table: Table,
+    own: NodeId,
+    handler: AbortHandle,
+}
+
+impl Broadcast {
+    /// Starts the task of the handler. `own` is the identifier of this node.
+    pub(crate) fn start(tables: &Tables, own: NodeId, name: &str, mut handler: impl BroadcastHandler) -> Self {
+        let table = tables.open_shared(&format!("$broadcast/{name}"));
+        let watcher = table.watch("");
+        let merging = std::future::poll_fn(move |cx| {
+            while let Poll::Ready(TableChange { key, value }) = watcher.poll_change(cx) {
+                if let Some((from, key)) = read_key(&key) {
+                    handler.merge(from, key, value.as_deref());
+                }
+            }
+            Poll::<()>::Pending
+        });
+        Self { table, own, handler: crate::system::spawn(merging).abort_handle() }
+    }
+
+    /// Replaces this node's value for a key, or withdraws it if `value` is `None`.
+    ///
+    /// # Errors
+    /// Fails if the key or the value is too long, or if the broadcast is full.
+    pub fn send(&self, key: &str, value: Option<&[u8]>) -> Result<PutReceipt, TableError> {
+        self.table.set(&format!("{}/{key}", self.own), value)
+    }
+}
+
+impl Drop for Broadcast {
+    fn drop(&mut self) {
+        self.handler.abort();
+    }
+}
+
+fn read_key(entry: &str) -> Option<(NodeId, &str)> {
+    let (from, key) = entry.split_once('/')?;
+    Some((NodeId(u64::from_str_radix(from, 16).ok()?), key))
+}

@@ -1,0 +1,267 @@
+//! Rows of the keyed tables in memory, and their way into the store and back.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    ops::Bound,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use primer_storage::PackedMap;
+
+use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
+use crate::{
+    budget::{Budget, KeptCharge},
+    store::{
+        Change, Destinations, Draft, Journal, Move, QueueId, StoreState, Stored, StoredMessage, Sync as StoreSync,
+        Ticket, Whereabouts,
+    },
+};
+
+/// Approximate bytes that a row takes beyond its content: on the disk, or in memory with its indexes.
+const ROW_OVERHEAD_BYTES: usize = 80;
+
+/// Function that gets the key, the previous value and the new value of a row that another node has changed.
+pub(super) type Observer = Box<dyn Fn(&str, Option<&[u8]>, Option<&[u8]>) + Send + Sync>;
+
+/// Keyed tables of a node by name.
+#[derive(Debug, Default)]
+pub(crate) struct KeyedTables(pub(super) Mutex<BTreeMap<Arc<str>, Arc<Mutex<Content>>>>);
+
+/// Invariant: a row is in `unsaved`, is part of a pending save, or equals its record in the store.
+#[derive(Default)]
+pub(super) struct Content {
+    /// Rows with their last durable records. A deletion stays until it is saved.
+    pub(super) rows: PackedMap,
+    /// Keys without values.
+    pub(super) unsaved: PackedMap,
+    /// Records of abandoned savings, which may still become durable. The next save of the row removes them.
+    strays: BTreeMap<Box<str>, Vec<StoredMessage>>,
+    /// Number of rows in a pending save.
+    pending: usize,
+    pub(super) deletions: usize,
+    pub(super) bytes: usize,
+    /// `Some` for a table that all nodes of a cluster share.
+    pub(super) observer: Option<Observer>,
+    charge: KeptCharge,
+    /// Queue in the store, from the first save on.
+    pub(super) queue: Option<QueueId>,
+    next_position: u64,
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Content").field("rows", &self.rows.len()).finish_non_exhaustive()
+    }
+}
+
+impl Content {
+    pub(super) fn row<'c>(&'c self, key: &'c str) -> Option<KeyedRow<'c>> {
+        find(&self.rows, key).map(|(row, _)| row)
+    }
+
+    pub(super) fn rows_from<'c>(&'c self, start: Bound<&str>) -> impl Iterator<Item = KeyedRow<'c>> + use<'c> {
+        rows_from(&self.rows, start)
+    }
+
+    /// Replaces a row in memory.
+    pub(super) fn replace(&mut self, budget: &Budget, row: KeyedRow<'_>, is_stored: bool) {
+        let key = row.key.as_bytes();
+        let place = self.uncount(budget, row.key);
+        // Rows that come and go must not pile up while the disk takes no writes.
+        if row.is_plain_deletion() && place.is_none() && self.pending == 0 && !self.strays.contains_key(row.key) {
+            self.rows.remove(key);
+            self.unsaved.remove(key);
+            return;
+        }
+        if is_stored {
+            self.unsaved.insert(key, &[]);
+        }
+        self.count(budget, RowSize::of(row), true);
+        self.rows.insert(key, &row.pack(place));
+    }
+
+    /// Removes the first key from `unsaved`.
+    pub(super) fn pop_unsaved(&mut self) -> Option<Box<str>> {
+        let key: Box<str> = String::from_utf8_lossy(self.unsaved.iter_from(Bound::Unbounded).next()?.0).into();
+        self.unsaved.remove(key.as_bytes()).then_some(key)
+    }
+
+    /// Subtracts a row from the counts, and returns its place.
+    fn uncount(&mut self, budget: &Budget, key: &str) -> Option<Place> {
+        let (row, place) = find(&self.rows, key)?;
+        self.count(budget, RowSize::of(row), false);
+        place
+    }
+
+    fn count(&mut self, budget: &Budget, size: RowSize, is_added: bool) {
+        let RowSize { bytes, deletions } = size;
+        if is_added {
+            self.bytes += bytes;
+            self.deletions += deletions;
+        } else {
+            self.bytes -= bytes;
+            self.deletions -= deletions;
+        }
+        self.charge.keep(budget, self.bytes, self.bytes as u64);
+    }
+
+    /// Adds a row to a draft, in place of its last record. Returns the new record; `None` for a plain deletion.
+    pub(super) fn write(
+        &mut self,
+        journal: &Journal,
+        name: &str,
+        key: &str,
+        draft: &mut Draft,
+    ) -> Option<StoredMessage> {
+        let queue = *self.queue.get_or_insert_with(|| {
+            let queue = journal.store().new_queue();
+            let mut definition = Draft::default();
+            definition.change(Change::Define { queue, name: keyed_name(name) });
+            journal.store().note(definition);
+            queue
+        });
+        if self.pending == 0 {
+            // With `Sync::Background`, nobody would learn of a failed commit. With `Sync::Each`, a draft without a move
+            // would take one commit for each row.
+            draft.asks_for(Some(StoreSync::Batch));
+            draft.when_durable(Move::Remove { queue, key: Box::default() });
+        }
+        self.pending += 1;
+        let (row, place) = find(&self.rows, key)?;
+        for old in place.map(record_at).into_iter().chain(self.strays.get(key).into_iter().flatten().cloned()) {
+            draft.when_durable(old.moves(queue));
+        }
+        if row.is_plain_deletion() {
+            return None;
+        }
+        let ticket = Arc::new(Ticket::new());
+        let mut destinations = Destinations::default();
+        ticket.add();
+        destinations.push(queue, self.next_position, &[]);
+        let record = StoredMessage::with(self.next_position, &ticket);
+        self.next_position += 1;
+        draft.message(ticket, &destinations, None, &[&row.encode()]);
+        Some(record)
+    }
+
+    /// Records that the result of [`write`](Self::write) is durable.
+    pub(super) fn written(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>) {
+        self.pending -= 1;
+        self.strays.remove(key);
+        if record.is_none() && self.unsaved.get(key.as_bytes()).is_none() {
+            self.uncount(budget, key);
+            self.rows.remove(key.as_bytes());
+            return;
+        }
+        let place = record.as_ref().and_then(|record| match &record.at {
+            Whereabouts::With(ticket) => ticket.written().map(|(sequence, len)| (record.position, sequence, len)),
+            _ => None,
+        });
+        if let Some(unplaced) = record.filter(|_| place.is_none()) {
+            self.strays.insert(key.into(), vec![unplaced]);
+        }
+        if let Some(row) = self.row(key) {
+            self.rows.insert(key.as_bytes(), &row.pack(place));
+        }
+    }
+
+    /// Records that the result of [`write`](Self::write) is not known to be durable. Adds the removal of a refused
+    /// record to `draft`: a failed commit may have reached the disk, and its record would outlive a later deletion.
+    pub(super) fn abandon(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>, draft: &mut Draft) {
+        if let Some((record, queue)) = record.zip(self.queue)
+            && let Whereabouts::With(ticket) = &record.at
+        {
+            if ticket.written().is_some() {
+                return self.written(budget, key, Some(record)); // another commit of the group has failed
+            }
+            if ticket.is_withdrawn() {
+                draft.change(record.gone(queue));
+            } else {
+                self.strays.entry(key.into()).or_default().push(record);
+            }
+        }
+        self.pending -= 1;
+        self.unsaved.insert(key.as_bytes(), &[]);
+    }
+}
+
+fn find<'r>(rows: &'r PackedMap, key: &'r str) -> Option<(KeyedRow<'r>, Option<Place>)> {
+    KeyedRow::unpack((key.as_bytes(), rows.get(key.as_bytes())?))
+}
+
+fn rows_from<'r>(rows: &'r PackedMap, start: Bound<&str>) -> impl Iterator<Item = KeyedRow<'r>> + use<'r> {
+    rows.iter_from(start.map(str::as_bytes)).filter_map(KeyedRow::unpack).map(|(row, _)| row)
+}
+
+/// Share of one row in the counts of its table.
+#[derive(Clone, Copy)]
+struct RowSize {
+    bytes: usize,
+    deletions: usize,
+}
+
+impl RowSize {
+    fn of(row: KeyedRow<'_>) -> Self {
+        Self { bytes: row.len() + ROW_OVERHEAD_BYTES, deletions: row.value.is_none().into() }
+    }
+}
+
+const fn record_at((position, sequence, len): Place) -> StoredMessage {
+    StoredMessage { position, at: Whereabouts::At { sequence, len } }
+}
+
+/// Rows of keyed tables, collected while a store is opened.
+#[derive(Debug, Default)]
+pub struct FoundRows {
+    rows: HashMap<QueueId, PackedMap>,
+    /// Records that a later record of their key has replaced.
+    outdated: Vec<(QueueId, Place)>,
+    /// Positions after the last records, valid or not.
+    ends: HashMap<QueueId, u64>,
+    /// Number of records that are no valid rows.
+    pub left_out: u64,
+}
+
+impl FoundRows {
+    /// Adds a record. Returns false if the record does not belong to a keyed table.
+    pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
+        if state.queue(stored.queue).and_then(|queue| read_keyed_name(&queue.name)).is_none() {
+            return false;
+        }
+        let end = self.ends.entry(stored.queue).or_default();
+        *end = stored.position.saturating_add(1).max(*end);
+        let Some(row) = KeyedRow::decode(stored.content) else {
+            self.left_out += 1;
+            return true;
+        };
+        let rows = self.rows.entry(stored.queue).or_default();
+        let place = (stored.position, stored.sequence, stored.len);
+        let other = find(rows, row.key).and_then(|(_, place)| place);
+        self.outdated.extend(other.filter(|other| other.0 != place.0).map(|other| (stored.queue, other.min(place))));
+        if other.is_none_or(|other| other.0 < place.0) {
+            rows.insert(row.key.as_bytes(), &row.pack(Some(place)));
+        }
+        true
+    }
+
+    /// Returns the rows of a table in the order of their keys, with deletions. For tools that read a stopped store.
+    pub fn rows_of(&self, queue: QueueId) -> impl Iterator<Item = KeyedRow<'_>> {
+        self.rows.get(&queue).into_iter().flat_map(|rows| rows_from(rows, Bound::Unbounded))
+    }
+
+    pub(crate) fn restore(mut self, tables: &KeyedTables, budget: &Budget, journal: &Journal, state: &StoreState) {
+        for (queue, known) in state.queues() {
+            let Some(name) = read_keyed_name(&known.name) else { continue };
+            let next_position = known.next_free().max(self.ends.get(&queue).copied().unwrap_or(0));
+            let mut content = Content { queue: Some(queue), next_position, ..Content::default() };
+            self.rows_of(queue).for_each(|row| content.count(budget, RowSize::of(row), true));
+            content.rows = self.rows.remove(&queue).unwrap_or_default();
+            tables.0.lock().insert(name.into(), Arc::new(Mutex::new(content)));
+        }
+        let mut draft = Draft::default();
+        self.outdated.into_iter().for_each(|(queue, place)| draft.change(record_at(place).gone(queue)));
+        journal.store().note(draft);
+    }
+}

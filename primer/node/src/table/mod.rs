@@ -1,0 +1,511 @@
+//! Tables: small named maps beside the queues, which survive restarts in a node with a data directory. A table is
+//! entirely in memory and part of each snapshot of the store's state, so tables suit cursors, settings and counters.
+//!
+//! The store represents a table as a queue without messages. The queue's name is `t` and the name of the table, and its
+//! entries are those of the table. In a cluster, each entry of a shared table has a second entry with the time of its
+//! change, whose key begins with [`TABLE_STAMP`]. The cluster itself remembers deletions.
+
+pub(crate) mod broadcast;
+pub(crate) mod changes;
+pub(crate) mod keyed;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
+};
+
+use futures_core::Stream;
+use parking_lot::Mutex;
+use primer_mesh::link::endpoint::content::{TABLES, table_key};
+
+use self::changes::Unread;
+use crate::{
+    cluster::{Cluster, Stamp},
+    services::{Handle, Services},
+    store::{
+        Change, CommitId, DiskError, Draft, Move, QueueId, StoreState,
+        table_name::{TABLE_STAMP, read_table_name, table_name},
+    },
+};
+
+/// Maximum number of bytes of a table's name.
+pub const TABLE_NAME_BYTES_MAX: usize = 255;
+/// Maximum number of bytes of a key.
+pub const TABLE_KEY_BYTES_MAX: usize = 1_024;
+/// Maximum number of bytes of a value.
+pub const TABLE_VALUE_BYTES_MAX: usize = 1 << 19;
+/// Maximum number of bytes of all keys and values of a table.
+pub const TABLE_BYTES_MAX: usize = 8 << 20;
+
+/// A named map of small values in a node. Cheap to clone; all clones refer to the same table.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = primer::Node::builder().start().await?;
+/// let settings = node.table("settings");
+/// settings.set("limit", Some(b"80"))?.durable().await?;
+/// assert_eq!(node.table("settings").get("limit").as_deref(), Some(&b"80"[..]));
+/// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Table {
+    services: Handle<Services>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    name: Box<str>,
+    /// Number of the table in the store.
+    id: Option<QueueId>,
+    content: Mutex<Content>,
+}
+
+#[derive(Debug, Default)]
+struct Content {
+    entries: BTreeMap<Box<str>, Box<[u8]>>,
+    bytes: usize,
+    is_shared: bool,
+    /// Times of the last changes of the entries.
+    stamps: BTreeMap<Box<str>, Stamp>,
+    /// Number of changes that other nodes have made.
+    foreign_changes: u64,
+    watchers: Vec<Weak<Mutex<Unread>>>,
+}
+
+/// [`Stream`] of the changes of a table, made by [`Table::watch`]. The stream does not end.
+#[derive(Debug)]
+pub struct TableWatcher {
+    shared: Arc<Shared>,
+    unread: Arc<Mutex<Unread>>,
+}
+
+/// Key of a table that has changed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TableChange {
+    /// The key.
+    pub key: String,
+    /// Its present value; `None` if the entry was removed.
+    pub value: Option<Vec<u8>>,
+}
+
+/// Tables of a node by name.
+#[derive(Debug)]
+pub(crate) struct Tables {
+    services: Arc<Services>,
+    by_name: Mutex<BTreeMap<Box<str>, Arc<Shared>>>,
+}
+
+/// Error of an entry that was not set. Nothing has changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TableError {
+    /// The key is empty or too long.
+    #[error("a key of a table has 1 to {TABLE_KEY_BYTES_MAX} bytes, and this one {0}")]
+    Key(usize),
+    /// The value is too long.
+    #[error("a value of a table has at most {TABLE_VALUE_BYTES_MAX} bytes, and this one {0}")]
+    Value(usize),
+    /// The table is full.
+    #[error("the table {table:?} holds at most {TABLE_BYTES_MAX} bytes, and would have {bytes}")]
+    Full {
+        /// Name of the table.
+        table: Box<str>,
+        /// Bytes that the table would have with the entry.
+        bytes: usize,
+    },
+}
+
+/// Receipt for a changed entry. The change is visible in this process at once.
+#[derive(Debug)]
+pub struct PutReceipt {
+    services: Handle<Services>,
+    commit: Option<CommitId>,
+}
+
+impl PutReceipt {
+    /// Waits until the change is durable. Returns at once for a node in memory.
+    ///
+    /// # Errors
+    /// Fails if the disk did not take the change. A restart can then undo the change.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future ends only the wait.
+    pub async fn durable(self) -> Result<(), DiskError> {
+        match (self.commit, self.services.journal()) {
+            (Some(commit), Some(journal)) => journal.store().durable(commit).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Tables {
+    pub(crate) fn new(services: Arc<Services>) -> Self {
+        Self { services, by_name: Mutex::default() }
+    }
+
+    /// Returns a table, and creates the table if it does not exist. A name that is too long is cut off.
+    pub(crate) fn open(&self, name: &str) -> Table {
+        self.table_of(self.get_or_make(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
+    }
+
+    /// Like [`open`](Self::open), and shares the table with the cluster.
+    pub(crate) fn open_shared(&self, name: &str) -> Table {
+        let table = self.open(name);
+        if !std::mem::replace(&mut table.shared.content.lock().is_shared, true) {
+            table.announce();
+        }
+        table
+    }
+
+    /// Returns a table if the table exists.
+    pub(crate) fn find(&self, name: &str) -> Option<Table> {
+        let shared = self.by_name.lock().get(name).cloned()?;
+        Some(self.table_of(shared))
+    }
+
+    /// Like [`find`](Self::find), and shares the table with the cluster.
+    pub(crate) fn find_shared(&self, name: &str) -> Option<Table> {
+        self.find(name).map(|_| self.open_shared(name))
+    }
+
+    /// Tells the cluster about the entries of all shared tables.
+    pub(crate) fn announce(&self) {
+        let all: Vec<Arc<Shared>> = self.by_name.lock().values().cloned().collect();
+        all.into_iter().for_each(|shared| self.table_of(shared).announce());
+    }
+
+    fn table_of(&self, shared: Arc<Shared>) -> Table {
+        Table { services: self.services.handle(&self.services), shared }
+    }
+
+    /// Returns a value without creating its table.
+    pub(crate) fn value(&self, table: &str, key: &str) -> Option<Box<[u8]>> {
+        self.by_name.lock().get(table)?.content.lock().entries.get(key).cloned()
+    }
+
+    fn get_or_make(&self, name: &str) -> Arc<Shared> {
+        let mut tables = self.by_name.lock();
+        if let Some(known) = tables.get(name) {
+            return Arc::clone(known);
+        }
+        let id = self.services.journal().map(|journal| {
+            let queue = journal.store().new_queue();
+            let mut draft = Draft::default();
+            draft.change(Change::Define { queue, name: table_name(name) });
+            journal.store().note(draft);
+            queue
+        });
+        let made = Arc::new(Shared { name: name.into(), id, content: Mutex::default() });
+        tables.insert(name.into(), Arc::clone(&made));
+        made
+    }
+
+    /// Restores the tables from the store.
+    pub(crate) fn restore(&self, state: &StoreState) {
+        let mut tables = self.by_name.lock();
+        for (id, known) in state.queues() {
+            let Some(name) = read_table_name(&known.name) else { continue };
+            let mut content = Content::default();
+            for (key, value) in known.entries.iter() {
+                if let Ok(key) = std::str::from_utf8(key) {
+                    content.set(key, Some(value));
+                } else if let Some((&TABLE_STAMP, key)) = key.split_first()
+                    && let (Ok(key), Some((stamp, _))) = (std::str::from_utf8(key), Stamp::read(value))
+                {
+                    content.stamps.insert(key.into(), stamp);
+                }
+            }
+            let shared = Shared { name: name.into(), id: Some(id), content: Mutex::new(content) };
+            tables.insert(name.into(), Arc::new(shared));
+        }
+    }
+}
+
+impl Content {
+    fn set(&mut self, key: &str, value: Option<&[u8]>) {
+        let before = match value {
+            Some(value) => {
+                self.bytes += key.len() + value.len();
+                self.entries.insert(key.into(), value.into())
+            }
+            None => self.entries.remove(key),
+        };
+        if before.as_deref() != value {
+            self.watchers.retain(|watcher| watcher.strong_count() > 0);
+            for unread in self.watchers.iter().filter_map(Weak::upgrade) {
+                unread.lock().note(key, before.is_some(), value.is_some());
+            }
+        }
+        self.bytes -= before.map_or(0, |before| key.len() + before.len());
+    }
+
+    /// Returns the keys with an entry or a stamp. A deletion outside of the cluster leaves the stamp behind.
+    fn keys(&self) -> BTreeSet<Box<str>> {
+        self.entries.keys().chain(self.stamps.keys()).cloned().collect()
+    }
+}
+
+impl Table {
+    /// Returns the name of the table.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.shared.name
+    }
+
+    /// Returns the value of a key.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<Vec<u8>> {
+        self.shared.content.lock().entries.get(key).map(|value| value.to_vec())
+    }
+
+    /// Returns the entries whose keys begin with `prefix`, in the order of their keys.
+    #[must_use]
+    pub fn entries(&self, prefix: &str) -> Vec<(String, Vec<u8>)> {
+        let content = self.shared.content.lock();
+        let from = content.entries.range::<str, _>((std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded));
+        let all = from.take_while(|(key, _)| key.starts_with(prefix));
+        all.map(|(key, value)| (key.to_string(), value.to_vec())).collect()
+    }
+
+    /// Returns the present entries whose keys begin with `prefix`, and then their changes, by this node or by others.
+    /// A watcher that is slower than the changes gets the last value of each key.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = primer::Node::builder().start().await?;
+    /// let settings = node.shared_table("settings");
+    /// let mut limits = settings.watch("limit/");
+    /// settings.set("limit/boiler", Some(b"80"))?;
+    /// assert_eq!(limits.next().await.key, "limit/boiler");
+    /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn watch(&self, prefix: &str) -> TableWatcher {
+        let mut content = self.shared.content.lock();
+        let mut unread = Unread::of_prefix(prefix);
+        content.entries.keys().for_each(|key| unread.note(key, false, true));
+        let unread = Arc::new(Mutex::new(unread));
+        content.watchers.retain(|watcher| watcher.strong_count() > 0);
+        content.watchers.push(Arc::downgrade(&unread));
+        TableWatcher { shared: Arc::clone(&self.shared), unread }
+    }
+
+    /// Sets the value of a key, or removes the entry if `value` is `None`.
+    ///
+    /// # Errors
+    /// Fails if the key or the value is too long, or if the table is full.
+    pub fn set(&self, key: &str, value: Option<&[u8]>) -> Result<PutReceipt, TableError> {
+        self.check(key, value)?;
+        self.take_in(key, value);
+        let cluster = self.cluster();
+        if let Some(cluster) = cluster {
+            cluster.put_now(TABLES, &self.row_key(key), value);
+        }
+        // One commit has the entry and its stamp. With an old stamp, the change would lose after a restart.
+        let mut content = self.shared.content.lock();
+        let mut draft = Draft::default();
+        if let Some(cluster) = cluster {
+            self.follow_row(cluster, &mut content, key, &mut draft);
+        } else if content.is_shared {
+            self.restamp_alone(&mut content, key, &mut draft);
+        }
+        // The present value, because another change may have come in between.
+        let present = content.entries.get(key).map(|value| &**value);
+        self.change(key, present).into_iter().for_each(|change| draft.change(change));
+        let commit = self.services.journal().map(|journal| journal.store().submit(draft));
+        Ok(PutReceipt { services: self.services.clone(), commit })
+    }
+}
+
+impl TableWatcher {
+    /// Returns the next change.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: no change is lost if the future is dropped.
+    pub async fn next(&mut self) -> TableChange {
+        std::future::poll_fn(|cx| self.poll_change(cx)).await
+    }
+
+    pub(crate) fn poll_change(&self, cx: &Context<'_>) -> Poll<TableChange> {
+        let content = self.shared.content.lock();
+        let Some(key) = self.unread.lock().take(cx.waker()) else { return Poll::Pending };
+        let value = content.entries.get(&key).map(|value| value.to_vec());
+        Poll::Ready(TableChange { key: key.into(), value })
+    }
+}
+
+impl Stream for TableWatcher {
+    type Item = TableChange;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<TableChange>> {
+        self.poll_change(cx).map(Some)
+    }
+}
+
+/// Not public API: see [`internal`](crate::internal).
+#[doc(hidden)]
+impl Table {
+    /// Checks that an entry could be set now.
+    ///
+    /// # Errors
+    /// Fails if the key or the value is too long, or if the table is full.
+    pub fn check(&self, key: &str, value: Option<&[u8]>) -> Result<(), TableError> {
+        if key.is_empty() || key.len() > TABLE_KEY_BYTES_MAX {
+            return Err(TableError::Key(key.len()));
+        }
+        let Some(value) = value else { return Ok(()) };
+        if value.len() > TABLE_VALUE_BYTES_MAX {
+            return Err(TableError::Value(value.len()));
+        }
+        let content = self.shared.content.lock();
+        let before = content.entries.get(key).map_or(0, |before| key.len() + before.len());
+        let bytes = content.bytes - before + key.len() + value.len();
+        if bytes > TABLE_BYTES_MAX {
+            return Err(TableError::Full { table: self.shared.name.clone(), bytes });
+        }
+        Ok(())
+    }
+
+    /// Returns the store's change for an entry; `None` for a node in memory.
+    #[must_use]
+    pub fn change(&self, key: &str, value: Option<&[u8]>) -> Option<Change> {
+        let queue = self.shared.id?;
+        let key = key.as_bytes().into();
+        Some(match value {
+            Some(value) => Change::Put { queue, key, value: value.into() },
+            None => Change::Remove { queue, key },
+        })
+    }
+
+    /// Returns a change that the store makes only if the rest of its commit becomes durable; `None` for a node in
+    /// memory.
+    #[must_use]
+    pub fn moves(&self, key: &str, value: Option<&[u8]>) -> Option<Move> {
+        let queue = self.shared.id?;
+        let key = key.as_bytes().into();
+        Some(match value {
+            Some(value) => Move::Put { queue, key, value: value.into() },
+            None => Move::Remove { queue, key },
+        })
+    }
+
+    /// Sets an entry in memory only. The caller writes the change to the store.
+    pub fn take_in(&self, key: &str, value: Option<&[u8]>) {
+        self.shared.content.lock().set(key, value);
+    }
+}
+
+impl Table {
+    /// Returns a number that rises whenever another node has changed an entry.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn foreign_changes(&self) -> u64 {
+        self.shared.content.lock().foreign_changes
+    }
+
+    /// Tells the other nodes about a local change of a shared table.
+    pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
+        if let Some(cluster) = self.cluster() {
+            cluster.put_now(TABLES, &self.row_key(key), value);
+            self.take_row(key);
+        }
+    }
+
+    /// Gives the cluster a value from before the cluster, which loses against every change in the cluster.
+    pub(crate) fn share_if_new(&self, key: &str, value: &[u8]) {
+        if let Some(cluster) = self.cluster() {
+            cluster.put(TABLES, &self.row_key(key), Some(value), cluster.first_stamp());
+            self.take_row(key);
+        }
+    }
+
+    /// Takes over the cluster's value of an entry, or its deletion, and stores it with its stamp.
+    pub(crate) fn take_row(&self, key: &str) {
+        let Some(cluster) = self.services.cluster() else { return };
+        let mut content = self.shared.content.lock();
+        let mut draft = Draft::default();
+        self.follow_row(cluster, &mut content, key, &mut draft);
+        if let Some(journal) = self.services.journal().filter(|_| !draft.is_empty()) {
+            draft.sync_soon();
+            journal.store().note(draft);
+        }
+    }
+
+    /// Returns the cluster with which the table is shared.
+    fn cluster(&self) -> Option<&Cluster> {
+        self.services.cluster().filter(|_| self.shared.content.lock().is_shared)
+    }
+
+    /// Makes an entry equal to its row in the cluster, and adds the changes to `draft`.
+    ///
+    /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
+    /// lock makes late and repeated calls harmless.
+    fn follow_row(&self, cluster: &Cluster, content: &mut Content, key: &str, draft: &mut Draft) {
+        let (value, stamp) = cluster.table_row(&self.shared.name, key).unzip();
+        if stamp.is_none() && !content.stamps.contains_key(key) {
+            return; // the entry has never been in the cluster
+        }
+        // Without a row, the other nodes have deleted the entry, and have forgotten the deletion.
+        let value = value.flatten();
+        if content.entries.get(key) != value.as_ref() {
+            self.replace(content, key, value.as_deref(), draft);
+            content.foreign_changes += 1;
+        }
+        self.restamp(content, key, stamp.filter(|_| value.is_some()), draft);
+    }
+
+    /// Dates a change that the node makes while it is in no cluster just after the row that it replaces, if any. The
+    /// change thus loses against each change that the node has missed, and against no other.
+    fn restamp_alone(&self, content: &mut Content, key: &str, draft: &mut Draft) {
+        let deleted = self.services.saved_rows.lock().found_stamp(TABLES, &self.row_key(key));
+        if let Some(last) = content.stamps.get(key).copied().max(deleted) {
+            self.restamp(content, key, Some(last.after(last)), draft);
+        }
+    }
+
+    fn replace(&self, content: &mut Content, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
+        content.set(key, value);
+        self.change(key, value).into_iter().for_each(|change| draft.change(change));
+    }
+
+    fn restamp(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, draft: &mut Draft) {
+        let before = match stamp {
+            Some(stamp) => content.stamps.insert(key.into(), stamp),
+            None => content.stamps.remove(key),
+        };
+        let Some(queue) = self.shared.id.filter(|_| before != stamp) else { return };
+        let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
+        draft.change(match stamp {
+            Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
+            None => Change::Remove { queue, key },
+        });
+    }
+
+    /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
+    /// latest. An entry from before the cluster loses against every change in the cluster.
+    fn announce(&self) {
+        let Some(cluster) = self.services.cluster() else { return };
+        let content = self.shared.content.lock();
+        let row = |key: Box<str>| {
+            let stamp = content.stamps.get(&key).copied().or(content.is_shared.then(|| cluster.first_stamp()))?;
+            let value = content.entries.get(&key).cloned();
+            Some((key, value, stamp))
+        };
+        let rows: Vec<_> = content.keys().into_iter().filter_map(row).collect();
+        drop(content);
+        for (key, value, stamp) in rows {
+            cluster.put(TABLES, &self.row_key(&key), value.as_deref(), stamp);
+            self.take_row(&key); // the cluster may have saved a later deletion
+        }
+    }
+
+    fn row_key(&self, key: &str) -> String {
+        table_key(&self.shared.name, key)
+    }
+}
