@@ -160,6 +160,49 @@ impl Builder {
     }
 }
 
+/// # In a cluster
+///
+/// These functions need the feature `cluster`.
+#[cfg(feature = "cluster")]
+impl Builder {
+    /// Makes the node a member of a cluster. The line is `SECRET@HOST,HOST`, with a secret of at least 16 characters,
+    /// and the addresses of one or more members. The node's own address may be among them, so all nodes can get the
+    /// same line. `primer cluster invite` prints the line of a cluster of brokers.
+    ///
+    /// Queues, logs, shared tables and topics are then those of the cluster. The node holds copies for the others, so
+    /// give it a [data directory](Self::data_dir). [`start`](Self::start) waits up to 3 seconds for the other nodes,
+    /// and succeeds if none answers. It fails with [`StartError::SecretRefused`] if a node refuses the secret in that
+    /// time, and no other node accepts it.
+    ///
+    /// ```no_run
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let line = std::env::var("PRIMER_JOIN")?;
+    /// let node = primer::Node::builder().data_dir("data").join(&line).start().await?;
+    /// node.queue("jobs")?.push("water the plants").await?; // two nodes have the job now
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn join(mut self, line: &str) -> Self {
+        self.cluster.invitation = Some(cluster::read_line(line));
+        self
+    }
+
+    /// Sets the address on which the node listens for other nodes. Default: port 7883 on all interfaces.
+    #[must_use]
+    pub const fn cluster_bind(mut self, address: SocketAddr) -> Self {
+        self.cluster.bind = Some(address);
+        self
+    }
+
+    /// Sets the name and the zone of the node, and the number of copies. Default: the name of the machine, no zone,
+    /// and two copies. The seeds come from the line of [`join`](Self::join).
+    #[must_use]
+    pub fn cluster_options(mut self, options: crate::cluster::ClusterOptions) -> Self {
+        self.cluster.options = options;
+        self
+    }
+}
+
 // Here and not in `node`, which would have to import the builder and its transport.
 impl Node {
     /// Returns a builder with default settings.
