@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! shared table "rules/active"
-//!   NAME   text of the active version; empty after a removal in a cluster
+//!   NAME   text of the active version; empty after a removal
 //! ```
 
 use std::sync::{Arc, Weak};
@@ -21,9 +21,8 @@ pub(super) fn table(node: &Node) -> Table {
 
 /// Gives a script to all nodes, or removes it there.
 pub(super) fn share(node: &Node, name: &str, text: Option<&str>) -> Result<(), TableError> {
-    // In a cluster a removal leaves an entry, because a watcher skips a key that has come and gone since its last read.
-    let removed = node.cluster().map(|_| "");
-    table(node).set(name, text.or(removed).map(str::as_bytes)).map(drop)
+    // A removal leaves an entry, because neither a new watcher nor a backup shows a key that is gone.
+    table(node).set(name, Some(text.unwrap_or_default().as_bytes())).map(drop)
 }
 
 /// Takes over the scripts of other nodes until the rules end.

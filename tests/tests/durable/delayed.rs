@@ -81,6 +81,14 @@ fn a_broker_without_delayed_messages_has_no_queue_for_them() {
     assert_eq!(names(&broker), ["$delayed"]);
 }
 
+/// With other settings, the queue could drop its messages, or take those of clients whose rights nobody has checked.
+#[test]
+fn the_queue_of_delayed_messages_cannot_be_redefined() {
+    let broker = broker();
+    assert_eq!(Client::v5(broker.addr(), "publisher").publish("$delayed/600/t", "x", 1), 0);
+    against(&broker, "queue update $delayed --bind sensors/#").failed(1, &["$delayed"]);
+}
+
 /// A delayed message moves to the queue in one step, so it is delivered exactly once, whenever the broker is killed.
 #[test]
 fn a_delayed_message_comes_once_wherever_the_broker_is_killed() {

@@ -40,7 +40,11 @@ impl ClusterSettings {
         cluster.ready().await;
         // If any member accepts the secret, the node that refuses it is the one with the mistake.
         let is_accepted = cluster.peers().iter().any(|peer| peer.id != cluster.node() && peer.is_steady());
-        if !is_accepted && let Some(address) = transport.refused_at() {
+        // A node that dies in the handshake seems to refuse, so the refusal has to happen once more.
+        if !is_accepted
+            && let Some(address) = transport.refused_at()
+            && transport.find_refusal(std::slice::from_ref(&address)).await.is_some()
+        {
             return Err(StartError::SecretRefused { address });
         }
         share_bound_queues(node);

@@ -6,6 +6,7 @@ use std::{
 };
 
 use primer::{Node, error::StartError};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const SECRET: &str = "the secret of the cluster";
 const WRONG_SECRET: &str = "a secret with a mistake";
@@ -34,6 +35,34 @@ async fn a_start_fails_only_if_the_secret_is_refused_and_nobody_accepts_it() {
     assert!(matches!(&error, StartError::SecretRefused { address } if *address == member_at.to_string()), "{error}");
 
     for node in [accepted.unwrap(), member, stranger] {
+        node.shutdown(Duration::ZERO).await;
+    }
+}
+
+/// Passes one connection on to `node` until the dialler has finished its part of TLS, and then ends.
+async fn cut_after_tls(listener: tokio::net::TcpListener, node: SocketAddr) {
+    let (mut dialler, _) = listener.accept().await.unwrap();
+    drop(listener);
+    let mut onward = tokio::net::TcpStream::connect(node).await.unwrap();
+    let mut bytes = [0; 16_384];
+    let hello_len = dialler.read(&mut bytes).await.unwrap();
+    onward.write_all(&bytes[..hello_len]).await.unwrap();
+    let (mut from_dialler, mut to_dialler) = dialler.split();
+    tokio::select! {
+        _ = tokio::io::copy(&mut onward, &mut to_dialler) => {}
+        _ = from_dialler.read(&mut bytes) => {}
+    }
+}
+
+/// A node that dies in the handshake closes the connection, just as one that refuses the secret does.
+#[tokio::test]
+async fn a_seed_that_dies_in_the_handshake_fails_no_start() {
+    let member_at = free_address();
+    let member = join(member_at, SECRET, &["127.0.0.1:1".parse().unwrap()]).await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let seeds = [listener.local_addr().unwrap()];
+    let (started, ()) = tokio::join!(join(free_address(), SECRET, &seeds), cut_after_tls(listener, member_at));
+    for node in [started.unwrap(), member] {
         node.shutdown(Duration::ZERO).await;
     }
 }

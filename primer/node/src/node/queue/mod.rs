@@ -150,9 +150,12 @@ impl Queue {
     /// Replaces the settings of the queue. Messages, groups and consumers stay as they are.
     ///
     /// # Errors
-    /// Fails if the definition is invalid, the queue was deleted, or a replicated queue with messages would become
-    /// local.
+    /// Fails if the definition is invalid, the queue was deleted or is one of the node's own, such as `$delayed`, or a
+    /// replicated queue with messages would become local.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
+        if name::is_internal(self.name()) {
+            return Err(QueueError::Name { name: self.name().to_owned(), why: name::NameError::Reserved });
+        }
         let state = self.shared_queue.state.lock();
         let has_copies = state.replicated.is_some() && state.messages() > 0;
         drop(state);
