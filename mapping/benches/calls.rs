@@ -1,7 +1,7 @@
 //! Benchmarks of rule calls: `cargo bench -p primer-mapping`. The target is 400,000 calls a second on one core.
 
 use divan::{Bencher, counter::ItemsCount};
-use primer_mapping::{Content, Host, How, Msg, Origin, Rule, RuleState, Ruleset};
+use primer_mapping::{CallOptions, Content, Host, Msg, Origin, Rule, RuleState, Ruleset};
 
 fn main() {
     divan::main();
@@ -24,7 +24,7 @@ fn message(topic: &str, payload: &str) -> Msg {
 
 fn calls(bencher: Bencher<'_, '_>, rule: &Rule, message: &Msg) {
     let mut state = RuleState::new(100, 10_000);
-    let how = How { now_unix_ms: 1_760_000_000_000, running_ms: 1_760_000_000_000, is_traced: false };
+    let how = CallOptions { now_unix_ms: 1_760_000_000_000, running_ms: 1_760_000_000_000, is_traced: false };
     bencher.counter(ItemsCount::new(1_u32)).bench_local(|| {
         let called = rule.call(message, &mut state, how);
         assert!(called.result.is_ok());

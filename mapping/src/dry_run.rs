@@ -11,7 +11,7 @@ use primer_core::{address::QUEUE, queue::name};
 
 pub use self::stats::Figures;
 use crate::{
-    executor::{Called, How},
+    executor::{CallOptions, CallResult},
     message::{Msg, Stage},
     options::OnError,
     output::Verdict,
@@ -47,7 +47,7 @@ pub struct Given<'g> {
 }
 
 /// Observer of the calls: the rule, the message that it was called with, and the result.
-pub type Observe<'o> = &'o mut dyn FnMut(&Rule, &Msg, &Called);
+pub type Observe<'o> = &'o mut dyn FnMut(&Rule, &Msg, &CallResult);
 
 #[derive(Debug)]
 struct RuleRun<'s> {
@@ -198,14 +198,14 @@ impl<'s> DryRun<'s> {
     }
 
     /// Calls a rule and counts the call. Returns `None` for a rule that the run leaves out.
-    fn call(&mut self, index: usize, message: &Msg, observe: Observe<'_>) -> Option<Called> {
+    fn call(&mut self, index: usize, message: &Msg, observe: Observe<'_>) -> Option<CallResult> {
         let run = self.runs.get_mut(index)?;
         if self.only.is_some_and(|only| only != run.rule.id()) {
             return None;
         }
         let origin = &message.content().origin;
         let now_unix_ms = if origin.is_silent { self.now_unix_ms } else { origin.time_unix_ms };
-        let how = How { now_unix_ms, running_ms: self.now_unix_ms, is_traced: self.is_traced };
+        let how = CallOptions { now_unix_ms, running_ms: self.now_unix_ms, is_traced: self.is_traced };
         let called = run.rule.call(message, &mut run.state, how);
         run.figures.add(message, &called);
         // A rule that waits for silence only notes most messages. Such a call is no case to be looked at.

@@ -28,7 +28,7 @@ const VALUE_BYTES_MAX: usize = 1_024;
 
 /// Time and options of a rule call.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct How {
+pub struct CallOptions {
     /// Current time for the script, in milliseconds since 1970.
     pub now_unix_ms: u64,
     /// Running time of the rule in milliseconds, added up over restarts of the node. Silence is measured by this time,
@@ -49,7 +49,7 @@ pub struct Trace {
 
 /// Result of a call.
 #[derive(Debug)]
-pub struct Called {
+pub struct CallResult {
     /// Verdict, or the reason why the call failed.
     pub result: Result<Verdict, Failure>,
     /// Message with the changes made by the rule; unchanged after a failure.
@@ -66,7 +66,7 @@ pub struct Called {
     pub trace: Option<Trace>,
 }
 
-impl Called {
+impl CallResult {
     /// Returns the result for a message without a call of the function.
     pub(crate) fn nothing(message: &Msg) -> Self {
         Self {
@@ -142,13 +142,13 @@ impl Executor {
     }
 
     /// Calls the function of a rule with a message; see [`Rule::call`](crate::Rule::call).
-    pub(crate) fn call(&self, message: &Msg, state: &mut RuleState, how: How) -> Called {
+    pub(crate) fn call(&self, message: &Msg, state: &mut RuleState, how: CallOptions) -> CallResult {
         let failed = |failure, ran: Option<Ran>| {
             let (took, operations, trace) =
                 ran.map_or_else(Default::default, |ran| (ran.took, ran.operations, ran.trace));
             let outputs = Vec::new();
             let changes = Vec::new();
-            Called { result: Err(failure), message: message.clone(), outputs, changes, took, operations, trace }
+            CallResult { result: Err(failure), message: message.clone(), outputs, changes, took, operations, trace }
         };
         let origin = &message.content().origin;
         if origin.hops >= self.limits.hops {
@@ -184,7 +184,7 @@ impl Executor {
         let outputs = std::mem::take(&mut call.outputs);
         drop(call);
         self.contexts[shard()].lock().push(context);
-        Called {
+        CallResult {
             result: Ok(verdict),
             message: changed,
             outputs,
@@ -195,7 +195,7 @@ impl Executor {
         }
     }
 
-    fn run(&self, context: &mut CallContext, message: &Msg, how: How) -> Ran {
+    fn run(&self, context: &mut CallContext, message: &Msg, how: CallOptions) -> Ran {
         let function = &self.function;
         let mut global = self.engine.new_global_runtime_state();
         global.lib.push(function.library.clone());

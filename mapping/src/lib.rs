@@ -47,7 +47,7 @@ mod values;
 pub use rhai;
 
 pub use self::{
-    executor::{Called, How, Trace},
+    executor::{CallOptions, CallResult, Trace},
     failure::{Failure, FailureReason},
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},

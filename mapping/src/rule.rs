@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer_core::topic;
 
 use crate::{
-    executor::{Called, Executor, How},
+    executor::{CallOptions, CallResult, Executor},
     limits::Limits,
     message::{Content, Msg, Origin, Stage},
     options::{Delivery, RuleOptions},
@@ -94,12 +94,12 @@ impl Rule {
     }
 
     /// Calls the rule with a message, whether the message matches or not. A successful call leaves its changes in
-    /// `state`, and [`Called::changes`] can be reverted later. A failed call leaves `state` unchanged.
+    /// `state`, and [`CallResult::changes`] can be reverted later. A failed call leaves `state` unchanged.
     ///
     /// For a rule that waits for [silence](Rule::silence), a new message is recorded, and the messages returned by
     /// [`Rule::silent`] are passed to the function.
     #[must_use]
-    pub fn call(&self, message: &Msg, state: &mut RuleState, how: How) -> Called {
+    pub fn call(&self, message: &Msg, state: &mut RuleState, how: CallOptions) -> CallResult {
         match self.silence {
             Some(silence) => silence::call(&self.executor, silence, message, state, how),
             None => self.executor.call(message, state, how),

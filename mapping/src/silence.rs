@@ -14,7 +14,7 @@ use primer::limits::TABLE_KEY_BYTES_MAX;
 use rhai::Position;
 
 use crate::{
-    executor::{Called, Executor, How},
+    executor::{CallOptions, CallResult, Executor},
     failure::{Failure, FailureReason},
     message::{Content, Msg, Origin},
     output::Verdict,
@@ -40,7 +40,13 @@ impl Silence {
 type Heard<'a> = (u64, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
 
 /// Handles a message for a silence rule: a new message, or the last message of a silent topic.
-pub(crate) fn call(executor: &Executor, silence: Silence, message: &Msg, state: &mut RuleState, how: How) -> Called {
+pub(crate) fn call(
+    executor: &Executor,
+    silence: Silence,
+    message: &Msg,
+    state: &mut RuleState,
+    how: CallOptions,
+) -> CallResult {
     let topic = message.content().topic.as_str();
     let heard = format!("{HEARD}{topic}");
     if message.content().origin.is_silent {
@@ -54,7 +60,7 @@ pub(crate) fn call(executor: &Executor, silence: Silence, message: &Msg, state: 
         return called;
     }
     let is_back = silence.tells_return && state.get(&heard).is_none();
-    let mut called = if is_back { executor.call(message, state, how) } else { Called::nothing(message) };
+    let mut called = if is_back { executor.call(message, state, how) } else { CallResult::nothing(message) };
     state.begin_for(message.content().origin.user.as_deref());
     if let Err(why) = listen(state, &heard, message, how.running_ms) {
         state.rollback();

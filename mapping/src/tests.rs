@@ -9,7 +9,9 @@ mod silence;
 mod spellings;
 mod threads;
 
-use crate::{Called, Content, Failure, Host, How, LoadErrors, Msg, Origin, Rule, RuleState, Ruleset, Verdict};
+use crate::{
+    CallOptions, CallResult, Content, Failure, Host, LoadErrors, Msg, Origin, Rule, RuleState, Ruleset, Verdict,
+};
 
 const NOW: u64 = 1_760_000_000_000;
 
@@ -38,21 +40,21 @@ fn message(topic: &str, payload: &str) -> Msg {
     })
 }
 
-fn how() -> How {
-    How { now_unix_ms: NOW, running_ms: NOW, is_traced: true }
+fn how() -> CallOptions {
+    CallOptions { now_unix_ms: NOW, running_ms: NOW, is_traced: true }
 }
 
-fn call(rule: &Rule, message: &Msg) -> Called {
+fn call(rule: &Rule, message: &Msg) -> CallResult {
     rule.call(message, &mut RuleState::new(100, 10_000), how())
 }
 
 /// Calls a rule with this body for a message.
-fn run_on(body: &str, message: &Msg) -> Called {
+fn run_on(body: &str, message: &Msg) -> CallResult {
     let rules = load(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"));
     call(&rules.rules()[0], message)
 }
 
-fn run(body: &str) -> Called {
+fn run(body: &str) -> CallResult {
     run_on(body, &message("sensors/7/temp", r#"{"celsius":81.5,"unit":"C"}"#))
 }
 

@@ -10,7 +10,7 @@ use rhai::Dynamic;
 
 use crate::{
     duration::{self, shown},
-    executor::Called,
+    executor::CallResult,
     state::tumbling::{CLOSED_MAX, PREFIX as WINDOW_PREFIX},
 };
 
@@ -30,7 +30,7 @@ pub(crate) fn period(value: &Dynamic) -> Result<Duration, String> {
 
 /// Returns true if a tick has to come again at once: the call has taken a full page of windows out of the state, where
 /// more may wait.
-pub(crate) fn has_more(called: &Called) -> bool {
+pub(crate) fn has_more(called: &CallResult) -> bool {
     called.changes.iter().filter(|change| change.after.is_none() && change.key.starts_with(WINDOW_PREFIX)).count()
         >= CLOSED_MAX
 }

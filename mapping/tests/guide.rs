@@ -1,7 +1,8 @@
 //! Tests that the scripts of the guide load and behave as described.
 
 use primer_mapping::{
-    Content, Failure, Host, How, LookupFormat, Lookups, Msg, Origin, Output, RuleState, Ruleset, Target, Verdict,
+    CallOptions, Content, Failure, Host, LookupFormat, Lookups, Msg, Origin, Output, RuleState, Ruleset, Target,
+    Verdict,
     rhai::{Blob, EvalAltResult},
 };
 
@@ -70,7 +71,7 @@ impl Player {
         let called = rule.call(
             &message(topic, payload),
             state,
-            How { now_unix_ms: *now_unix_ms, running_ms: *now_unix_ms, is_traced: false },
+            CallOptions { now_unix_ms: *now_unix_ms, running_ms: *now_unix_ms, is_traced: false },
         );
         let verdict = called.result?;
         Ok((verdict, line(&called.message), called.outputs.iter().map(output).collect()))
@@ -160,7 +161,7 @@ fn what_is_said_of_the_language_is_so() {
         ok
     });"#;
     let rules = Ruleset::load(&Host::new(), &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
-    let called = rules.rules()[0].call(&message("a", "x"), &mut RuleState::new(0, 0), How::default());
+    let called = rules.rules()[0].call(&message("a", "x"), &mut RuleState::new(0, 0), CallOptions::default());
     assert_eq!(called.result, Ok(Verdict::Ok));
     for reserved in ["is", "match", "new", "case", "with"] {
         let script = format!("let {reserved} = 1; rule(\"r\", \"a\", |msg| {{ ok }});");
@@ -206,7 +207,7 @@ fn silence() {
     let later_ms = *now_ms + 600_000;
     assert!(rule.silent(state, later_ms - 1, 1).is_empty());
     let last = rule.silent(state, later_ms, 1).pop().expect("ten minutes are over");
-    let called = rule.call(&last, state, How { now_unix_ms: later_ms, running_ms: later_ms, is_traced: false });
+    let called = rule.call(&last, state, CallOptions { now_unix_ms: later_ms, running_ms: later_ms, is_traced: false });
     let told: Vec<String> = called.outputs.iter().map(output).collect();
     assert_eq!(told, ["queue alarms: $queue/alarms 7 is silent; its last word was 4.5 at 2026-11-28T20:15:00Z"]);
 }

@@ -13,7 +13,7 @@ use primer_mqtt::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{Delivery, Greeting, Opening, Sent, ServerOptions, Session, Step, Terms},
+    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, Step, Terms},
 };
 
 const TOPIC: &str = "bench/topic";
@@ -63,7 +63,7 @@ fn connected(version: Version) -> Session {
     let terms = Terms::negotiate(&connect, &options).expect("nothing special is asked for");
     let mut session = Session::default();
     let opening = proof(&mut Notifier::default(), Opening { session_present: false });
-    assert!(session.accept(opening, &terms, &options, Greeting::default(), &mut Vec::new()));
+    assert!(session.accept(opening, &terms, &options, ConnAckOptions::default(), &mut Vec::new()));
     session
 }
 

@@ -256,7 +256,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         state.active.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
         if state.active.queue.has_ready() {
             if !state.is_connected() {
-                state.active.queue.chill();
+                state.active.queue.page_out();
             }
             state.active.queue.expire(now_ms);
             state.count_dropped(hub);

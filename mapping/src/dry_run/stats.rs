@@ -7,7 +7,7 @@ use primer_core::address::queue_topic;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    executor::Called,
+    executor::CallResult,
     message::Msg,
     output::{Output, Target, Verdict},
 };
@@ -47,7 +47,7 @@ pub struct Figures {
 
 impl Figures {
     /// Counts a call.
-    pub(super) fn add(&mut self, given: &Msg, called: &Called) {
+    pub(super) fn add(&mut self, given: &Msg, called: &CallResult) {
         let nanos = nanos(called.took);
         self.calls += 1;
         self.operations += called.operations;

@@ -15,7 +15,7 @@ use primer_core::commit::Refused;
 
 use super::{convert, member::Member, stats::Stats, trace::Tracers};
 use crate::{
-    executor::How,
+    executor::CallOptions,
     failure::FailureReason,
     message::Msg,
     options::OnError,
@@ -167,7 +167,8 @@ impl Gate {
         if member.breaker.is_on_for(&message.content().origin, now_ms) {
             return (false, "rests for the last publisher, because it keeps running into its limits".to_owned());
         }
-        let how = How { now_unix_ms: self.clock.unix_ms(), running_ms: member.running_ms(now_ms), is_traced: false };
+        let how =
+            CallOptions { now_unix_ms: self.clock.unix_ms(), running_ms: member.running_ms(now_ms), is_traced: false };
         let mut state = member.state.lock().clone();
         let called = rule.call(&message, &mut state, how);
         match (called.result, &*called.message.content().topic) {

@@ -16,7 +16,7 @@ use super::{
     trace::{Traced, Tracers},
 };
 use crate::{
-    executor::{Called, How},
+    executor::{CallOptions, CallResult},
     failure::FailureReason,
     message::Msg,
     rule::Rule,
@@ -132,7 +132,7 @@ impl Member {
         now_unix_ms: u64,
         now_ms: u64,
         tracers: &Tracers,
-    ) -> Called {
+    ) -> CallResult {
         let is_traced = tracers.wants(&self.id, &message.content().topic);
         // A message is left out if another thread holds the history. Last messages of silent topics are in
         // the history already.
@@ -144,7 +144,7 @@ impl Member {
             history.add(message);
         }
         let running_ms = self.running_ms(now_ms);
-        let mut called = rule.call(message, state, How { now_unix_ms, running_ms, is_traced });
+        let mut called = rule.call(message, state, CallOptions { now_unix_ms, running_ms, is_traced });
         let took = called.took;
         self.stats.called(called.operations, took);
         let is_strike = match &called.result {

@@ -11,7 +11,9 @@ use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
 use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
-use crate::{executor::Called, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange};
+use crate::{
+    executor::CallResult, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
+};
 
 /// Maximum number of messages in a transaction.
 pub(crate) const BATCH_MAX: usize = 512;
@@ -86,7 +88,7 @@ pub(crate) async fn run(
 /// Results of the calls for a batch.
 struct Worked {
     rule: Arc<Rule>,
-    done: Vec<(Delivery, Called)>,
+    done: Vec<(Delivery, CallResult)>,
     left: Vec<Delivery>,
     took: Duration,
 }
@@ -105,7 +107,8 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     *backlog = left;
     let mut pause = member.breaker.after(took);
     // State that survives a crash must not lose the outputs that belong to it.
-    let is_unpromised = |(delivery, called): &(Delivery, Called)| delivery.is_unpromised() && called.changes.is_empty();
+    let is_unpromised =
+        |(delivery, called): &(Delivery, CallResult)| delivery.is_unpromised() && called.changes.is_empty();
     let mut transaction = shared.node.transaction();
     if done.iter().all(is_unpromised) {
         transaction.give_up_atomicity();
@@ -206,7 +209,7 @@ fn end_call(
     member: &Member,
     rule: &Rule,
     delivery: Delivery,
-    called: &Called,
+    called: &CallResult,
 ) -> Result<CallEnd, (Delivery, PublishError)> {
     let stats = &member.stats;
     let verdict = match &called.result {

@@ -16,7 +16,7 @@ use super::{
     rule_queue::RuleQueue,
     stats::Stats,
 };
-use crate::{executor::Called, output::Verdict, state::StateChange};
+use crate::{executor::CallResult, output::Verdict, state::StateChange};
 
 /// Maximum time between two checks. A check also records the running time of the rule.
 const LOOK_MAX: Duration = Duration::from_secs(60);
@@ -183,7 +183,7 @@ fn until_next(shared: &Shared, member: &Member, running_ms: u64, pause: Duration
 
 /// Results of a check.
 struct Looked {
-    calls: Vec<Called>,
+    calls: Vec<CallResult>,
     /// Record of the rule's running time, if one was made.
     noted: Vec<StateChange>,
     /// True if more topics are due, or if the tick has to come again.

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::view;
 use crate::{
     commands::RuleCall,
-    executor::{Called, Trace},
+    executor::{CallResult, Trace},
     message::Msg,
 };
 
@@ -54,7 +54,7 @@ pub(crate) struct Tracers {
 pub(crate) struct Traced<'c> {
     pub(crate) rule: Arc<str>,
     pub(crate) message: &'c Msg,
-    pub(crate) called: &'c Called,
+    pub(crate) called: &'c CallResult,
     pub(crate) trace: Option<Trace>,
     pub(crate) took: Duration,
 }

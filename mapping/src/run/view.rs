@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     commands::{RuleCall, RuleOutput},
-    executor::{Called, Trace},
+    executor::{CallResult, Trace},
     message::{Msg, Stage},
     output::{Output, Target, Verdict},
     rule::Rule,
@@ -85,7 +85,7 @@ fn output(output: &Output, show: fn(&Msg) -> Value) -> RuleOutput {
 }
 
 /// Returns the verdict or the failure of a call as a short text.
-fn verdict(called: &Called) -> String {
+fn verdict(called: &CallResult) -> String {
     match &called.result {
         Ok(Verdict::Ok) => "ok".to_owned(),
         Ok(Verdict::Drop) => "drop".to_owned(),
@@ -101,7 +101,7 @@ fn verdict(called: &Called) -> String {
 pub fn call(
     rule: &str,
     given: &Msg,
-    called: &Called,
+    called: &CallResult,
     trace: Option<&Trace>,
     took: Duration,
     show: fn(&Msg) -> Value,

@@ -1,23 +1,23 @@
 //! Tests of silence rules. Time is an argument, so the tests do not wait.
 
 use super::{load, load_errors, message, text};
-use crate::{Called, FailureReason, How, Msg, Rule, RuleState, Verdict};
+use crate::{CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, Verdict};
 
 const MINUTE: u64 = 60_000;
 
-fn at(minute: u64) -> How {
-    How { now_unix_ms: 7, running_ms: minute * MINUTE, is_traced: false }
+fn at(minute: u64) -> CallOptions {
+    CallOptions { now_unix_ms: 7, running_ms: minute * MINUTE, is_traced: false }
 }
 
 /// Returns the outputs of the calls for topics that are silent after this number of minutes.
 fn told(rule: &Rule, state: &mut RuleState, minute: u64) -> Vec<String> {
     let silent: Vec<Msg> = rule.silent(state, minute * MINUTE, 100);
-    let called: Vec<Called> = silent.iter().map(|last| rule.call(last, state, at(minute))).collect();
+    let called: Vec<CallResult> = silent.iter().map(|last| rule.call(last, state, at(minute))).collect();
     let outputs = called.iter().flat_map(|called| &called.outputs);
     outputs.map(|output| format!("{} {}", output.message.content().topic, text(&output.message))).collect()
 }
 
-fn hear(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &str) -> Called {
+fn hear(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &str) -> CallResult {
     let called = rule.call(&message(topic, payload), state, at(minute));
     assert_eq!(called.result, Ok(Verdict::Ok));
     called

@@ -1,6 +1,6 @@
 //! Tests of the functions for factories, and of the rule that turns Sparkplug into averages.
 
-use primer_mapping::{Host, How, LookupFormat, Lookups, RuleState, Ruleset};
+use primer_mapping::{CallOptions, Host, LookupFormat, Lookups, RuleState, Ruleset};
 
 use super::player::{self, BEGIN_MS, Player};
 
@@ -86,7 +86,8 @@ fn protobuf_is_read_by_a_descriptor_file() {
     let rule = r#"rule("r", "+", |msg| { publish("out/json", protobuf(msg.topic, msg.payload)); ok });"#;
     let rules = Ruleset::load(&Host::new().lookups(tables.into()), &[("r", rule)]).expect("the rule compiles");
     let call = |name: &str, bytes: &[u8]| {
-        let called = rules.rules()[0].call(&player::publish(name, bytes, 0), &mut RuleState::new(0, 0), How::default());
+        let called =
+            rules.rules()[0].call(&player::publish(name, bytes, 0), &mut RuleState::new(0, 0), CallOptions::default());
         called.result.map_or_else(|failure| failure.to_string(), |_| player::line(&called.outputs[0]))
     };
     if !is_built_in {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use primer_mapping::{
-    Content, Failure, Host, How, Limits, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
+    CallOptions, Content, Failure, Host, Limits, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
 };
 
 use super::text_of;
@@ -58,8 +58,11 @@ impl Player {
             let limits = rule.limits();
             let fresh = || RuleState::new(limits.state_keys, limits.state_bytes);
             let state = self.states.entry(rule.id().into()).or_insert_with(fresh);
-            let called =
-                rule.call(message, state, How { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false });
+            let called = rule.call(
+                message,
+                state,
+                CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false },
+            );
             let verdict = called.result?;
             assert!(matches!(verdict, Verdict::Ok | Verdict::Drop), "{verdict:?}");
             if rule.stage() == Stage::Ingress {
@@ -81,7 +84,7 @@ impl Player {
     /// Returns the outputs for topics that are silent now.
     pub(crate) fn silent(&mut self) -> Vec<String> {
         let mut said = Vec::new();
-        let how = How { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
+        let how = CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
         for rule in self.rules.rules() {
             let Some(state) = self.states.get_mut(rule.id()) else { continue };
             for last in rule.silent(state, self.now_ms, usize::MAX) {
@@ -97,7 +100,7 @@ impl Player {
     pub(crate) fn tick(&mut self, ms: u64) -> Vec<String> {
         let last_ms = self.now_ms;
         self.now_ms += ms;
-        let how = How { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
+        let how = CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
         let mut said = Vec::new();
         for rule in self.rules.rules() {
             if let Some((tick, state)) = rule.tick(last_ms, self.now_ms).zip(self.states.get_mut(rule.id())) {

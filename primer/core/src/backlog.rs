@@ -723,7 +723,7 @@ impl<T: Item> Backlog<T> {
 
     /// Releases the memory of ready messages, up to the first message that is not stored yet. Drops messages
     /// refused by the store.
-    pub fn chill(&mut self) {
+    pub fn page_out(&mut self) {
         let is_stored =
             |entry: &Entry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
         let leased = self.leased_entries;

@@ -43,7 +43,7 @@ use std::ops::Range;
 
 pub use self::{
     dedupe::{Dedupe, id_of_user},
-    event::{Counts, Death, Event, Fate},
+    event::{Counts, Death, EndReason, Event},
     group::{GroupFigures, GroupOptions, Idle, Mode, Order},
     occupancy::{Occupancy, Usage},
     options::{Overflow, Role, Terms},
@@ -179,7 +179,7 @@ impl<T: Content> Queue<T> {
                 self.tracker.counts.duplicates += 1;
                 return Ok(Pushed::Duplicate(known, Accepted::new()));
             }
-            self.tracker.end(known.0, Fate::Void);
+            self.tracker.end(known.0, EndReason::Void);
         }
         let cost = item.cost();
         let fits = match overflow {
@@ -261,7 +261,7 @@ impl<T: Content> Queue<T> {
     /// Removes the events of acknowledgements, which are of no use to the owner of a queue in memory.
     pub fn drop_acked_events(&mut self) {
         self.tracker.events.retain(|event| {
-            !matches!(event, Event::Gone { fate: Fate::Acked, .. } | Event::Done { fate: Fate::Acked, .. })
+            !matches!(event, Event::Gone { fate: EndReason::Acked, .. } | Event::Done { fate: EndReason::Acked, .. })
         });
     }
 
@@ -407,7 +407,7 @@ impl<T: Content> Queue<T> {
             return;
         }
         for positions in self.tracker.messages.positions(|entry| entry.wanted & (1 << slot) != 0) {
-            self.tracker.finish_all(slot, positions, Fate::Removed);
+            self.tracker.finish_all(slot, positions, EndReason::Removed);
         }
         self.tracker.groups.remove(slot);
     }
@@ -564,7 +564,7 @@ impl<T: Content> Queue<T> {
         if verdict != Verdict::Ack || is_elsewhere || !is_of_group || !self.tracker.messages.wants(slot, position) {
             return Err(Stale);
         }
-        self.tracker.finish(slot, position, Fate::Acked, 0);
+        self.tracker.finish(slot, position, EndReason::Acked, 0);
         Ok(())
     }
 
@@ -635,9 +635,9 @@ impl<T: Content> Queue<T> {
         let Some(lease) = group.leases.remove(&position) else { return }; // an at-most-once message has no lease
         let attempts = attempts.after(verdict);
         let fate = match verdict {
-            Verdict::Ack => Some(Fate::Acked),
-            Verdict::Reject => Some(Fate::Dead(Death::Rejected)),
-            _ => attempts.is_used_up(self.terms.deliveries_max).then_some(Fate::Dead(Death::Deliveries)),
+            Verdict::Ack => Some(EndReason::Acked),
+            Verdict::Reject => Some(EndReason::Dead(Death::Rejected)),
+            _ => attempts.is_used_up(self.terms.deliveries_max).then_some(EndReason::Dead(Death::Deliveries)),
         };
         if let Some(fate) = fate {
             self.tracker.finish(slot, position, fate, attempts.failed);
@@ -678,7 +678,7 @@ impl<T: Content> Queue<T> {
     pub fn thin_out(&mut self) {
         let greedy = self.tracker.messages.largest_party();
         let len_wanted = self.tracker.messages.len - self.tracker.messages.len.div_ceil(10);
-        self.tracker.trim(Fate::Trimmed, greedy, |messages, _| messages.len.saturating_sub(len_wanted) as u64);
+        self.tracker.trim(EndReason::Trimmed, greedy, |messages, _| messages.len.saturating_sub(len_wanted) as u64);
     }
 
     /// Drops the messages that may be stored before `reference`, and are not leased.
@@ -688,13 +688,13 @@ impl<T: Content> Queue<T> {
         }
         let spans = self.tracker.messages.spans();
         let old = spans.map(|span| span.stored_before(reference)).filter(|positions| !positions.is_empty());
-        self.tracker.end_unleased(old.collect(), Fate::Evicted);
+        self.tracker.end_unleased(old.collect(), EndReason::Evicted);
     }
 
     /// Removes all unleased messages. Returns the number of removed messages.
     pub fn purge(&mut self) -> usize {
         let before = self.tracker.messages.len;
-        self.tracker.end_unleased(self.tracker.messages.positions(|_| true), Fate::Removed);
+        self.tracker.end_unleased(self.tracker.messages.positions(|_| true), EndReason::Removed);
         before - self.tracker.messages.len
     }
 
@@ -705,7 +705,7 @@ impl<T: Content> Queue<T> {
         }
         let (_, entry) = self.tracker.messages.find(position.0)?;
         let left = entry.left(position.0);
-        self.tracker.end(position.0, Fate::Removed);
+        self.tracker.end(position.0, EndReason::Removed);
         left
     }
 
@@ -833,7 +833,7 @@ impl<T: Content> Queue<T> {
     }
 
     /// Adds the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
-    /// [`chill`](Self::chill), which can release the content again.
+    /// [`page_out`](Self::page_out), which can release the content again.
     pub fn fill(&mut self, position: Position, item: T) {
         self.tracker.messages.fill(position, item);
     }
@@ -848,7 +848,7 @@ impl<T: Content> Queue<T> {
         while let Some((positions, entry)) = self.tracker.messages.first_within(&within) {
             within.start = positions.end;
             if entry.cold_span().is_some() {
-                self.tracker.end_all(positions, Fate::Lost);
+                self.tracker.end_all(positions, EndReason::Lost);
             }
         }
     }
@@ -861,11 +861,11 @@ impl<T: Content> Queue<T> {
     /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and releases the
     /// memory of the stored messages behind them. Leased messages are released as well, and loaded again if they are
     /// returned. Of large messages, about [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) stay.
-    pub fn chill(&mut self) {
-        self.tracker.messages.chill(&self.tracker.groups);
+    pub fn page_out(&mut self) {
+        self.tracker.messages.page_out(&self.tracker.groups);
     }
 
-    /// Like [`chill`](Self::chill), once the messages in memory take more than `bytes_max`. At most half of that stays.
+    /// Like [`page_out`](Self::page_out), once the messages in memory take more than `bytes_max`. At most half of that stays.
     /// Cheap enough for each turn.
     pub fn chill_above(&mut self, bytes_max: usize) {
         self.tracker.messages.chill_above(bytes_max, &self.tracker.groups);
@@ -881,7 +881,7 @@ impl<T: Content> Queue<T> {
     pub fn end_void(&mut self) -> bool {
         let void = self.tracker.messages.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
         for positions in &void {
-            self.tracker.end(positions.start, Fate::Void);
+            self.tracker.end(positions.start, EndReason::Void);
         }
         !void.is_empty()
     }
@@ -989,7 +989,7 @@ impl<T: Content> Queue<T> {
     /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
     pub fn give_away(&mut self, positions: &[Range<u64>]) {
         let counts = self.tracker.counts;
-        positions.iter().for_each(|positions| self.tracker.end_all(positions.clone(), Fate::Removed));
+        positions.iter().for_each(|positions| self.tracker.end_all(positions.clone(), EndReason::Removed));
         self.tracker.counts = counts;
         self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| is_among(positions, position)));
     }
@@ -1001,9 +1001,9 @@ impl<T: Content> Queue<T> {
                 if let Some(keys) = self.tracker.groups.keys_mut(usize::from(group.0)) {
                     keys.note_ended();
                 }
-                self.tracker.finish_all(usize::from(group.0), positions, Fate::Acked);
+                self.tracker.finish_all(usize::from(group.0), positions, EndReason::Acked);
             }
-            None => self.tracker.end_all(positions, Fate::Acked),
+            None => self.tracker.end_all(positions, EndReason::Acked),
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use redb::StorageBackend;
 
-use crate::Disk;
+use crate::disk::Disk;
 
 /// Disk that works for as long as its store is open. Does not keep the folder locked after that.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use parking_lot::Mutex;
 use redb::{StorageBackend, backends::InMemoryBackend};
 
-use crate::Disk;
+use crate::disk::Disk;
 
 /// Folder of files in memory.
 #[derive(Debug, Default)]

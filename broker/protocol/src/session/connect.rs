@@ -120,7 +120,7 @@ pub struct Opening {
 
 /// Values of CONNACK that are not part of the terms.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct Greeting<'a> {
+pub struct ConnAckOptions<'a> {
     /// Client identifier assigned by the server.
     pub assigned_client_id: Option<&'a str>,
     /// Last data of the enhanced authentication.
@@ -159,7 +159,7 @@ pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     debug_assert!(encoded.is_ok(), "{packet:?} does not fit: {encoded:?}");
 }
 
-pub(super) fn announce(terms: &Terms, options: &ServerOptions, greeting: Greeting<'_>) -> PropertiesBuf {
+pub(super) fn announce(terms: &Terms, options: &ServerOptions, greeting: ConnAckOptions<'_>) -> PropertiesBuf {
     let mut buf = PropertiesBuf::new();
     if terms.shortened_expiry {
         buf.push(&Property::SessionExpiry(terms.session_expiry_s));

@@ -23,7 +23,7 @@ use primer_core::{backlog::Position, commit::Committed};
 
 pub use self::{
     alias::{AliasUse, AliasesOut},
-    connect::{Greeting, Opening, SESSION_NEVER_EXPIRES, Terms, refuse_connect},
+    connect::{ConnAckOptions, Opening, SESSION_NEVER_EXPIRES, Terms, refuse_connect},
     inbound::{Incoming, PublishToken, TopicRef},
     options::ServerOptions,
     outbound::{Delivery, Resend, Sent},
@@ -298,7 +298,7 @@ impl Session {
         proof: Committed<Opening>,
         terms: &Terms,
         options: &ServerOptions,
-        greeting: Greeting<'_>,
+        greeting: ConnAckOptions<'_>,
         out: &mut Vec<u8>,
     ) -> bool {
         let start = out.len();

@@ -23,7 +23,7 @@ use primer_core::{
 };
 use primer_mqtt::{
     ReasonCode,
-    session::{Greeting, Opening, ServerOptions, Session, Terms},
+    session::{ConnAckOptions, Opening, ServerOptions, Session, Terms},
 };
 
 use super::{arrival_order::Arrival, end};
@@ -77,7 +77,7 @@ pub(crate) struct Entering<'e> {
     /// Limits that the CONNACK announces.
     pub(crate) limits: &'e ServerOptions,
     pub(crate) will: Option<&'e Will>,
-    pub(crate) greeting: Greeting<'e>,
+    pub(crate) greeting: ConnAckOptions<'e>,
     /// Number of unanswered messages that the client wants from each queue, if it has named one.
     pub(crate) prefetch: Option<u32>,
     /// Arrival of the connection and of its CONNECT.

@@ -10,7 +10,7 @@ use primer_mqtt::{
     ReasonCode, Version,
     auth::scram::METHOD,
     codec::{self, Decoded, Role, Rules, packet::Packet},
-    session::{Greeting, refuse_connect, write_auth},
+    session::{ConnAckOptions, refuse_connect, write_auth},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -156,7 +156,7 @@ async fn open(
     data: Option<&[u8]>,
     has_more: bool,
 ) -> Result<Arc<SharedSession>, NotOpened> {
-    let greeting = Greeting {
+    let greeting = ConnAckOptions {
         user_property: request.own_name.as_ref().map(|name| (VIA, name.as_str())),
         assigned_client_id: request.terms.assign_client_id.then_some(&*request.client_id),
         authentication_data: data,

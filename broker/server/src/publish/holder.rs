@@ -315,7 +315,7 @@ fn hold_copy(
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
     stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
-        state.active.queue.chill();
+        state.active.queue.page_out();
     }
     let Some(durable) = state.durable.as_mut().filter(|_| is_stored) else {
         return Delivered::Queued(Ok(state.active.queue.confirm()));

@@ -222,7 +222,7 @@ pub(crate) fn enqueue(
         state.pump(hub, batch.now_ms);
     } else {
         if state.active.queue.ready_len() > READY_KEPT_MAX || !state.is_connected() {
-            state.active.queue.chill();
+            state.active.queue.page_out();
         }
         state.count_dropped(hub);
     }

@@ -82,7 +82,7 @@ impl Holder for OfSession {
 
     fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
         let mut state = self.session.lock();
-        state.active.queue.chill();
+        state.active.queue.page_out();
         state.active.queue.each_stored(show);
     }
 

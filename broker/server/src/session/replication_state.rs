@@ -18,7 +18,7 @@ use primer::{
             Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
             last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
             retained::RetainedWills,
-            session::{View, pending_work::Agenda, wills::KeptWills},
+            session::{View, pending_work::PendingWork, wills::KeptWills},
         },
         frontend::Clock,
         journal::CommitId,
@@ -49,7 +49,7 @@ pub(crate) struct Awaited {
 pub(crate) struct Replication {
     /// Keeps the rows about sessions and the sessions themselves in the same order. Taken before all other locks.
     pub(crate) order: ReentrantMutex<()>,
-    pub(crate) agenda: Mutex<Agenda<Arc<Confirmation>>>,
+    pub(crate) agenda: Mutex<PendingWork<Arc<Confirmation>>>,
     pub(crate) has_work: Notify,
     /// Permits for serving the requests of other nodes for messages.
     pub(crate) fetches: Semaphore,

@@ -157,7 +157,7 @@ impl SessionState {
             None => item.message = item.message.as_ref().map(Message::compact),
         });
         if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
-            self.active.queue.chill();
+            self.active.queue.page_out();
             durable.detach();
             let gone_at = journal.to_steady_ms(now_ms).unwrap_or(0);
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
@@ -447,7 +447,7 @@ impl SessionState {
     /// for its commit.
     fn wait_for_store(&mut self, hub: &Hub, commit: Option<CommitId>) {
         let Some(commit) = commit else {
-            self.active.queue.chill();
+            self.active.queue.page_out();
             return self.load_next(hub);
         };
         if let Some(durable) = &mut self.durable {
@@ -780,7 +780,7 @@ impl SessionState {
         }
         let before = self.memory.charged();
         if self.active.queue.is_compact(hub.plane.budget.limit()) {
-            self.active.queue.chill();
+            self.active.queue.page_out();
         } else {
             self.active.queue.thin_out();
         }

@@ -67,7 +67,7 @@ fn a_backlog_goes_from_memory_and_comes_back_in_order() {
     for id in 0..1_000 {
         let _accepted = queue.push(0, written(id)).unwrap();
         if id % 100 == 99 {
-            queue.chill();
+            queue.page_out();
         }
     }
     assert_eq!((queue.len(), queue.bytes(), queue.ready_len()), (1_000, 1_000, 0));
@@ -80,13 +80,13 @@ fn a_backlog_goes_from_memory_and_comes_back_in_order() {
 fn what_cannot_be_stored_yet_waits_behind_what_is() {
     let mut queue = queue(100);
     let _ = queue.push(0, written(0)).unwrap();
-    queue.chill();
+    queue.page_out();
     let late = letter(1, 1, u64::MAX);
     let _ = queue.push(0, late.clone()).unwrap();
-    queue.chill();
+    queue.page_out();
     assert_eq!((queue.to_load().count(), queue.len()), (1, 2));
     late.is_written.set(true);
-    queue.chill();
+    queue.page_out();
     assert_eq!(queue.to_load().count(), 2);
     assert_eq!((load_and_lease(&mut queue), load_and_lease(&mut queue)), (Some(0), Some(1)));
 }
@@ -100,7 +100,7 @@ fn what_the_store_has_refused_goes() {
         let _accepted = queue.push(0, letter).unwrap();
     }
     refused.is_void.set(true);
-    queue.chill();
+    queue.page_out();
     assert_eq!((queue.len(), queue.bytes(), queue.to_load().count()), (2, 2, 2));
 }
 
@@ -110,7 +110,7 @@ fn what_is_lost_or_evicted_is_told() {
     for id in 0..5 {
         let _ = queue.push(0, written(id)).unwrap();
     }
-    queue.chill();
+    queue.page_out();
     assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
     queue.evict_below(3);
     assert_eq!(queue.take_dropped().evicted, 2);
@@ -188,7 +188,7 @@ proptest! {
                 Act::Commit(n) => pushed.iter().filter(|letter| !letter.is_written.get()).take(n).for_each(|letter| {
                     letter.is_written.set(true);
                 }),
-                Act::Chill => queue.chill(),
+                Act::Chill => queue.page_out(),
                 Act::Load(is_sound) => {
                     let next = queue.to_load().next();
                     if let Some(stub) = next {
@@ -270,7 +270,7 @@ proptest! {
                     model.insert(at, false);
                 }
                 Change::Write => letters.range(at / 2..=at).for_each(|(_, letter)| letter.is_written.set(true)),
-                Change::Chill => queue.chill(),
+                Change::Chill => queue.page_out(),
                 Change::Fill if letters.contains_key(&at) => queue.fill(position, letters[&at].clone()),
                 Change::LeaseAt => {
                     let is_in_memory = matches!(queue.peek(position), Some(Left::Item(_)));

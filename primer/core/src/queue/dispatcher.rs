@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    Attempts, ConsumerId, Content, Death, Event, Fate, GroupId, LeaseId, Loan, Mode, Position,
+    Attempts, ConsumerId, Content, Death, EndReason, Event, GroupId, LeaseId, Loan, Mode, Position,
     delays::Waiting,
     group::{ConsumerGroup, Lease},
     keys::{Age, Keys},
@@ -135,21 +135,21 @@ impl<T: Content> Dispatcher<'_, T> {
         }
         let is_expired = self.now_ms > entry.expires_at_ms;
         if is_expired && entry.count > 1 {
-            self.tracker.finish_all(self.slot, entry.positions(), Fate::Expired);
+            self.tracker.finish_all(self.slot, entry.positions(), EndReason::Expired);
             return Look::Not;
         }
         let mut attempts = attempts;
         let item = match &entry.place {
             Slot::Hot(item) if !item.is_void() => Some(item.clone()),
             Slot::Hot(_) => {
-                self.tracker.end(position, Fate::Void);
+                self.tracker.end(position, EndReason::Void);
                 return Look::Not;
             }
             Slot::Stored { .. } => None,
             Slot::Gone => return Look::Not,
         };
         if is_expired {
-            self.tracker.finish(self.slot, position, Fate::Expired, attempts.failed);
+            self.tracker.finish(self.slot, position, EndReason::Expired, attempts.failed);
             return Look::Not;
         }
         if let Some(group) = self.group()
@@ -160,7 +160,7 @@ impl<T: Content> Dispatcher<'_, T> {
         }
         // The node stopped, or the limit was lowered, before the last delivery ended.
         if attempts.is_used_up(self.deliveries_max) {
-            self.tracker.finish(self.slot, position, Fate::Dead(Death::Deliveries), attempts.failed);
+            self.tracker.finish(self.slot, position, EndReason::Dead(Death::Deliveries), attempts.failed);
             return Look::Not;
         }
         if !attempts.is_redelivery()
@@ -202,7 +202,7 @@ impl<T: Content> Dispatcher<'_, T> {
         if is_once {
             // The message keeps its credit until it is taken, however long that takes.
             group.with_window(consumer, |window| window.extend(self.now_ms, lease, Some(u64::MAX)));
-            self.tracker.finish(self.slot, position, Fate::Acked, attempts.number());
+            self.tracker.finish(self.slot, position, EndReason::Acked, attempts.number());
         } else {
             group.leases.insert(position, Lease { consumer, key });
         }

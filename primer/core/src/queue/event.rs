@@ -29,7 +29,7 @@ pub enum Event<T> {
         /// Position of the message.
         position: Position,
         /// Reason.
-        fate: Fate,
+        fate: EndReason,
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The message, if it moves to the dead letters.
@@ -42,7 +42,7 @@ pub enum Event<T> {
         /// Former position of the message.
         position: Position,
         /// Reason.
-        fate: Fate,
+        fate: EndReason,
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The message.
@@ -55,20 +55,20 @@ pub enum Event<T> {
         /// Positions of the messages.
         positions: Range<u64>,
         /// Reason.
-        fate: Fate,
+        fate: EndReason,
     },
     /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
     AllGone {
         /// Former positions of the messages.
         positions: Range<u64>,
         /// Reason.
-        fate: Fate,
+        fate: EndReason,
     },
 }
 
 /// Reason why a message ended. The names are those of the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum EndReason {
     /// A consumer acknowledged the message, or an at-most-once group received it.
     Acked,
     /// The message's time to live passed.
@@ -144,15 +144,15 @@ impl Counts {
     };
 
     /// Counts messages that have left the queue.
-    pub(super) const fn add_gone(&mut self, fate: Fate, messages: u64) {
+    pub(super) const fn add_gone(&mut self, fate: EndReason, messages: u64) {
         match fate {
-            Fate::Acked => self.acked += messages,
-            Fate::Expired => self.expired += messages,
-            Fate::Trimmed => self.trimmed += messages,
-            Fate::Evicted => self.evicted += messages,
-            Fate::Removed => self.removed += messages,
-            Fate::Lost => self.lost += messages,
-            Fate::Void | Fate::Dead(_) => {}
+            EndReason::Acked => self.acked += messages,
+            EndReason::Expired => self.expired += messages,
+            EndReason::Trimmed => self.trimmed += messages,
+            EndReason::Evicted => self.evicted += messages,
+            EndReason::Removed => self.removed += messages,
+            EndReason::Lost => self.lost += messages,
+            EndReason::Void | EndReason::Dead(_) => {}
         }
     }
 }

@@ -391,8 +391,8 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Implements [`Queue::chill`](crate::queue::Queue::chill).
-    pub(super) fn chill(&mut self, groups: &Groups) {
+    /// Implements [`Queue::page_out`](crate::queue::Queue::page_out).
+    pub(super) fn page_out(&mut self, groups: &Groups) {
         self.chill_to(self.fitting(READY_HOT_BYTES), groups);
     }
 

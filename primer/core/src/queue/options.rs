@@ -1,6 +1,6 @@
 //! Options of a queue: its bounds and policies, and its role among replicas.
 
-use super::{Death, Fate, Mode};
+use super::{Death, EndReason, Mode};
 
 /// Bounds and policies of a queue. [`Queue::set_terms`](super::Queue::set_terms) changes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,11 +33,11 @@ pub enum Overflow {
 
 impl Overflow {
     /// Returns the fate of the messages that make way; `None` if none do.
-    pub(super) const fn fate(self) -> Option<Fate> {
+    pub(super) const fn fate(self) -> Option<EndReason> {
         match self {
             Self::Reject => None,
-            Self::DropOldest => Some(Fate::Trimmed),
-            Self::DeadLetter => Some(Fate::Dead(Death::Overflow)),
+            Self::DropOldest => Some(EndReason::Trimmed),
+            Self::DeadLetter => Some(EndReason::Dead(Death::Overflow)),
         }
     }
 }

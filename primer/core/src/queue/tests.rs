@@ -206,7 +206,7 @@ fn ids(given: &[Given]) -> Vec<u64> {
 }
 
 /// Returns the messages that have ended since the last call, with their fates.
-fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, Fate)> {
+fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, EndReason)> {
     let ended = one_by_one(queue.take_events()).into_iter().filter_map(|event| match event {
         Event::Gone { position, fate, .. } | Event::Done { position, fate, .. } => Some((position.0, fate)),
         _ => None,

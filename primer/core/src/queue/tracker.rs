@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use super::{
-    Attempts, Content, Counts, Event, Fate, GroupId, Left, Position,
+    Attempts, Content, Counts, EndReason, Event, GroupId, Left, Position,
     group::rank,
     groups::Groups,
     messages::{At, Messages},
@@ -69,7 +69,7 @@ impl<T: Content> Tracker<T> {
             for stub in span.stubs() {
                 let position = stub.position;
                 let left = Left::Stub(stub);
-                self.events.push(Event::Gone { group: None, position, fate: Fate::Acked, attempts: 0, left });
+                self.events.push(Event::Gone { group: None, position, fate: EndReason::Acked, attempts: 0, left });
             }
             return true;
         }
@@ -114,7 +114,7 @@ impl<T: Content> Tracker<T> {
 /// The end of messages, for one group or for all.
 impl<T: Content> Tracker<T> {
     /// Ends a message for one group. Removes the message once no group needs it.
-    pub(super) fn finish(&mut self, slot: usize, position: u64, fate: Fate, attempts: u32) {
+    pub(super) fn finish(&mut self, slot: usize, position: u64, fate: EndReason, attempts: u32) {
         let bit = 1_u64 << slot;
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
         if entry.wanted & bit == 0 {
@@ -124,13 +124,13 @@ impl<T: Content> Tracker<T> {
         let is_last = entry.wanted == 0;
         let expires_at_ms = entry.expires_at_ms;
         let left = match fate {
-            Fate::Dead(_) if !is_last => entry.left(position),
+            EndReason::Dead(_) if !is_last => entry.left(position),
             _ => None,
         };
         let key = self.let_go(slot, at.list, position);
         match fate {
-            Fate::Dead(_) => self.counts.dead += 1,
-            Fate::Acked => self.record_ack(slot),
+            EndReason::Dead(_) => self.counts.dead += 1,
+            EndReason::Acked => self.record_ack(slot),
             _ => {}
         }
         let group = GroupId(slot as u8);
@@ -148,7 +148,7 @@ impl<T: Content> Tracker<T> {
     }
 
     /// Ends a message for all groups and removes it.
-    pub(super) fn end(&mut self, position: u64, fate: Fate) {
+    pub(super) fn end(&mut self, position: u64, fate: EndReason) {
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
         let wanted = std::mem::take(&mut entry.wanted);
         for slot in self.groups.slots().filter(|slot| wanted & (1 << slot) != 0) {
@@ -163,14 +163,14 @@ impl<T: Content> Tracker<T> {
                 self.groups.has_freed = true;
             }
         }
-        if matches!(fate, Fate::Dead(_)) {
+        if matches!(fate, EndReason::Dead(_)) {
             self.counts.dead += 1;
         }
         self.remove(at, position, None, fate, 0);
     }
 
     /// Like [`finish`](Self::finish), for all messages `within` a range. Takes one step for each span.
-    pub(super) fn finish_all(&mut self, slot: usize, mut within: Range<u64>, fate: Fate) {
+    pub(super) fn finish_all(&mut self, slot: usize, mut within: Range<u64>, fate: EndReason) {
         let bit = 1_u64 << slot;
         while let Some((positions, entry)) = self.messages.first_within(&within) {
             within.start = positions.end;
@@ -181,7 +181,7 @@ impl<T: Content> Tracker<T> {
                 self.finish(slot, positions.start, fate, 0);
                 continue;
             }
-            if fate == Fate::Acked {
+            if fate == EndReason::Acked {
                 self.record_ack(slot);
             }
             self.end_span(bit, positions, fate);
@@ -190,9 +190,9 @@ impl<T: Content> Tracker<T> {
 
     /// Like [`end`](Self::end), for all messages `within` a range. Takes one step for each span, unless the messages
     /// move to the dead letters.
-    pub(super) fn end_all(&mut self, mut within: Range<u64>, fate: Fate) {
+    pub(super) fn end_all(&mut self, mut within: Range<u64>, fate: EndReason) {
         while let Some((positions, entry)) = self.messages.first_within(&within) {
-            if entry.count == 1 || matches!(fate, Fate::Dead(_)) {
+            if entry.count == 1 || matches!(fate, EndReason::Dead(_)) {
                 within.start = positions.start + 1;
                 self.end(positions.start, fate);
             } else {
@@ -203,7 +203,7 @@ impl<T: Content> Tracker<T> {
     }
 
     /// Ends messages of one span for the groups with these bits. Removes the messages once no group needs them.
-    fn end_span(&mut self, groups: u64, positions: Range<u64>, fate: Fate) {
+    fn end_span(&mut self, groups: u64, positions: Range<u64>, fate: EndReason) {
         let Some((at, entry)) = self.messages.isolate(positions.start, [positions.start, positions.end]) else {
             return;
         };
@@ -241,7 +241,7 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: Fate, attempts: u32) {
+    fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: EndReason, attempts: u32) {
         let Some(entry) = self.take(at, fate) else { return };
         let left = match (entry.cold_span(), entry.place) {
             (_, Slot::Hot(item)) => Left::Item(item),
@@ -253,7 +253,7 @@ impl<T: Content> Tracker<T> {
     }
 
     /// Removes an entry, and counts its messages.
-    fn take(&mut self, at: At, fate: Fate) -> Option<Entry<T>> {
+    fn take(&mut self, at: At, fate: EndReason) -> Option<Entry<T>> {
         let entry = self.messages.take(at)?;
         self.counts.add_gone(fate, entry.count.into());
         Some(entry)
@@ -265,11 +265,11 @@ impl<T: Content> Tracker<T> {
     /// Ends the expired messages, unless they are leased.
     pub(super) fn expire_all(&mut self, now_ms: u64) {
         let expired = self.messages.scan_expired(now_ms);
-        self.end_unleased(expired, Fate::Expired);
+        self.end_unleased(expired, EndReason::Expired);
     }
 
     /// Ends the messages of some entries, unless they are leased. A leased message has an entry of its own.
-    pub(super) fn end_unleased(&mut self, entries: Vec<Range<u64>>, fate: Fate) {
+    pub(super) fn end_unleased(&mut self, entries: Vec<Range<u64>>, fate: EndReason) {
         for positions in entries {
             if !self.is_leased(positions.start) {
                 self.end_all(positions, fate);
@@ -280,13 +280,13 @@ impl<T: Content> Tracker<T> {
     /// Removes the messages that no group needs, after the first group has started with new messages only.
     pub(super) fn drop_unwanted(&mut self) {
         for positions in self.messages.positions(|entry| entry.wanted == 0) {
-            self.end_all(positions, Fate::Removed);
+            self.end_all(positions, EndReason::Removed);
         }
     }
 
     /// Ends the oldest messages of the lowest priority, of one party or of all. `excess` returns how many messages
     /// of a given cost still have to go.
-    pub(super) fn trim(&mut self, fate: Fate, party: Option<PartyId>, excess: impl Fn(&Messages<T>, u64) -> u64) {
+    pub(super) fn trim(&mut self, fate: EndReason, party: Option<PartyId>, excess: impl Fn(&Messages<T>, u64) -> u64) {
         for list in (0..self.messages.lists.len()).rev() {
             let mut after = 0;
             while let Some(entry) = self.next_trimmable(list, after, party) {

@@ -23,7 +23,7 @@ struct Mark {
 
 /// Marks of all logs, the oldest first.
 #[derive(Debug, Default)]
-pub struct Arrivals {
+pub struct ArrivalTimes {
     marks: BTreeMap<LogId, Vec<Mark>>,
     /// Steady time at which the marks have to be stored; `None` if the store has them.
     store_at_ms: Option<u64>,
@@ -38,7 +38,7 @@ pub struct Ends {
     pub present: u64,
 }
 
-impl Arrivals {
+impl ArrivalTimes {
     /// Reads the stored marks.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Self {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn records_are_old_once_they_have_been_here_for_the_maximum_age() {
-        let mut arrivals = Arrivals::default();
+        let mut arrivals = ArrivalTimes::default();
         // The start has found ten records, and one more comes in each millisecond.
         for now_ms in 0..3 * AGE_MS {
             let old_end = arrivals.old_end(now_ms, 1, Ends { restored: 10, present: 10 + now_ms }, AGE_MS);
@@ -101,6 +101,6 @@ mod tests {
             assert!(old_end <= exact_end && exact_end < old_end + AGE_MS / RETENTION_STEPS, "at {now_ms} ms");
         }
         assert_eq!(arrivals.marks[&1].len() as u64, RETENTION_STEPS + 1);
-        assert_eq!(Arrivals::from_bytes(&arrivals.to_bytes()).marks, arrivals.marks);
+        assert_eq!(ArrivalTimes::from_bytes(&arrivals.to_bytes()).marks, arrivals.marks);
     }
 }

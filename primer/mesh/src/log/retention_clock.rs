@@ -32,7 +32,7 @@ struct History {
 
 /// Detector of leaps.
 #[derive(Debug, Default)]
-pub struct Aging {
+pub struct RetentionClock {
     history: History,
     /// Steady time since which the clock has been far behind the history.
     behind_since_ms: Option<u64>,
@@ -49,7 +49,7 @@ pub struct ClockReading {
     pub has_leapt: bool,
 }
 
-impl Aging {
+impl RetentionClock {
     /// Creates the detector from the stored history, which is empty if there is none.
     #[must_use]
     pub fn from_bytes(stored: &[u8]) -> Self {
@@ -139,20 +139,20 @@ mod tests {
     const AGE_MS: u64 = 10 * DAY_MS;
 
     /// Returns the day by which records age, after a box has run for some days and its clock shows another day.
-    fn aging_day(aging: &mut Aging, days_run: u64, day_shown: u64) -> u64 {
+    fn aging_day(aging: &mut RetentionClock, days_run: u64, day_shown: u64) -> u64 {
         let reading = aging.handle_time(TODAY_MS + day_shown * DAY_MS, TODAY_MS + days_run * DAY_MS);
         (reading.unix_ms_for(AGE_MS) - TODAY_MS) / DAY_MS
     }
 
     #[test]
     fn a_leap_counts_after_the_maximum_age() {
-        let mut aging = Aging::default();
+        let mut aging = RetentionClock::default();
         assert_eq!([0, 9, 10].map(|days| aging_day(&mut aging, days, days + 30)), [0, 9, 40]);
     }
 
     #[test]
     fn a_corrected_leap_does_not_hide_the_next_one() {
-        let mut aging = Aging::default();
+        let mut aging = RetentionClock::default();
         for (days_run, day_shown) in [(0, 30), (1, 1), (2, 2), (20, 50)] {
             assert_eq!(aging_day(&mut aging, days_run, day_shown), days_run);
         }
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn records_age_on_a_box_that_runs_one_day_in_a_fortnight() {
-        let mut aging = Aging::default();
+        let mut aging = RetentionClock::default();
         for days_run in 0..100 {
             let lag_days = 14 * days_run - aging_day(&mut aging, days_run, 14 * days_run);
             assert!(lag_days <= 14 * 7, "{lag_days} days behind after {days_run} days of work");
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_box_that_boots_in_1970_or_with_the_date_of_its_image_has_no_leap() {
         for boot_ms in [5, TODAY_MS - 400 * DAY_MS] {
-            let mut aging = Aging::default();
+            let mut aging = RetentionClock::default();
             for day in 1..30 {
                 let steady_ms = TODAY_MS + day * DAY_MS / 3;
                 aging.handle_time(boot_ms, steady_ms);
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn the_first_setting_of_a_clock_is_no_leap() {
-        assert_eq!(Aging::default().handle_time(TODAY_MS, 5).leap, None);
+        assert_eq!(RetentionClock::default().handle_time(TODAY_MS, 5).leap, None);
     }
 
     #[test]

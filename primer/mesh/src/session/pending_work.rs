@@ -6,7 +6,7 @@ use crate::limits::UNDER_REPLICATION_ALARM_MS_MIN;
 
 /// Work for later turns. `W` stands for a waiting publisher.
 #[derive(Debug)]
-pub struct Agenda<W> {
+pub struct PendingWork<W> {
     /// Sessions whose replicas have reports to send, now or later.
     busy: Vec<Arc<str>>,
     /// Sessions whose rows have to be carried out again.
@@ -19,7 +19,7 @@ pub struct Agenda<W> {
     awaiting_copies: Vec<W>,
 }
 
-impl<W> Default for Agenda<W> {
+impl<W> Default for PendingWork<W> {
     fn default() -> Self {
         Self {
             busy: Vec::new(),
@@ -31,7 +31,7 @@ impl<W> Default for Agenda<W> {
     }
 }
 
-impl<W> Agenda<W> {
+impl<W> PendingWork<W> {
     /// Lists a session whose replica has work.
     pub fn schedule(&mut self, client_id: Arc<str>) {
         self.busy.push(client_id);

@@ -38,7 +38,7 @@ use primer_mesh::{
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     link::{
         endpoint::{
-            self, Endpoint, Publisher, Remark, SavedRow, Severity, Signal, Todo,
+            self, Endpoint, LogLine, Publisher, SavedRow, Severity, Signal, Todo,
             content::{Common, TABLES, common_key, retained_key, session_key, table_key},
         },
         forwards::Parcel,
@@ -892,7 +892,7 @@ impl Shared {
     fn carry_out(self: &Arc<Self>, todo: Todo, has_new_view: bool) {
         let Todo { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
-        for Remark { severity, text } in remarks {
+        for LogLine { severity, text } in remarks {
             match severity {
                 Severity::Debug => tracing::debug!("{text}"),
                 Severity::Info => tracing::info!("{text}"),

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use primer_mesh::{
     log::{
         TRIM,
-        arrival_times::{Arrivals, Ends},
+        arrival_times::{ArrivalTimes, Ends},
         encoded::Row,
         limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
         query::Page,
         retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
-        retention_clock::{Aging, ClockReading},
+        retention_clock::{ClockReading, RetentionClock},
         wire::{Entry, Layout, LogId, Message},
     },
     wall_clock::WallTime,
@@ -32,10 +32,10 @@ use crate::{budget::Charge, clock::millis, system::random};
 /// Table with the times of the logs.
 const TABLE: &str = "$logs";
 
-/// Key of the stored [`Aging`].
+/// Key of the stored [`RetentionClock`].
 const AGING: &str = "time";
 
-/// Key of the stored [`Arrivals`].
+/// Key of the stored [`ArrivalTimes`].
 const ARRIVALS: &str = "arrivals";
 
 /// Memory of the upkeep about one log.
@@ -62,8 +62,8 @@ pub(super) async fn run(logs: Arc<Logs>) {
     let mut chores = BTreeMap::<LogId, Chores>::new();
     let mut charge = Charge::default();
     let stored = |key| logs.host().and_then(|host| host.tables.value(TABLE, key)).unwrap_or_default();
-    let mut aging = Aging::from_bytes(&stored(AGING));
-    let mut arrivals = Arrivals::from_bytes(&stored(ARRIVALS));
+    let mut aging = RetentionClock::from_bytes(&stored(AGING));
+    let mut arrivals = ArrivalTimes::from_bytes(&stored(ARRIVALS));
     while let Some(host) = logs.host() {
         let all = logs.all();
         let reading = if all.is_empty() { None } else { read_clocks(&host, &mut aging) };
@@ -94,7 +94,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
 }
 
 /// Reads the clocks. Returns `None` while the members disagree about the time of day.
-fn read_clocks(host: &Arc<LogHost>, aging: &mut Aging) -> Option<ClockReading> {
+fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockReading> {
     let clock = &host.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
     let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
@@ -116,7 +116,12 @@ fn store(host: &Arc<LogHost>, key: &str, changed: Option<Vec<u8>>) {
 }
 
 /// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
-fn expiry(log: &SharedLog, reading: Option<ClockReading>, arrivals: &mut Arrivals, steady_ms: u64) -> Option<Expiry> {
+fn expiry(
+    log: &SharedLog,
+    reading: Option<ClockReading>,
+    arrivals: &mut ArrivalTimes,
+    steady_ms: u64,
+) -> Option<Expiry> {
     let state = log.state.lock();
     let age_ms = millis(log.definition().max_age?);
     let ends = Ends { restored: state.restored_end, present: state.committed.offset };

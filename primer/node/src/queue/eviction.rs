@@ -22,7 +22,7 @@ impl Holder for OfQueue {
 
     fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
         self.1.with(&self.0, |state, _| {
-            state.machine.chill();
+            state.machine.page_out();
             state.machine.each_stored(show);
         });
     }

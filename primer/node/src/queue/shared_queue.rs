@@ -22,7 +22,7 @@ use primer_core::{
     limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, Death, Event, Fate, GroupId, GroupOptions, Left, Position, Pushed, Queue, Role, Stub,
+        ConsumerId, Credit, Death, EndReason, Event, GroupId, GroupOptions, Left, Position, Pushed, Queue, Role, Stub,
         name::{self, DEFAULT_GROUP},
     },
     shares::PartyId,
@@ -524,7 +524,7 @@ impl SharedQueue {
                 Ok(_) => {}
                 Err(why) => {
                     tracing::debug!(queue = &*self.name, "Refused a copy: {why}");
-                    state.machine.chill();
+                    state.machine.page_out();
                     return state.replicated.iter_mut().for_each(|one| one.replica.refuse(now_ms));
                 }
             }
@@ -814,22 +814,22 @@ impl SharedQueue {
                     }
                 }
                 Event::Done { group, position, fate, attempts, left } => match (fate, left) {
-                    (Fate::Dead(death), Some(left)) => {
+                    (EndReason::Dead(death), Some(left)) => {
                         let verdict = Verdict { group: Some(group), deliveries: attempts, death, is_gone: false };
                         self.dead_letter(queues, state, position, left, &verdict);
                     }
                     _ => state.group_is_done(group, position),
                 },
-                Event::Gone { group, position, fate: Fate::Dead(death), attempts, left } => {
+                Event::Gone { group, position, fate: EndReason::Dead(death), attempts, left } => {
                     let verdict = Verdict { group, deliveries: attempts, death, is_gone: true };
                     self.dead_letter(queues, state, position, left, &verdict);
                 }
                 Event::Gone { group, position, fate, attempts, left } => {
                     count(queues, fate, 1);
-                    if let (Fate::Void, Left::Item(item)) = (fate, &left) {
+                    if let (EndReason::Void, Left::Item(item)) = (fate, &left) {
                         state.unremember(&item.0, position);
                     }
-                    if fate != Fate::Void {
+                    if fate != EndReason::Void {
                         state.forget_attempts(group, position, attempts);
                         state.note_gone(queues, position, &left);
                     }
@@ -1059,16 +1059,16 @@ pub(crate) fn whereabouts(left: &Left<Shared>) -> Whereabouts {
 
 const fn is_for_lack_of_room(event: &Event<Shared>) -> bool {
     let (Event::Gone { fate, .. } | Event::AllGone { fate, .. }) = event else { return false };
-    matches!(fate, Fate::Trimmed | Fate::Evicted)
+    matches!(fate, EndReason::Trimmed | EndReason::Evicted)
 }
 
-fn count(queues: &Queues, fate: Fate, messages: u64) {
+fn count(queues: &Queues, fate: EndReason, messages: u64) {
     let reason = match fate {
-        Fate::Expired => Reason::Expired,
-        Fate::Trimmed => Reason::QueueOverflow,
-        Fate::Evicted => Reason::Evicted,
-        Fate::Lost => Reason::Damaged,
-        Fate::Acked | Fate::Removed | Fate::Void | Fate::Dead(_) => return,
+        EndReason::Expired => Reason::Expired,
+        EndReason::Trimmed => Reason::QueueOverflow,
+        EndReason::Evicted => Reason::Evicted,
+        EndReason::Lost => Reason::Damaged,
+        EndReason::Acked | EndReason::Removed | EndReason::Void | EndReason::Dead(_) => return,
     };
     queues.services.drops.add(reason, messages);
 }

@@ -143,7 +143,7 @@ async fn sweep(queues: &Arc<Queues>) {
         shared_queue.with(queues, |state, now_ms| {
             if state.kept.is_some() {
                 state.machine.end_void();
-                state.machine.chill();
+                state.machine.page_out();
             }
             state.look_at_groups(&shared_queue.name, queues);
             state.machine.expire(now_ms);

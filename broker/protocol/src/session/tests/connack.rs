@@ -7,10 +7,15 @@ use crate::{
         packet::{ConnAck, Connect, Packet, QoS},
         properties::{PropertiesBuf, Property},
     },
-    session::{Greeting, Opening, ServerOptions, Session, Terms, refuse_connect},
+    session::{ConnAckOptions, Opening, ServerOptions, Session, Terms, refuse_connect},
 };
 
-fn greet(connect: &Connect<'_>, options: &ServerOptions, greeting: Greeting<'_>, session_present: bool) -> Vec<u8> {
+fn greet(
+    connect: &Connect<'_>,
+    options: &ServerOptions,
+    greeting: ConnAckOptions<'_>,
+    session_present: bool,
+) -> Vec<u8> {
     let terms = Terms::negotiate(connect, options).unwrap();
     let mut out = Vec::new();
     let proof = committed(Opening { session_present }, true);
@@ -26,7 +31,7 @@ fn read(bytes: &[u8], version: Version) -> ConnAck<'_> {
 }
 
 /// Returns the properties of the CONNACK for a 5.0 client with the properties `asks`, in debug format.
-fn announced(asks: &[Property<'_>], options: &ServerOptions, greeting: Greeting<'_>) -> Vec<String> {
+fn announced(asks: &[Property<'_>], options: &ServerOptions, greeting: ConnAckOptions<'_>) -> Vec<String> {
     let mut buf = PropertiesBuf::new();
     buf.extend(asks.iter().copied());
     let connect = Connect { properties: buf.as_properties(), ..connect(Version::V5) };
@@ -39,7 +44,7 @@ fn announced(asks: &[Property<'_>], options: &ServerOptions, greeting: Greeting<
 fn the_session_is_present_when_it_was_opened_as_present() {
     for version in VERSIONS {
         for present in [false, true] {
-            let out = greet(&connect(version), &ServerOptions::default(), Greeting::default(), present);
+            let out = greet(&connect(version), &ServerOptions::default(), ConnAckOptions::default(), present);
             let connack = read(&out, version);
             assert_eq!(connack.session_present, present && version != Version::V31);
             assert_eq!(connack.reason, ReasonCode::SUCCESS);
@@ -51,7 +56,7 @@ fn the_session_is_present_when_it_was_opened_as_present() {
 fn before_5_0_it_says_nothing_else() {
     for version in [Version::V31, Version::V311] {
         let options = ServerOptions { session_expiry_max_s: 1, qos_max: QoS::AtMostOnce, ..ServerOptions::default() };
-        let out = greet(&connect(version), &options, Greeting::default(), false);
+        let out = greet(&connect(version), &options, ConnAckOptions::default(), false);
         assert_eq!(out, [0x20, 2, 0, 0]);
     }
 }
@@ -60,8 +65,8 @@ fn before_5_0_it_says_nothing_else() {
 #[test]
 fn nothing_is_announced_that_goes_without_saying() {
     let none: [String; 0] = [];
-    assert_eq!(announced(&[], &quiet(), Greeting::default()), none);
-    assert_eq!(announced(&[Property::SessionExpiry(7)], &quiet(), Greeting::default()), none);
+    assert_eq!(announced(&[], &quiet(), ConnAckOptions::default()), none);
+    assert_eq!(announced(&[Property::SessionExpiry(7)], &quiet(), ConnAckOptions::default()), none);
 }
 
 /// [MQTT-3.2.2-9], [MQTT-3.2.2-15], [MQTT-3.2.2-17], [MQTT-3.2.2-18], [MQTT-3.2.2-21], MQTT5 3.2.2.3.
@@ -78,7 +83,7 @@ fn each_bound_of_the_server_is_announced() {
         (ServerOptions { session_expiry_max_s: 5, ..quiet() }, &[Property::SessionExpiry(6)], "SessionExpiry(5)"),
     ];
     for (options, asks, says) in cases {
-        assert_eq!(announced(asks, &options, Greeting::default()), [says]);
+        assert_eq!(announced(asks, &options, ConnAckOptions::default()), [says]);
     }
 }
 
@@ -86,17 +91,17 @@ fn each_bound_of_the_server_is_announced() {
 #[test]
 fn what_belongs_to_one_client_is_said_to_it() {
     let named =
-        Greeting { assigned_client_id: Some("made-up"), authentication_data: Some(b"last"), user_property: None };
+        ConnAckOptions { assigned_client_id: Some("made-up"), authentication_data: Some(b"last"), user_property: None };
     assert_eq!(announced(&[], &quiet(), named), ["AssignedClientId(\"made-up\")"], "data belongs to a method");
     let method = Property::AuthenticationMethod("M");
-    let said = announced(&[method], &quiet(), Greeting { assigned_client_id: None, ..named });
+    let said = announced(&[method], &quiet(), ConnAckOptions { assigned_client_id: None, ..named });
     assert_eq!(said, ["AuthenticationMethod(\"M\")", "AuthenticationData([108, 97, 115, 116])"]);
-    assert_eq!(announced(&[method], &quiet(), Greeting::default()), ["AuthenticationMethod(\"M\")"]);
+    assert_eq!(announced(&[method], &quiet(), ConnAckOptions::default()), ["AuthenticationMethod(\"M\")"]);
     let options = ServerOptions { response_information: Some("reply/".into()), ..quiet() };
     let asks = Property::RequestResponseInformation(true);
-    assert_eq!(announced(&[asks], &options, Greeting::default()), ["ResponseInformation(\"reply/\")"]);
-    assert!(announced(&[], &options, Greeting::default()).is_empty(), "nobody asked");
-    assert!(announced(&[asks], &quiet(), Greeting::default()).is_empty(), "there is none");
+    assert_eq!(announced(&[asks], &options, ConnAckOptions::default()), ["ResponseInformation(\"reply/\")"]);
+    assert!(announced(&[], &options, ConnAckOptions::default()).is_empty(), "nobody asked");
+    assert!(announced(&[asks], &quiet(), ConnAckOptions::default()).is_empty(), "there is none");
 }
 
 /// [MQTT-3.1.2-24]: if the CONNACK exceeds the client's maximum packet size, there is no

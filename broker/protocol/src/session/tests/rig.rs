@@ -12,7 +12,7 @@ use crate::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{Delivery, Greeting, Opening, PublishToken, Sent, ServerOptions, Session, Step, Terms},
+    session::{ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, Step, Terms},
 };
 
 pub(super) const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
@@ -181,7 +181,7 @@ impl Rig {
         self.session.detach();
         self.out.clear();
         let proof = committed(Opening { session_present: true }, true);
-        if !self.session.accept(proof, &terms, &self.options, Greeting::default(), &mut self.out) {
+        if !self.session.accept(proof, &terms, &self.options, ConnAckOptions::default(), &mut self.out) {
             assert!(self.out.is_empty(), "there is no connection and something was said");
             return Vec::new();
         }

@@ -87,7 +87,7 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
     let Some(next) = replica.next_to_send(&state.active.queue, plane.clock.now_ms()) else { return Vec::new() };
     // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
     if state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
-        state.active.queue.chill();
+        state.active.queue.page_out();
     }
     let stub = |position| state.active.stub_at(position);
     state.active.queue.ready_from(next).take(messages_max).filter_map(stub).collect()

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::properties::{Properties, Property};
-use primer_mapping::{Called, Msg, Verdict, commands::RuleCall, record, view};
+use primer_mapping::{CallResult, Msg, Verdict, commands::RuleCall, record, view};
 use serde_json::{Map, Value, json};
 
 use crate::{rules::diff, units};
 
 /// Returns the call of a rule.
-pub(super) fn of(rule: &str, given: &Msg, called: &Called, took: Duration) -> RuleCall {
+pub(super) fn of(rule: &str, given: &Msg, called: &CallResult, took: Duration) -> RuleCall {
     let mut call = view::call(rule, given, called, called.trace.as_ref(), took, message);
     call.changed.take_if(|after| *after == call.message);
     if let Ok(Verdict::Retry(delay)) = &called.result {
@@ -57,7 +57,7 @@ fn message(message: &Msg) -> Value {
 #[cfg(test)]
 mod tests {
     use primer_core::properties::put;
-    use primer_mapping::{Content, Host, How, RuleState, Ruleset};
+    use primer_mapping::{CallOptions, Content, Host, RuleState, Ruleset};
 
     use super::*;
 
@@ -78,7 +78,7 @@ mod tests {
         let called = set.rules()[0].call(
             &given,
             &mut RuleState::new(9, 999),
-            How { now_unix_ms: 5, running_ms: 5, is_traced: true },
+            CallOptions { now_unix_ms: 5, running_ms: 5, is_traced: true },
         );
         let case = json(&of("r", &given, &called, Duration::from_micros(7)));
         assert_eq!(

@@ -63,7 +63,7 @@ fn the_word_of_an_earlier_lease_does_not_count_against_the_next_one() {
     }
     assert_eq!(queue.extend(10, before.receipt(), Some(99)), Err(Stale));
     now.settle(&mut queue, 10, Verdict::Ack).unwrap();
-    assert_eq!(fates(&mut queue), [(0, Fate::Acked)]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
 }
 
 #[test]
@@ -112,14 +112,14 @@ fn a_message_goes_to_the_dead_letters_when_it_was_delivered_too_often_or_is_reje
     let given = dispatch(&mut queue, 0);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     given[0].settle(&mut queue, 0, NACK).unwrap();
-    assert_eq!(fates(&mut queue), [(1, Fate::Dead(Death::Rejected))]);
+    assert_eq!(fates(&mut queue), [(1, EndReason::Dead(Death::Rejected))]);
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 2);
     queue.detach(0, group, consumer);
     queue.attach(group, credit(1)).unwrap();
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 3);
     queue.on_time(10);
     let events = queue.take_events();
-    let Some(Event::Gone { fate: Fate::Dead(Death::Deliveries), attempts: 3, left: Left::Item(item), .. }) =
+    let Some(Event::Gone { fate: EndReason::Dead(Death::Deliveries), attempts: 3, left: Left::Item(item), .. }) =
         events.first()
     else {
         panic!("{events:?}");
@@ -135,7 +135,7 @@ fn a_group_that_is_at_most_once_is_done_before_it_delivers() {
     push_all(&mut queue, 0..5);
     queue.dispatch(0);
     let events = queue.take_events();
-    assert!(matches!(events[0], Event::Gone { position: Position(0), fate: Fate::Acked, .. }));
+    assert!(matches!(events[0], Event::Gone { position: Position(0), fate: EndReason::Acked, .. }));
     assert!(matches!(
         events[1],
         Event::Deliver { position: Position(0), lease: None, attempts: Attempts { failed: 0, unanswered: 0 }, .. }
@@ -206,7 +206,7 @@ fn an_expired_message_is_not_delivered_and_ends_with_its_lease() {
     assert_eq!(queue.next_deadline_ms(), Some(6));
     queue.on_time(8);
     check(&queue);
-    assert_eq!(fates(&mut queue), [(1, Fate::Expired)]);
+    assert_eq!(fates(&mut queue), [(1, EndReason::Expired)]);
     first.settle(&mut queue, 8, NACK).unwrap();
     assert_eq!(
         ids(&given({
@@ -260,7 +260,7 @@ fn a_message_that_its_store_refused_is_as_if_it_had_not_been() {
     void.is_void.set(true);
     assert!(queue.end_void());
     check(&queue);
-    assert_eq!(fates(&mut queue), [(2, Fate::Void)]);
+    assert_eq!(fates(&mut queue), [(2, EndReason::Void)]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn backlog(terms: Terms, letter: impl Fn(u64) -> Letter) -> Queue<Letter> {
         push(&mut queue, letter(id));
         queue.chill_above(1 << 20);
     }
-    queue.chill();
+    queue.page_out();
     check(&queue);
     queue
 }

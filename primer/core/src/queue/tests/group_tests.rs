@@ -21,17 +21,17 @@ fn every_group_gets_every_message_and_it_is_gone_after_the_last() {
     assert!(events.contains(&Event::Done {
         group: audit,
         position: Position(0),
-        fate: Fate::Acked,
+        fate: EndReason::Acked,
         attempts: 1,
         left: None
     }));
     let given = given(events);
     assert_eq!(given.iter().map(|one| one.group).collect::<Vec<_>>(), [workers, workers, audit]);
     given[0].ack(&mut queue);
-    assert_eq!(fates(&mut queue), [(0, Fate::Acked)]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     let events = queue.take_events();
-    let [Event::Done { fate: Fate::Dead(Death::Rejected), left: Some(Left::Item(item)), .. }] = &events[..] else {
+    let [Event::Done { fate: EndReason::Dead(Death::Rejected), left: Some(Left::Item(item)), .. }] = &events[..] else {
         panic!("{events:?}");
     };
     assert_eq!((item.id, queue.len(), queue.counts().dead), (1, 1, 1));

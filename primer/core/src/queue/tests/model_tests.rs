@@ -207,7 +207,7 @@ impl Model {
                 }
                 Event::Done { group, position, fate, left, .. } => {
                     let serial = self.serial(group);
-                    assert_eq!(left.is_some(), matches!(fate, Fate::Dead(_)));
+                    assert_eq!(left.is_some(), matches!(fate, EndReason::Dead(_)));
                     self.ended(serial, position, fate, cause);
                     assert!(self.mail(position).states.iter().any(|(_, state)| *state != State::Ended));
                 }
@@ -231,57 +231,57 @@ impl Model {
         assert!(all.map(|(_, state)| state).all(|state| !matches!(state, State::Dying)), "it lives on");
     }
 
-    fn count(&mut self, fate: Fate) {
+    fn count(&mut self, fate: EndReason) {
         match fate {
-            Fate::Acked => self.counts.acked += 1,
-            Fate::Expired => self.counts.expired += 1,
-            Fate::Trimmed => self.counts.trimmed += 1,
-            Fate::Evicted => self.counts.evicted += 1,
-            Fate::Removed => self.counts.removed += 1,
-            Fate::Lost => self.counts.lost += 1,
-            Fate::Void | Fate::Dead(_) => {}
+            EndReason::Acked => self.counts.acked += 1,
+            EndReason::Expired => self.counts.expired += 1,
+            EndReason::Trimmed => self.counts.trimmed += 1,
+            EndReason::Evicted => self.counts.evicted += 1,
+            EndReason::Removed => self.counts.removed += 1,
+            EndReason::Lost => self.counts.lost += 1,
+            EndReason::Void | EndReason::Dead(_) => {}
         }
     }
 
     /// Ends a message for one group.
-    fn ended(&mut self, serial: u64, position: Position, fate: Fate, cause: Cause) {
+    fn ended(&mut self, serial: u64, position: Position, fate: EndReason, cause: Cause) {
         let now_ms = self.now_ms;
         let is_once = self.crews.iter().any(|crew| crew.serial == serial && crew.options.mode == Mode::AtMostOnce);
-        self.counts.dead += u64::from(matches!(fate, Fate::Dead(_)));
+        self.counts.dead += u64::from(matches!(fate, EndReason::Dead(_)));
         let mail = self.mail(position);
         let expires_at_ms = mail.letter.expires_at_ms;
         let state = mail.state(serial).expect("a group that never wanted it");
         let before = std::mem::replace(state, State::Ended);
         assert_ne!(before, State::Ended, "a group is done with it twice");
         match (fate, cause) {
-            (Fate::Acked, Cause::Dispatch) => {
+            (EndReason::Acked, Cause::Dispatch) => {
                 assert!(is_once && matches!(before, State::Ready(_)));
                 self.once = Some((serial, position));
             }
-            (Fate::Acked, Cause::Word(of, Verdict::Ack))
-            | (Fate::Dead(Death::Rejected), Cause::Word(of, Verdict::Reject)) => assert_eq!(of, position),
-            (Fate::Dead(Death::Deliveries), Cause::Word(..) | Cause::Time | Cause::Leaves) => {
+            (EndReason::Acked, Cause::Word(of, Verdict::Ack))
+            | (EndReason::Dead(Death::Rejected), Cause::Word(of, Verdict::Reject)) => assert_eq!(of, position),
+            (EndReason::Dead(Death::Deliveries), Cause::Word(..) | Cause::Time | Cause::Leaves) => {
                 assert!(matches!(before, State::Dying), "{before:?}");
             }
-            (Fate::Expired, _) => {
+            (EndReason::Expired, _) => {
                 assert!(now_ms > expires_at_ms && !matches!(before, State::Leased(_)));
             }
-            (Fate::Removed, Cause::GroupGone(of)) => assert_eq!(of, serial),
+            (EndReason::Removed, Cause::GroupGone(of)) => assert_eq!(of, serial),
             _ => panic!("{fate:?} after {cause:?}"),
         }
     }
 
     /// Ends a message for all groups.
-    fn ended_for_all(&mut self, position: Position, fate: Fate, cause: Cause) {
+    fn ended_for_all(&mut self, position: Position, fate: EndReason, cause: Cause) {
         let now_ms = self.now_ms;
         let mail = self.mail(position).clone();
         let is_leased = mail.is_leased();
         match (fate, cause) {
-            (Fate::Expired, _) => assert!(now_ms > mail.letter.expires_at_ms && !is_leased),
-            (Fate::Void, _) => assert!(mail.letter.is_void.get()),
-            (Fate::Lost, Cause::Lost(of)) => assert_eq!(of, position),
-            (Fate::Trimmed | Fate::Dead(Death::Overflow), Cause::Push) => {
-                self.counts.dead += u64::from(fate != Fate::Trimmed);
+            (EndReason::Expired, _) => assert!(now_ms > mail.letter.expires_at_ms && !is_leased),
+            (EndReason::Void, _) => assert!(mail.letter.is_void.get()),
+            (EndReason::Lost, Cause::Lost(of)) => assert_eq!(of, position),
+            (EndReason::Trimmed | EndReason::Dead(Death::Overflow), Cause::Push) => {
+                self.counts.dead += u64::from(fate != EndReason::Trimmed);
                 let others = self.mails.iter().filter(|other| !other.is_gone && !other.is_leased());
                 for other in others {
                     assert!(now_ms <= other.letter.expires_at_ms, "an expired one was to go first");
@@ -290,10 +290,10 @@ impl Model {
                 }
                 assert!(!is_leased);
             }
-            (Fate::Removed, Cause::Purge) => assert!(!is_leased),
-            (Fate::Removed, Cause::Taken(of)) => assert!(!is_leased && of == position),
-            (Fate::Removed, Cause::FirstGroup) => assert!(mail.states.is_empty()),
-            (Fate::Evicted, Cause::Evict(below)) => {
+            (EndReason::Removed, Cause::Purge) => assert!(!is_leased),
+            (EndReason::Removed, Cause::Taken(of)) => assert!(!is_leased && of == position),
+            (EndReason::Removed, Cause::FirstGroup) => assert!(mail.states.is_empty()),
+            (EndReason::Evicted, Cause::Evict(below)) => {
                 assert!(!is_leased && mail.letter.reference.get().is_some_and(|reference| reference < below));
             }
             _ => panic!("{fate:?} after {cause:?}"),

@@ -19,7 +19,8 @@ fn a_queue_that_rejects_keeps_what_it_has() {
 
 #[test]
 fn the_oldest_that_nobody_has_go_down_to_nine_tenths() {
-    for (overflow, fate) in [(Overflow::DropOldest, Fate::Trimmed), (Overflow::DeadLetter, Fate::Dead(Death::Overflow))]
+    for (overflow, fate) in
+        [(Overflow::DropOldest, EndReason::Trimmed), (Overflow::DeadLetter, EndReason::Dead(Death::Overflow))]
     {
         let mut queue = full(overflow);
         let leased = dispatch(&mut queue, 0);
@@ -41,7 +42,7 @@ fn the_lowest_priority_goes_first_and_expired_ones_before_all() {
         push_at(&mut queue, 0, priority, None, letter(id)).unwrap();
     }
     push_at(&mut queue, 0, 4, None, letter(10)).unwrap();
-    assert_eq!(fates(&mut queue), [(9, Fate::Trimmed), (0, Fate::Trimmed)]);
+    assert_eq!(fates(&mut queue), [(9, EndReason::Trimmed), (0, EndReason::Trimmed)]);
     queue.purge();
     for id in 11..21 {
         let expires_at_ms = if id == 15 { 3 } else { u64::MAX };
@@ -49,7 +50,7 @@ fn the_lowest_priority_goes_first_and_expired_ones_before_all() {
     }
     queue.take_events();
     push_at(&mut queue, 4, 4, None, letter(21)).unwrap();
-    assert_eq!(fates(&mut queue), [(15, Fate::Expired)], "what has expired makes enough room");
+    assert_eq!(fates(&mut queue), [(15, EndReason::Expired)], "what has expired makes enough room");
 }
 
 #[test]

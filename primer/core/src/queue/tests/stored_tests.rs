@@ -56,7 +56,7 @@ fn a_message_that_cannot_be_read_is_gone_and_the_next_one_comes() {
     queue.fill(Position(0), written(0));
     queue.fill(Position(1), written(1));
     queue.lose(Position(1));
-    assert_eq!(fates(&mut queue), [(0, Fate::Lost)]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Lost)]);
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1]);
     assert_eq!((queue.counts().lost, queue.len()), (1, 1));
 }
@@ -68,7 +68,7 @@ fn the_newest_written_ones_go_from_memory() {
     for id in 0..hot + 100 {
         push(&mut queue, if id < hot + 50 { written(id) } else { letter(id) });
     }
-    queue.chill();
+    queue.page_out();
     check(&queue);
     assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "what is not written stays");
     let last = queue.peek(Position(hot + 49), false, 2);
@@ -87,7 +87,7 @@ fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
         push(&mut queue, written(id));
     }
     let all = dispatch(&mut queue, 0);
-    queue.chill();
+    queue.page_out();
     let last = *all.last().unwrap();
     last.settle(&mut queue, 0, Verdict::Nack { delay_ms: None }).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
@@ -127,7 +127,7 @@ fn cold_messages_of_a_key_keep_their_order() {
     let mut seen = [0; 5];
     let mut all = Vec::new();
     for turn in 0.. {
-        queue.chill();
+        queue.page_out();
         queue.dispatch(0);
         let stubs = queue.take_to_load();
         stubs.into_iter().for_each(|stub| queue.fill(stub.position, letters[stub.reference as usize].clone()));
@@ -181,7 +181,7 @@ fn what_was_delivered_too_often_in_an_earlier_incarnation_goes_to_the_dead_lette
     queue.restore_attempts(group, Position(0), 3);
     queue.attach(group, credit(9)).unwrap();
     queue.dispatch(0);
-    assert_eq!(fates(&mut queue), [(0, Fate::Dead(Death::Deliveries))]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Dead(Death::Deliveries))]);
     check(&queue);
 }
 
@@ -193,7 +193,7 @@ fn what_no_group_wants_is_not_put_back() {
     queue.restore(4, None, stub(0).into(), PartyId::NOBODY, |_| false);
     check(&queue);
     assert_eq!((queue.len(), queue.next_position()), (0, Position(1)));
-    assert_eq!(fates(&mut queue), [(0, Fate::Acked)]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
     assert_eq!(queue.group_figures(group).pending, 0);
 }
 
@@ -206,7 +206,7 @@ fn the_store_makes_room_and_what_is_leased_stays() {
     let given = dispatch(&mut queue, 0);
     queue.evict_below(4);
     check(&queue);
-    assert_eq!(fates(&mut queue), [(1, Fate::Evicted), (3, Fate::Evicted)]);
+    assert_eq!(fates(&mut queue), [(1, EndReason::Evicted), (3, EndReason::Evicted)]);
     given[0].ack(&mut queue);
     assert_eq!(drain(&mut queue, 0), [2, 4, 5]);
 }

@@ -66,7 +66,7 @@ impl Site {
         self.queue.dispatch(self.now_ms);
         let events = self.queue.take_events();
         for event in &events {
-            if let Event::Gone { position, fate: Fate::Dead(_), .. } = event {
+            if let Event::Gone { position, fate: EndReason::Dead(_), .. } = event {
                 self.dead.push(position.0);
             }
         }

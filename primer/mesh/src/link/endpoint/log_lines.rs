@@ -14,14 +14,14 @@ type NodeMesh = Mesh<Common, Forwarded>;
 
 /// Line for the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remark {
+pub struct LogLine {
     /// Level of the line.
     pub severity: Severity,
     /// Text for an operator.
     pub text: String,
 }
 
-/// Level of a [`Remark`].
+/// Level of a [`LogLine`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
     /// Of interest in a search for a fault.
@@ -36,7 +36,7 @@ pub enum Severity {
 
 /// Memory of what the log has said.
 #[derive(Debug, Default)]
-pub(super) struct Remarks {
+pub(super) struct LogLines {
     /// Nodes that have connected and whose names are not known yet.
     newcomers: BTreeSet<NodeId>,
     /// Nodes that the log has called connected.
@@ -49,7 +49,7 @@ pub(super) struct Remarks {
     copies: BTreeMap<NodeId, RunningCopy>,
     /// Warnings that are not repeated.
     warned: BTreeSet<String>,
-    untold: Vec<Remark>,
+    untold: Vec<LogLine>,
 }
 
 #[derive(Debug)]
@@ -65,9 +65,9 @@ struct RunningCopy {
     noticed_ms: u64,
 }
 
-impl Remarks {
+impl LogLines {
     pub(super) fn add(&mut self, severity: Severity, text: String) {
-        self.untold.push(Remark { severity, text });
+        self.untold.push(LogLine { severity, text });
     }
 
     pub(super) fn warn_once(&mut self, text: String) {
@@ -117,7 +117,7 @@ impl Remarks {
     }
 
     /// Returns the lines since the last call.
-    pub(super) fn poll(&mut self, mesh: &NodeMesh) -> Vec<Remark> {
+    pub(super) fn poll(&mut self, mesh: &NodeMesh) -> Vec<LogLine> {
         // The name of a new node arrives with its first rows.
         let named: Vec<NodeId> = self.newcomers.extract_if(.., |node| mesh.member(*node).is_some()).collect();
         for node in named {

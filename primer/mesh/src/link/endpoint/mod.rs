@@ -23,14 +23,14 @@ use primer_core::{commit::Refused, shares::PartyId};
 
 pub use self::{
     connections::{BadFrames, LinkState, Target},
-    log_lines::{Remark, Severity},
+    log_lines::{LogLine, Severity},
     peer::{Peer, blocked_pairs},
     saved_row::{SavedRow, read_writer, writer_entry},
     waits::Signal,
 };
 use self::{
     content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key, retained_key},
-    log_lines::Remarks,
+    log_lines::LogLines,
     send_buffers::Outflow,
     waits::Waits,
 };
@@ -95,7 +95,7 @@ pub struct Todo {
     /// Messages to deliver.
     pub arrived: Vec<Arrived>,
     /// Lines for the log.
-    pub remarks: Vec<Remark>,
+    pub remarks: Vec<LogLine>,
     /// Topics whose retained messages another node has changed.
     pub retained: Vec<Box<str>>,
     /// Keys of the rows about sessions that another node has changed.
@@ -127,7 +127,7 @@ pub struct Endpoint<W> {
     pub mesh: Mesh<Common, Forwarded>,
     outflow: Outflow,
     waits: Waits<W>,
-    remarks: Remarks,
+    remarks: LogLines,
     /// Number of the last connection.
     last_connection: u64,
     /// Number of attempts to connect that have not ended, by target.
@@ -147,7 +147,7 @@ impl<W: Clone> Endpoint<W> {
             mesh: Mesh::new(now_ms, origin, Common::Member(Box::new(member)), seeds),
             outflow: Outflow::default(),
             waits: Waits::new(new_waiter),
-            remarks: Remarks::default(),
+            remarks: LogLines::default(),
             last_connection: 0,
             dialling: BTreeMap::new(),
             dropped: 0,

@@ -26,8 +26,8 @@ use std::{
 use primer_core::{
     commit::Refused,
     queue::{
-        ConsumerId, Content, Credit, Event, Fate, GroupFigures, GroupId, GroupOptions, LeaseId, Left, Mode, Occupancy,
-        Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
+        ConsumerId, Content, Credit, EndReason, Event, GroupFigures, GroupId, GroupOptions, LeaseId, Left, Mode,
+        Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
     },
 };
 
@@ -430,8 +430,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         for event in events {
             match event {
                 Event::Deliver { .. }
-                | Event::Done { fate: Fate::Removed, .. }
-                | Event::AllDone { fate: Fate::Removed, .. } => {}
+                | Event::Done { fate: EndReason::Removed, .. }
+                | Event::AllDone { fate: EndReason::Removed, .. } => {}
                 Event::AllDone { group, positions, .. } => {
                     let Some(name) = queue.name_of(*group) else { continue };
                     self.replica.finish_all(&self.replica.message_ids_at(positions), Some(name));
@@ -443,11 +443,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                         continue;
                     };
                     match fate {
-                        Fate::Dead(_) => drop(self.moving.insert((position.0, Some(name.to_owned())), message_id)),
+                        EndReason::Dead(_) => drop(self.moving.insert((position.0, Some(name.to_owned())), message_id)),
                         _ => self.replica.finish(message_id, Some(name)),
                     }
                 }
-                Event::Gone { position, fate: Fate::Dead(_), .. } => self.begin_move(position.0),
+                Event::Gone { position, fate: EndReason::Dead(_), .. } => self.begin_move(position.0),
                 Event::Gone { position, fate, left, .. } => {
                     let id = if let Left::Item(item) = left { item.unique_id() } else { None };
                     self.on_gone(now_ms, queue, *position, *fate, id.as_deref(), awaits_store);
@@ -565,7 +565,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         now_ms: u64,
         queue: &Queue<C>,
         position: Position,
-        fate: Fate,
+        fate: EndReason,
         id: Option<&[u8]>,
         awaits_store: bool,
     ) {
@@ -575,7 +575,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
         match self.extent_of(queue, fate) {
             Extent::Lost => self.lose(now_ms, position.0),
-            Extent::Everywhere if fate == Fate::Void && !is_refused => self.lose(now_ms, position.0),
+            Extent::Everywhere if fate == EndReason::Void && !is_refused => self.lose(now_ms, position.0),
             Extent::Here => {
                 self.duplicates.remove(&position.0);
                 if let Some(message_id) = self.replica.remove(position.0) {
@@ -584,13 +584,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             }
             Extent::Everywhere => {
                 let window_ms = queue.window_left_ms(now_ms, id, position);
-                self.finish(position.0, id.filter(|_| fate == Fate::Acked), window_ms);
+                self.finish(position.0, id.filter(|_| fate == EndReason::Acked), window_ms);
             }
         }
     }
 
     /// Like [`on_gone`](Self::on_gone), for stored messages.
-    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Range<u64>, fate: Fate) {
+    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Range<u64>, fate: EndReason) {
         self.withheld.retain(|position| !positions.contains(position));
         let duplicates: Vec<_> = self.duplicates.extract_if(positions.clone(), |_, _| true).collect();
         let mut message_ids = self.replica.remove_all(positions);
@@ -608,12 +608,12 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    fn extent_of(&self, queue: &Queue<C>, fate: Fate) -> Extent {
+    fn extent_of(&self, queue: &Queue<C>, fate: EndReason) -> Extent {
         match fate {
-            Fate::Lost => Extent::Lost,
-            Fate::Evicted if !self.is_leader() => Extent::Lost,
+            EndReason::Lost => Extent::Lost,
+            EndReason::Evicted if !self.is_leader() => Extent::Lost,
             // The local clock may have jumped while the node was off.
-            Fate::Expired if queue.role() == Role::Follower => Extent::Here,
+            EndReason::Expired if queue.role() == Role::Follower => Extent::Here,
             _ => Extent::Everywhere,
         }
     }

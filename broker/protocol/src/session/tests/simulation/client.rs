@@ -47,7 +47,7 @@ struct Due {
 enum Line {
     Down,
     /// Waiting for CONNACK.
-    Greeting,
+    ConnAckOptions,
     Up,
 }
 
@@ -132,7 +132,7 @@ impl Client {
         }
         let connect = Connect { clean_start, properties: properties.as_properties(), ..connect(self.version) };
         encode(&Packet::Connect(Box::new(connect)), self.version, &mut self.out).unwrap();
-        self.line = Line::Greeting;
+        self.line = Line::ConnAckOptions;
     }
 
     /// Handles the loss of the connection.
@@ -276,7 +276,7 @@ impl Client {
     }
 
     fn handle(&mut self, packet: Packet<'_>, plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
-        assert_eq!(self.line == Line::Greeting, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
+        assert_eq!(self.line == Line::ConnAckOptions, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
         match packet {
             Packet::ConnAck(connack) => {
                 self.line = Line::Up;

@@ -17,7 +17,7 @@ use crate::{
         packet::{Connect, Packet, QoS},
     },
     session::{
-        Delivery, Greeting, PublishToken, Sent, Session, Step, Terms,
+        ConnAckOptions, Delivery, PublishToken, Sent, Session, Step, Terms,
         tests::rig::{committed, delivery},
     },
 };
@@ -73,7 +73,7 @@ impl Server {
         let connect = crate::session::tests::rig::connect(plan.version);
         let terms = Terms::negotiate(&connect, &plan.options).unwrap();
         let opening = committed(crate::session::Opening { session_present: false }, true);
-        self.session.accept(opening, &terms, &plan.options, Greeting::default(), &mut self.fresh);
+        self.session.accept(opening, &terms, &plan.options, ConnAckOptions::default(), &mut self.fresh);
         for number in 1..65_520 {
             let id = crate::session::tests::rig::ack(number, ReasonCode::SUCCESS);
             self.session.send(&delivery(QoS::AtLeastOnce), primer_core::backlog::Position(0), &mut self.fresh);
@@ -234,7 +234,7 @@ impl Server {
         self.session_expiry_s = terms.session_expiry_s;
         self.attached = Some(wire);
         let opening = committed(crate::session::Opening { session_present }, true);
-        self.session.accept(opening, &terms, &plan.options, Greeting::default(), &mut self.fresh);
+        self.session.accept(opening, &terms, &plan.options, ConnAckOptions::default(), &mut self.fresh);
     }
 
     /// Ends the connection after the server has noticed the loss.

@@ -22,7 +22,7 @@ struct Record {
 enum Entry {
     Put(u64, Record, Option<(u8, u64)>),
     /// A group has finished a message. `None` stands for all groups.
-    Done(Option<usize>, u64, u64, Fate),
+    Done(Option<usize>, u64, u64, EndReason),
     Delete(u64),
     Attempt(usize, u64, u32),
     Forget(u8),
@@ -383,7 +383,7 @@ impl World {
         }
     }
 
-    fn end(&mut self, group: Option<usize>, position: u64, fate: Fate) {
+    fn end(&mut self, group: Option<usize>, position: u64, fate: EndReason) {
         note!(self, "{position} is over for {group:?}: {fate:?}");
         let groups = group.map_or(0..self.crews.len(), |n| n..n + 1);
         for n in groups {
@@ -467,7 +467,7 @@ impl World {
                     self.store.done.insert((n, position));
                 }
                 self.over.insert((n, letter));
-                if fate == Fate::Acked && self.settled.contains(&(n, letter)) {
+                if fate == EndReason::Acked && self.settled.contains(&(n, letter)) {
                     note!(self, "{letter} of group {n} is confirmed");
                     self.confirmed.insert((n, letter));
                 }
