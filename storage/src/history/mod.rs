@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use self::file::{Header, UNSYNCED_BYTES_MAX};
 pub use self::{borrowed::BorrowedDisk, memory::MemoryDisk};
-use crate::{Disk, Intervals, limits::LABEL_BYTES_MAX};
+use crate::{disk::Disk, limits::LABEL_BYTES_MAX, state::intervals::Intervals};
 
 /// Consecutive records, which are compressed and read together.
 #[derive(Debug, Clone, PartialEq, Eq)]
