@@ -41,7 +41,7 @@ async fn a_script_is_applied_and_taken_back() {
     assert_eq!(text["text"], script("one"));
     ask(&node, "removeScript", json!({"name": "test"})).await.unwrap();
     assert!(node.find_queue("rules/r").is_none(), "an empty queue of a rule goes with it");
-    let shared = node.shared_table("rules/active").get("test");
+    let shared = node.shared_table("rules/active").get("test.rhai");
     assert!(shared.is_some_and(|text| text.is_empty()), "a backup and a later cluster learn of the removal");
     publish(&node, "a/1", "x").await;
     assert_eq!(shown(&node).await["rules"], json!([]));
