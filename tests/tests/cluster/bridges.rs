@@ -19,9 +19,9 @@ pub(super) fn status_at(nodes: &[Broker], at: usize) -> Value {
 }
 
 /// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
-fn create(nodes: &[Broker], far: &Broker, keys: &[&str]) -> usize {
+fn create(nodes: &[Broker], far: &Broker, options: &[&str]) -> usize {
     let address = format!("mqtt://{}", far.addr());
-    json(&nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], keys].concat());
+    json(&nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], options].concat());
     let all = || (0..nodes.len()).map(|at| status_at(nodes, at)).collect::<Vec<Value>>();
     eventually("all nodes see the connection", || all().iter().all(|one| one["is_connected"] == true));
     let states: Vec<_> = all().iter().map(|one| one["state"] == "connected").collect();
@@ -90,7 +90,7 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     let mut cluster = Cluster::start_with(2, DATA);
     let far = Broker::start();
     // MQTT 3.1.1 has no marks, by which the remote would drop the repetitions.
-    let first = create(&cluster.nodes, &far, &["version=3.1.1", "receive_maximum=50", "rate=1000"]);
+    let first = create(&cluster.nodes, &far, &["--remote-version=3.1.1", "--receive-maximum=50", "--rate=1000"]);
     let mut there = worker(&far, "a/#");
     let mut here = worker(&cluster.nodes[1 - first], "do/#");
     publish_numbers(&cluster.nodes[first], "a/1", 0..3_000);
@@ -119,7 +119,7 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
 fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
     let sites = Sites::start(2);
     let far = Broker::start();
-    let first = create(&sites.nodes, &far, &["retry=[1,600]"]);
+    let first = create(&sites.nodes, &far, &["--retry=[1,600]"]);
     let is = |at: usize, state: &str| status_at(&sites.nodes, at)["state"] == state;
     let mut there = worker(&far, "a/#");
     sites.split(&[0, 1]);
