@@ -30,7 +30,7 @@ use tokio::{
 use super::{
     delivery::{LogDelivery, Unsent, Verdicts},
     error::LogError,
-    limits::{BEAT, TICK},
+    limits::{BEAT, REMOVAL_ATTEMPTS, TICK},
     logs::{Logs, OwnedTask},
     shared_log::SharedLog,
 };
@@ -197,14 +197,21 @@ impl LogGroup {
 
     /// Removes an abandoned group if this one is new, and needs its place.
     async fn make_room(&self, log: &SharedLog, party: PartyId) -> Result<(), LogError> {
-        let status = self.logs.status(log).await?;
-        if status.groups.iter().any(|group| group.name == self.key()) {
-            return Ok(());
+        for _ in 0..REMOVAL_ATTEMPTS {
+            let status = self.logs.status(log).await?;
+            if status.groups.iter().any(|group| group.name == self.key()) {
+                return Ok(());
+            }
+            let Some(abandoned) = to_replace(&status, party)? else { return Ok(()) };
+            let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
+            if self.logs.put(log, removal, Some(abandoned.progress.clone())).await? {
+                tracing::info!("The group {:?} of the log {:?} ends: it is not in use", abandoned.name, self.log);
+                return Ok(());
+            }
+            // The group's last acknowledgements are being committed, so it may be in use after all.
+            sleep(TICK).await;
         }
-        let Some(abandoned) = to_replace(&status, party)? else { return Ok(()) };
-        tracing::info!("The group {:?} of the log {:?} ends: it is not in use", abandoned.name, self.log);
-        let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
-        self.logs.put(log, removal, Some(abandoned.progress.clone())).await.map(drop)
+        Err(LogError::TooMany("groups"))
     }
 
     /// Returns the name and the filter in one text, by which the log knows the group.

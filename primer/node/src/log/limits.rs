@@ -10,6 +10,9 @@ pub(super) const NAME_BYTES_MAX: usize = 200;
 /// Maximum number of bytes of a record. A small disk limit lowers it.
 pub(super) const RECORD_BYTES_MAX: usize = 4 << 20;
 
+/// Attempts to remove an abandoned group whose progress changes meanwhile. Without consumers, the changes soon end.
+pub(super) const REMOVAL_ATTEMPTS: usize = 10;
+
 /// Number of bytes at which a request takes no further records.
 pub(super) const REQUEST_BYTES: usize = 256 << 10;
 
