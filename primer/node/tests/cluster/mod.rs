@@ -192,6 +192,7 @@ async fn a_program_lists_forgets_and_readmits_members() {
     let nodes = start(&Listeners::default(), 1..=2).await;
     whole(&nodes[0].1, 2).await;
     let [first, second] = [0, 1].map(|at| nodes[at].0.members().unwrap());
+    until("the names have arrived", || first.list().iter().all(|member| !member.name.is_empty())).await;
     let listed: Vec<_> = first.list().into_iter().map(|member| (member.name, member.is_up)).collect();
     assert_eq!(listed, [("box 1".to_owned(), true), ("box 2".to_owned(), true)]);
 
