@@ -166,7 +166,11 @@ fn influxdb_keeps_each_point_of_a_burst() {
     let files = ScratchDir::new("edge");
     let base = format!("127.0.0.1:{}", free_port());
     let mut influxd = peers::command("influxd");
-    influxd.args(["-config", "/dev/null"]).env("HOME", &*files).env("INFLUXDB_REPORTING_DISABLED", "true");
+    influxd.args(["-config", "/dev/null"]).env("INFLUXDB_REPORTING_DISABLED", "true");
+    // InfluxDB ignores `HOME`, and would find the points of an earlier run in the user's own folder.
+    for folder in ["INFLUXDB_META_DIR", "INFLUXDB_DATA_DIR", "INFLUXDB_DATA_WAL_DIR"] {
+        influxd.env(folder, files.join(folder));
+    }
     influxd.env("INFLUXDB_HTTP_BIND_ADDRESS", &base).env("INFLUXDB_BIND_ADDRESS", format!("127.0.0.1:{}", free_port()));
     let _influxd = peers::Running(influxd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("influxd starts"));
     let query = |text: &str| {
