@@ -57,7 +57,8 @@ impl Flow {
     /// Counts `n` deliveries; returns true if the publisher waited and must resume.
     #[inline]
     pub(crate) fn delivered(&self, n: u64) -> bool {
-        self.add(n.min(self.window)) // a subscriber has at most one window in flight
+        // The window bounds the sum over all subscribers, so a slow one can have all of it in flight.
+        self.add(n.min(self.window * self.fan))
     }
 
     #[inline]
@@ -90,6 +91,21 @@ mod tests {
         assert_eq!(flow.room(1), 0);
         assert!(flow.delivered(1));
         assert_eq!(flow.room(1), 1);
+    }
+
+    /// Only one window of its backlog was counted. The rest stayed in flight for good, and the publisher stalled.
+    #[test]
+    fn a_slow_subscriber_may_catch_up_by_more_than_a_window() {
+        let flow = Flow::new(2, 10, 0, 0);
+        let mut sent = 0;
+        // Only the fast subscriber reads. Each message that it gets frees half a place.
+        while let room @ 1.. = flow.room(sent) {
+            sent += room;
+            flow.delivered(room);
+        }
+        assert_eq!(sent, 19);
+        assert!(flow.delivered(sent));
+        assert_eq!(flow.room(sent), 10);
     }
 
     #[test]
