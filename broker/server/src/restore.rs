@@ -272,7 +272,7 @@ impl Found {
             _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
         };
         state.lifetime.set_ends_at_ms(ends_at_ms);
-        state.will.set(known.entries.get(schema::WILL).and_then(Will::from_stored).map(Box::new));
+        state.will.set(stored_will(known).map(Box::new));
         let lost_leases: Vec<u64> = known.leases.keys().copied().filter(|position| !messages.has(*position)).collect();
         Self::restore_messages(state, known, &mut messages);
         restore_exchanges(state, known);
@@ -386,14 +386,17 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
 /// Returns the will of a client that was connected when the process ended, if the session ended with the connection.
 fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<Due> {
     let client_id = std::str::from_utf8(known.name.get(1..)?).ok()?;
-    let mut will = Will::from_stored(known.entries.get(schema::WILL)?)?;
+    let will = stored_will(known)?;
     let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
-    identity.iter().for_each(|identity| will.set_user(identity));
     if identity.is_some_and(|identity| !will.is_allowed(&hub.access, &identity)) {
         will.give_up(&hub.plane, &hub.stats, client_id);
         return None;
     }
     Some(Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))
+}
+
+fn stored_will(known: &QueueState) -> Option<Will> {
+    Will::from_stored_with(known.entries.get(schema::WILL)?, known.entries.get(schema::USER).unwrap_or_default())
 }
 
 fn packet_id(tag: u16) -> Option<primer_mqtt::codec::packet::PacketId> {

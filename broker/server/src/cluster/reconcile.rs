@@ -201,7 +201,7 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
     let now_ms = hub.plane.clock.now_ms();
     let absent_ms = replica.ownership.absent_ms(now_ms);
     state.lifetime.set_expiry_s(row.expiry_s);
-    state.will.set(row.will.as_deref().filter(|_| is_leader).and_then(Will::from_stored).map(Box::new));
+    state.will.set(Will::from_row(row).filter(|_| is_leader).map(Box::new));
     if let Some(identity) = schema::read_identity(&row.identity) {
         authorization::restore_reader(hub, state, identity);
     }

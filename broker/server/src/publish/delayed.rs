@@ -155,7 +155,6 @@ fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
     if message.is_expired(batch.now_ms) {
         return hub.plane.drops.add(Reason::Expired, 1);
     }
-    let by = schema::read_identity(by);
     if let Some(by) = by.as_ref().filter(|by| !hub.access.may_still_publish(by, message.topic(), qos, retain)) {
         let client = by.client_id.escape_debug();
         let topic = message.topic().escape_debug();

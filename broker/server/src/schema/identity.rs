@@ -106,6 +106,22 @@ pub fn read_identity(value: &[u8]) -> Option<Identity> {
     IdentityRecord::decode(value).ok()?.to_identity()
 }
 
+/// Stored identity that cannot be decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DamagedIdentity;
+
+/// Decodes the identity in whose name a stored message is published later. Empty bytes stand for a message that needs
+/// no rights.
+///
+/// # Errors
+/// The message must not be published, because nobody can check its rights.
+pub(crate) fn read_publisher(value: &[u8]) -> Result<Option<Identity>, DamagedIdentity> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    read_identity(value).map(Some).ok_or(DamagedIdentity)
+}
+
 fn serialize_grant<S: Serializer>(json: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
     json.as_deref().map(Grant::from_stored).serialize(serializer)
 }

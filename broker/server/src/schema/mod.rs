@@ -58,6 +58,7 @@ use prost::Message as _;
 
 use crate::access::Identity;
 
+pub(crate) use self::identity::read_publisher;
 pub use self::{
     identity::{IdentityRecord, identity, read_identity},
     subscription::{LogPosition, SubscriptionRecord},
@@ -413,12 +414,11 @@ pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<
     note
 }
 
-/// Reads the note of a delayed message: QoS, retain flag, and the encoded identity, which may be empty.
-#[must_use]
-pub fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, &[u8])> {
+/// Reads the note of a delayed message: QoS, retain flag, and the publisher if it has one; `None` if any is damaged.
+pub(crate) fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, Option<Identity>)> {
     let mut reader = ValueReader(note);
     let flags = reader.u8()?;
-    Some((qos_of(flags)?, flags & RETAIN != 0, reader.0))
+    Some((qos_of(flags)?, flags & RETAIN != 0, read_publisher(reader.0).ok()?))
 }
 
 /// Decodes the message that the store has loaded for a stub.
@@ -450,10 +450,9 @@ mod tests {
     #[test]
     fn delayed_notes_come_back() {
         let note = delayed_note(QoS::ExactlyOnce, false, None);
-        assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, &[][..])));
+        assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, None)));
         let publisher = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());
         let note = delayed_note(QoS::AtLeastOnce, true, Some(&publisher));
-        let (qos, retain, who) = read_delayed_note(&note).unwrap();
-        assert_eq!((qos, retain, read_identity(who)), (QoS::AtLeastOnce, true, Some(publisher)));
+        assert_eq!(read_delayed_note(&note), Some((QoS::AtLeastOnce, true, Some(publisher))));
     }
 }

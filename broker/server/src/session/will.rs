@@ -127,11 +127,18 @@ impl Will {
         Some(Self { message, expiry_s, qos, retain, user: None, delay_s, provenance: &Provenance::RECOVERED_WILL })
     }
 
+    /// Reads a will that is stored beside the identity of its client; `None` if either is damaged.
+    pub(crate) fn from_stored_with(value: &[u8], identity: &[u8]) -> Option<Self> {
+        let mut will = Self::from_stored(value)?;
+        if let Some(identity) = schema::read_publisher(identity).ok()? {
+            will.set_user(&identity);
+        }
+        Some(will)
+    }
+
     /// Reads the will in the row of a session.
     pub(crate) fn from_row(row: &SessionRow) -> Option<Self> {
-        let mut will = Self::from_stored(row.will.as_deref()?)?;
-        schema::read_identity(&row.identity).iter().for_each(|identity| will.set_user(identity));
-        Some(will)
+        Self::from_stored_with(row.will.as_deref()?, &row.identity)
     }
 
     pub(crate) fn from_connect(will: &packet::Will<'_>) -> Self {
@@ -237,5 +244,23 @@ pub(crate) struct Due {
 impl Due {
     pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<Will>>, store: StoredWill) -> Self {
         Self { client_id, will, store, row: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use primer_mqtt::codec::properties::Properties;
+
+    use super::*;
+
+    #[test]
+    fn a_will_beside_a_damaged_identity_is_not_read() {
+        let properties = Properties::default();
+        let will = packet::Will { topic: "gone", payload: b"1", qos: QoS::AtLeastOnce, retain: false, properties };
+        let stored = Will::from_connect(&will).to_stored();
+        let client = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());
+        assert!(Will::from_stored_with(&stored, &schema::identity(&client)).is_some());
+        assert!(Will::from_stored_with(&stored, &[]).is_some());
+        assert!(Will::from_stored_with(&stored, b"no identity").is_none());
     }
 }

@@ -206,6 +206,26 @@ async fn a_delayed_message_is_published_again() {
     }
 }
 
+/// The rights of an unknown publisher cannot be checked. Its message was published without a check.
+#[tokio::test]
+async fn a_delayed_message_with_a_damaged_publisher_is_dropped() {
+    let place = ScratchDir::new("refused");
+    let broker = start(&place);
+    let hub = &broker.hub;
+    let delayed = message("delayed", "due");
+    let mut batch = Batch::begin(hub);
+    let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
+    let mut note = schema::delayed_note(QoS::AtLeastOnce, true, None);
+    note.extend_from_slice(b"no identity");
+    let how = Offering { delay_ms: Some(0), note: Some(note), ..Offering::default() };
+    assert!(to_queue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
+    end(hub, batch, false).await;
+
+    until("it has left the queue", || hub.delayed() == 0).await;
+    assert_eq!(retained(hub).len(), 0);
+    stop(broker).await;
+}
+
 /// Creates a stored session without a connection.
 async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     let store = hub.plane.journal().unwrap().store();
