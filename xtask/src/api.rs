@@ -34,11 +34,9 @@ struct Target {
 
 /// Fails if the API differs from the listing.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
-    let found = workspace.target_directory()?.join("public-api.txt");
-    fs::write(&found, list(workspace)?)?;
-    let mut diff = Command::new("git");
-    diff.args(["--no-pager", "diff", "--no-index", "--exit-code", LISTING]).arg(found).current_dir(workspace.root());
-    build::run(&mut diff).context("the public API has changed; if that is meant, run `cargo xtask api --record`")
+    workspace
+        .compare(LISTING, &list(workspace)?)
+        .context("the public API has changed; if that is meant, run `cargo xtask api --record`")
 }
 
 /// Writes the listing.

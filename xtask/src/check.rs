@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 
 use crate::workspace::Workspace;
-use crate::{advisories, api, conformance, embeddable, tidy};
+use crate::{advisories, api, conformance, embeddable, records, tidy};
 
 /// A step, and the command that repeats only this step.
 struct Step {
@@ -17,6 +17,7 @@ struct Step {
 const STEPS: &[Step] = &[
     Step { name: "format", repeat: "cargo fmt --all", run: |w| cargo(w, &["fmt", "--all", "--check"]) },
     Step { name: "tidy", repeat: "cargo xtask tidy", run: tidy::run },
+    Step { name: "records", repeat: "cargo xtask records", run: records::check },
     Step { name: "conformance", repeat: "cargo xtask conformance", run: conformance::run },
     Step { name: "embeddable", repeat: "cargo xtask embeddable", run: embeddable::check },
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },

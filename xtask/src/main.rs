@@ -15,6 +15,7 @@ mod embeddable;
 mod licences;
 mod package;
 mod perf;
+mod records;
 mod release;
 mod rust_source;
 mod sim;
@@ -29,11 +30,12 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check                the gate: formatting, tidy, conformance, deny, clippy, the quick tests, the API
+cargo xtask check                the gate: formatting, tidy, records, conformance, deny, clippy, the quick tests, the API
 cargo xtask tidy                 edges between crates, layers of modules, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
 cargo xtask api [--record]       the public API of the crate primer is as listed; --record writes the listing
+cargo xtask records [--record]   the records of the store and the wire are as listed; --record writes the listing
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
 cargo xtask slow [NAME...]       the tests that `cargo test` ignores; needs root, and the tools of .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
@@ -67,6 +69,8 @@ fn run(args: &[String]) -> Result<()> {
         ["embeddable"] => embeddable::check(&Workspace::find()?),
         ["api"] => api::check(&Workspace::find()?),
         ["api", "--record"] => api::record(&Workspace::find()?),
+        ["records"] => records::check(&Workspace::find()?),
+        ["records", "--record"] => records::record(&Workspace::find()?),
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),
         ["perf"] => perf::run(&Workspace::find()?, perf::Mode::Compare),
         ["perf", "--record"] => perf::run(&Workspace::find()?, perf::Mode::Record),

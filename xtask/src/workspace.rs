@@ -6,6 +6,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
+use crate::build;
+
 /// The workspace.
 pub(crate) struct Workspace {
     root: PathBuf,
@@ -84,6 +86,15 @@ impl Workspace {
     /// Returns the text of a file.
     pub(crate) fn read(&self, file: &str) -> Result<String> {
         std::fs::read_to_string(self.root.join(file)).with_context(|| file.to_owned())
+    }
+
+    /// Fails if a file does not have this text, and shows the difference.
+    pub(crate) fn compare(&self, file: &str, text: &str) -> Result<()> {
+        let found = self.target_directory()?.join(Path::new(file).file_name().unwrap_or_default());
+        std::fs::write(&found, text).with_context(|| found.display().to_string())?;
+        let mut diff = Command::new("git");
+        diff.args(["--no-pager", "diff", "--no-index", "--exit-code", file]).arg(found);
+        build::run(diff.current_dir(&self.root))
     }
 
     /// Returns the packages of the workspace.

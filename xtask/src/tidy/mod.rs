@@ -74,7 +74,7 @@ fn check_size(file: &str, lines: usize) -> Option<Finding> {
 
 /// Returns true if the file is part of the product or of the workspace's tools, not of tests, benches,
 /// examples or fuzz targets.
-fn is_shipped(file: &str) -> bool {
+pub(crate) fn is_shipped(file: &str) -> bool {
     let mut parts = file.split('/').rev();
     let name = parts.next().unwrap_or(file);
     let is_test_file = name == "tests.rs" || name.ends_with("_tests.rs");
