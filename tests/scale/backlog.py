@@ -4,7 +4,8 @@
 Each backlog is filled with readings of 86 bytes of JSON while nobody takes them. The broker is then killed, started with
 a cold page cache, and drained. The order of all messages is checked. Primer has a memory limit of 64M, and otherwise its
 defaults; only the own limits of sessions and dead letters are lifted. In a pair, the second node loses its disk, is
-refilled, and is drained. Memory is the peak of anonymous resident memory. Needs Linux.
+refilled, and is drained. Memory is the peak of anonymous resident memory. Prints a line of JSON for each backlog.
+Needs Linux.
 """
 import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
 
@@ -312,20 +313,23 @@ def measure(kind, count):
             shutil.rmtree(f"{kind.folder}/1")
             ever.append(Process(kind.command(1)))
             insist(lambda: kind.ask("cluster ready"))
-        drained = f"{count / timed(lambda: kind.drain(count)):,.0f}" if kind.drain else ""
-        peak_mib = max(process.peak_kib for process in ever) >> 10
-        per_byte = disk_bytes / count / PAYLOAD_BYTES
-        return f"{peak_mib} | {per_byte:.2f} | {read_bytes >> 20} MiB; {start_s:.1f} s | {count / filling_s:,.0f} | {drained}"
+        drained_per_second = count / timed(lambda: kind.drain(count)) if kind.drain else None
+        return {
+            "memory_bytes": max(process.peak_kib for process in ever) * 1024,
+            "disk_per_payload_byte": disk_bytes / count / PAYLOAD_BYTES,
+            "start_read_bytes": read_bytes,
+            "start_seconds": start_s,
+            "filled_per_second": count / filling_s,
+            "drained_per_second": drained_per_second,
+        }
     finally:
         for process in ever:
             process.kill()
 
 
 KINDS = {kind.__name__.lower(): kind for kind in (Queue, Outbox, Session, DeadLetters, Pair, SessionPair, BackupAndPurge, JetStream)}
-print("| | messages | memory, MiB | disk for a payload byte | a start reads | filled/s | drained/s |")
-print("|---|---:|---:|---:|---:|---:|---:|")
 for millions in MILLIONS:
     for name in (sys.argv[4:5] or [",".join(KINDS)])[0].split(","):
         with tempfile.TemporaryDirectory() as folder:
             count = int(millions * 1e6)
-            print(f"| {name} | {count:,} | {measure(KINDS[name](folder), count)} |", flush=True)
+            print(json.dumps({"kind": name, "messages": count, **measure(KINDS[name](folder), count)}), flush=True)

@@ -3,7 +3,7 @@
 
     python3 tests/scale/devices.py target/dist/primer [DEVICES]
 
-The figures are in docs/performance.md. Needs Linux, and nothing beyond Python's library.
+Needs Linux, and nothing beyond Python's library.
 """
 
 import json

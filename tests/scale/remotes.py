@@ -6,7 +6,7 @@
 mqtt      to a mosquitto with its default window, beside mosquitto's own bridge; and to another Primer
 postgres  to PostgreSQL, beside `COPY` by psql of the same rows into an equal table
 
-The figures are in docs/performance.md. Needs Linux with `ss`, mosquitto and PostgreSQL.
+Needs Linux with `ss`, mosquitto and PostgreSQL.
 """
 
 import contextlib

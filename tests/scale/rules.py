@@ -3,7 +3,7 @@
 
 Ten mosquitto_pub send readings of JSON at QoS 1. A script tests one field and passes each reading on to a mosquitto_sub.
 Primer syncs to its data directory before it acknowledges, while mosquitto and Node-RED keep everything in memory. The
-processor time is that of the servers alone. Needs Linux, and mosquitto with its clients.
+processor time is that of the servers alone. Prints a line of JSON for each side. Needs Linux, and mosquitto with its clients.
 """
 import json, os, socket, subprocess, sys, tempfile, time
 from pathlib import Path
@@ -22,7 +22,12 @@ FLOW = [
      "wires": [["out"]]},
     {"id": "out", "z": "tab", "type": "mqtt out", "broker": "broker", "topic": "jobs", "qos": "1"},
 ]
-MOSQUITTO = f"listener {PORT} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\nmax_queued_messages 0\n"
+MOSQUITTO = f"""listener {PORT} 127.0.0.1
+allow_anonymous true
+set_tcp_nodelay true
+max_queued_messages 0
+max_inflight_messages 0
+"""
 
 
 def start(*command, **streams):
@@ -82,8 +87,7 @@ def measure(start_servers, folder):
             process.wait()
 
 
-print("| | messages a second | processor seconds for a million |\n|---|---:|---:|")
 for name, start_servers in [("Primer", primer), ("mosquitto with Node-RED", mosquitto_and_node_red)]:
     with tempfile.TemporaryDirectory() as folder:
         rate, seconds = measure(start_servers, Path(folder))
-    print(f"| {name} | {rate:,.0f} | {seconds:.1f} |", flush=True)
+    print(json.dumps({"broker": name, "rate": rate, "cpu_seconds_per_million": seconds}), flush=True)

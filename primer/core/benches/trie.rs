@@ -1,6 +1,6 @@
 //! Benchmarks of the subscription trie: matching in large tables, one filter with many subscribers, and changes.
 //!
-//! Measures the trie alone. The tables are those of docs/performance.md.
+//! Measures the trie alone.
 
 use divan::{Bencher, black_box, counter::ItemsCount};
 use primer_core::trie::Trie;

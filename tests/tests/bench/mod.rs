@@ -12,3 +12,4 @@ mod faulty;
 mod fixture;
 mod loads;
 mod odd_broker;
+mod performance;

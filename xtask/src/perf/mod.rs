@@ -1,4 +1,4 @@
-//! Counts instructions per message on the three main paths, and compares the counts with docs/performance.md.
+//! Counts instructions per message on the three main paths, and compares the counts with the recorded ones.
 //!
 //! A count does not depend on the load of the machine, so it reveals small changes that a time measurement would hide.
 //! This task is not a gate: it shows the changes, and the author justifies an intended change in the commit.

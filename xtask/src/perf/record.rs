@@ -1,11 +1,11 @@
-//! Recorded counts: a table in docs/performance.md between two marker comments.
+//! Recorded counts: a table in docs/internals/benchmarks.md between two marker comments.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 
 /// Document with the recorded counts.
-pub(super) const DOCUMENT: &str = "docs/performance.md";
+pub(super) const DOCUMENT: &str = "docs/internals/benchmarks.md";
 
 const BEGIN: &str = "<!-- counts: written by `cargo xtask perf --record` -->\n";
 const END: &str = "<!-- counts end -->\n";

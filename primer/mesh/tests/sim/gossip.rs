@@ -1,5 +1,4 @@
-//! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the figures of
-//! docs/performance.md.
+//! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the figures.
 
 use primer_mesh::{limits::EXCHANGE_MS, link::frame::Frame};
 

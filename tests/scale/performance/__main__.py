@@ -1,0 +1,124 @@
+"""Measures Primer beside other brokers, and writes the figures into docs/performance.md, its charts and the README.
+
+The results of each section stay in a file of JSON. A section can thus be repeated alone, and the pages can be written again
+without a run. Needs Linux, `strip`, and nothing beyond Python's library.
+"""
+
+import argparse
+import json
+import os
+import resource
+import shutil
+import sys
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pages
+from measure import FULL, SECTIONS, SMOKE, Bench
+from programs import Programs, describe_machine
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(prog="python3 tests/scale/performance", description=__doc__)
+
+    def add_path(name, default, meaning):
+        parser.add_argument(name, type=Path, metavar="PATH", default=default, help=f"{meaning} (default: {default})")
+
+    add_path("--programs", ROOT / "target/dist", "folder with primer and primer-bench")
+    add_path("--flashmq", "flashmq", "FlashMQ's program, which a smoke run can do without")
+    add_path("--node", "node", "the program that runs Node-RED")
+    add_path("--node-red", ROOT / "target/interop/node_modules/node-red/red.js", "Node-RED's script")
+    add_path("--disk", "/var/tmp", "folder on a block device, for the data of the brokers")
+    add_path("--results", ROOT / "target/performance", "folder for the results")
+    add_path("--output", ROOT, "folder that gets README.md and docs/")
+    parser.add_argument("--smoke", action="store_true", help="run tiny loads side by side; the figures mean nothing")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--only", nargs="+", choices=SECTIONS, help="run these sections, and keep the results of the others")
+    choice.add_argument("--render", action="store_true", help="run nothing, and write the pages from the kept results")
+    return parser.parse_args()
+
+
+def prepare_environment(disk):
+    """Sets what all started programs inherit."""
+    os.environ["TMPDIR"] = str(disk.resolve())
+    # Debian installs servers in folders that are not in a user's PATH.
+    os.environ["PATH"] += ":/usr/sbin:/usr/local/sbin"
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
+
+def find(program):
+    found = shutil.which(program) or sys.exit(f"{program} is missing: see docs/performance.md#repeat-the-run")
+    return Path(found).absolute()
+
+
+def find_programs(options):
+    if not options.node_red.is_file():
+        sys.exit(f"{options.node_red} is missing: `.ci/install` installs it")
+    lacks_flashmq = options.smoke and not shutil.which(options.flashmq)
+    return Programs(
+        primer=find(options.programs.absolute() / "primer"),
+        bench=find(options.programs.absolute() / "primer-bench"),
+        mosquitto=find("mosquitto"),
+        flashmq=None if lacks_flashmq else find(options.flashmq),
+        nats=find("nats-server"),
+        node=find(options.node),
+        node_red=options.node_red.absolute(),
+    )
+
+
+def run_sections(options):
+    """Runs the chosen sections. One that fails leaves no file, and does not stop the others."""
+    prepare_environment(options.disk)
+    programs = find_programs(options)
+    bench = Bench(programs, SMOKE if options.smoke else FULL)
+    setup = {"smoke": options.smoke, "machine": describe_machine(options.disk), **programs.describe()}
+    names = options.only or list(SECTIONS)
+    options.results.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        (options.results / f"{name}.json").unlink(missing_ok=True)
+
+    def run(name):
+        began = time.monotonic()
+        try:
+            runs = list(SECTIONS[name](bench))
+        except Exception:
+            print(f"{name} has failed:\n{traceback.format_exc()}", file=sys.stderr)
+            return
+        result = {"date": time.strftime("%Y-%m-%d"), "setup": setup, "runs": runs}
+        (options.results / f"{name}.json").write_text(json.dumps(result, indent=1))
+        print(f"{name}: {time.monotonic() - began:.0f} s", file=sys.stderr)
+
+    if options.smoke:
+        with ThreadPoolExecutor(len(names)) as threads:
+            list(threads.map(run, names))
+    else:
+        for name in names:
+            run(name)
+
+
+def read_results(folder):
+    """Returns the results by section, if they are complete and belong together."""
+    missing = [name for name in SECTIONS if not (folder / f"{name}.json").exists()]
+    if missing:
+        sys.exit(f"The pages stay as they are, because results are missing. Run again with --only {' '.join(missing)}")
+    results = {name: json.loads((folder / f"{name}.json").read_text()) for name in SECTIONS}
+    newest = max(SECTIONS, key=lambda name: (folder / f"{name}.json").stat().st_mtime)
+    stale = [name for name in SECTIONS if results[name]["setup"] != results[newest]["setup"]]
+    if stale:
+        sys.exit(f"Some results are of other programs or sizes than `{newest}`. Run again with --only {' '.join(stale)}")
+    return results
+
+
+def main():
+    options = parse_options()
+    if not options.render:
+        run_sections(options)
+    pages.write(read_results(options.results), ROOT, options.output)
+
+
+main()

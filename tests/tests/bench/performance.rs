@@ -1,0 +1,38 @@
+//! `tests/scale/performance`, the command that writes the figures of docs/performance.md and of the README.
+
+use std::fs;
+use std::path::Path;
+
+use primer_harness::{ScratchDir, peers, program};
+
+#[test]
+#[ignore = "needs mosquitto, NATS and Node-RED"]
+fn a_smoke_run_measures_every_section_and_writes_the_pages() {
+    let scratch = ScratchDir::new("performance");
+    let bench = program::bench();
+    let programs = Path::new(bench.get_program()).parent().expect("a folder");
+    let mut script = peers::command("python3");
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scale/performance")).arg("--smoke");
+    script.arg("--programs").arg(programs);
+    script.arg("--node").arg(peers::node_with_mqtt().get_program());
+    script.arg("--results").arg(scratch.file("results"));
+    script.arg("--output").arg(scratch.path());
+    // The script passes its environment on to the brokers, which would take the tests' variables for settings.
+    for (name, value) in bench.get_envs() {
+        match value {
+            Some(value) => script.env(name, value),
+            None => script.env_remove(name),
+        };
+    }
+    let output = script.output().expect("the script runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let read = |path: &str| fs::read_to_string(scratch.file(path)).expect("a file that the script has written");
+    let page = read("docs/performance.md");
+    assert!(page.contains("from a smoke run") && !page.contains("failed: "), "{page}");
+    assert!(!page.contains("Primer had faults"), "{page}");
+    // No build of Primer is as small as mosquitto, so this row is always among the losses.
+    assert!(page.contains("| Footprint: size of the program |"), "{page}");
+    assert!(read("README.md").contains("| Acknowledged messages lost to `kill -9` | 0 of "));
+    assert!(read("docs/images/performance-throughput.svg").contains("mosquitto"));
+}
