@@ -27,6 +27,7 @@ use primer::{
 use primer_core::{
     backlog::{Position, Stub, Stubs},
     message::Message,
+    time::SteadyTime,
 };
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
 
@@ -117,7 +118,7 @@ impl Found {
 
     fn take_whole(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
         let Some(queue) = state.queue(stored.queue) else { return };
-        let expires_at_ms = clock.from_steady_ms(stored.expires_unix_ms);
+        let expires_at_ms = clock.from_steady(stored.expires_steady_ms.map(SteadyTime::from_ms));
         let own = || {
             let message = schema::message(stored.content, expires_at_ms)?;
             let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
@@ -250,15 +251,15 @@ impl Found {
             .lifetime
             .set_expiry_s(entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes));
         // Without this entry, the client was connected when the process ended.
-        let mut stored_gone_at = entry::<8>(known, schema::GONE_AT).map(u64::from_le_bytes);
+        let mut stored_gone_at = entry::<8>(known, schema::GONE_AT).map(SteadyTime::from_le_bytes);
         // The end of a session counts at all nodes, so a wall clock that is ahead here must not bring it about.
         let off_ms = hub.plane.clock.doubtful_off_ms();
         let may_end_early = off_ms > 0 && hub.replication.is_on() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES;
-        if let Some(gone_at) = stored_gone_at.as_mut().filter(|gone_at| may_end_early && **gone_at != 0) {
-            *gone_at += off_ms;
+        if let Some(gone_at) = stored_gone_at.as_mut().filter(|gone_at| may_end_early && **gone_at != schema::ENDED) {
+            *gone_at = gone_at.plus_ms(off_ms);
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
         }
-        let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.stamp().steady_ms);
+        let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.steady_time());
         if stored_gone_at.is_none() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
             // Each further crash would otherwise begin the expiry anew.
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
@@ -269,7 +270,7 @@ impl Found {
             SESSION_NEVER_EXPIRES => u64::MAX,
             _ if stored_gone_at.is_none() => now_ms + life_ms,
             // The time of this process goes on from the last stamp, which can be a second older than the entry.
-            _ => hub.plane.clock.from_steady_ms(Some(gone_at + life_ms)).min(life_ms),
+            _ => hub.plane.clock.from_steady(Some(gone_at.plus_ms(life_ms))).min(life_ms),
         };
         state.lifetime.set_ends_at_ms(ends_at_ms);
         state.will.set(stored_will(known).map(Box::new));
@@ -289,8 +290,8 @@ impl Found {
         state.active.queue.skip_to(Position(known.next_free()));
         durable.note(journal);
         state.durable = Some(Box::new(durable));
-        // A time of 0 marks a session that has ended. Any other session may have gone on at another node.
-        if gone_at != 0 {
+        // A session that has not ended may have gone on at another node.
+        if gone_at != schema::ENDED {
             Self::restore_replica(&hub.plane, state, &messages, known, gone_at);
         }
         let is_over = state.is_expired(now_ms) && state.replica.is_none();
@@ -299,7 +300,7 @@ impl Found {
         }
         if let Some(will) = state.will.get() {
             let delay_ms = u64::from(will.delay_s.min(state.lifetime.expiry_s())) * 1000;
-            let due_ms = hub.plane.clock.from_steady_ms(Some(gone_at + delay_ms));
+            let due_ms = hub.plane.clock.from_steady(Some(gone_at.plus_ms(delay_ms)));
             state.will.schedule(&hub.timers, &session.client_id, due_ms);
         }
         drop(guard);
@@ -317,7 +318,7 @@ impl Found {
         state: &mut crate::session::SessionState,
         messages: &FoundMessages,
         known: &QueueState,
-        gone_at: u64,
+        gone_at: SteadyTime,
     ) {
         let mut done = MessageIdSet::default();
         for (_, value) in known.entries.iter().filter(|(key, _)| key.first() == Some(&schema::DONE)) {
@@ -331,10 +332,10 @@ impl Found {
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk from an older image does not know the packet identifiers that the client holds from this node.
         state.active.machine.set_last_packet_id(primer::internal::system::random() as u16);
-        let absent_ms = plane.clock.stamp().steady_ms.saturating_sub(gone_at);
+        let absent_ms = plane.clock.steady_time().ms_since(gone_at);
         replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
-        replica.exchanges = ExchangeReplica::restore(replica.note.served_ms, plane.clock.stored_steady_ms(), stored);
+        replica.exchanges = ExchangeReplica::restore(replica.note.served_ms, plane.clock.stored_steady_time(), stored);
     }
 
     fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {
@@ -357,7 +358,7 @@ impl Found {
 /// Returns the outline of a message of a session.
 fn outline_of(stored: &Stored<'_>) -> Outline {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
-    Outline { message_id, expires_unix_ms: stored.expires_unix_ms, ..Outline::default() }
+    Outline { message_id, expires_steady_ms: stored.expires_steady_ms, ..Outline::default() }
 }
 
 /// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall

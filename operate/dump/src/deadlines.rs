@@ -1,15 +1,11 @@
-//! Conversion of deadlines. Stores use steady time (`primer::internal::frontend::Clock`), which has no meaning outside
-//! the store; dumps use the wall clock.
+//! Conversion of deadlines. Stores use [`SteadyTime`], which has no meaning outside the store; dumps use the wall
+//! clock.
 
 use primer::internal::journal::{Stamp, StoreState, stamp_of};
-
-use super::{
-    format::{Destination, Message, Session},
-    queue_lines::Queue,
-};
+use primer_core::time::SteadyTime;
 
 /// Converts the deadlines of one store to the wall clock.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Deadlines(Option<Stamp>);
 
 impl Deadlines {
@@ -18,30 +14,13 @@ impl Deadlines {
         Self(stamp_of(state))
     }
 
-    fn shift<'t>(self, times: impl IntoIterator<Item = &'t mut u64>) {
-        if let Self(Some(stamp)) = self {
-            times.into_iter().for_each(|time| *time = stamp.to_wall_ms(*time));
-        }
+    /// Converts a time of the store to milliseconds since 1970.
+    pub(super) fn unix_ms(self, time: SteadyTime) -> u64 {
+        self.0.map_or(time.as_ms(), |stamp| stamp.to_wall_ms(time))
     }
+}
 
-    pub(super) fn session<'s>(self, mut session: Session<'s>) -> Session<'s> {
-        self.shift(&mut session.gone_unix_ms);
-        session
-    }
-
-    pub(super) fn queue(self, mut queue: Queue) -> Queue {
-        self.shift(queue.ids.iter_mut().map(|id| &mut id.until_unix_ms));
-        queue
-    }
-
-    pub(super) fn message<'m>(self, mut message: Message<'m>) -> Message<'m> {
-        self.shift(&mut message.expires_unix_ms);
-        for to in &mut message.to {
-            match to {
-                Destination::Queue(place) => self.shift(place.due_unix_ms.iter_mut().chain(&mut place.expires_unix_ms)),
-                Destination::Session { .. } | Destination::Retained { .. } => {}
-            }
-        }
-        message
-    }
+/// Converts a time of a dump for a new store, whose steady time begins at the wall clock.
+pub(super) const fn in_new_store(unix_ms: u64) -> SteadyTime {
+    SteadyTime::from_ms(unix_ms)
 }

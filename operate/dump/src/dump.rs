@@ -158,17 +158,16 @@ pub(super) fn write<C: Contents>(
     let mut writer = Writer::new(out, progress);
     writer.begin(program, time, store.report().incarnation, part);
     let state = store.state();
-    let deadlines = Deadlines::of(state);
     let superseded = outward::superseded(state);
     let mut left_out =
         writer.sessions(state, &superseded, number) + writer.queues(state) + writer.tables(state, secrets);
-    let mut gathering = Gathering::new(number, superseded);
+    let mut gathering = Gathering::new(Deadlines::of(state), number, superseded);
     let visited = store.visit(&mut |state, stored| {
         if writer.error.is_none() {
-            gathering.take(state, &stored, &mut |message| writer.message(deadlines.message(message)));
+            gathering.take(state, &stored, &mut |message| writer.message(message));
         }
     });
-    gathering.end(&mut |message| writer.message(deadlines.message(message)));
+    gathering.end(&mut |message| writer.message(message));
     visited.map_err(DumpError::Store)?;
     left_out += gathering.left_out + store.report().damaged;
     left_out += keyed::visit(&gathering.rows, store.state(), &mut |row| writer.row(row));
@@ -230,7 +229,7 @@ impl<'w> Writer<'w> {
         let mut left_out = 0;
         let deadlines = Deadlines::of(state);
         for (id, queue) in state.queues() {
-            let Some((mut session, nonsense)) = outward::session(queue) else { continue };
+            let Some((mut session, nonsense)) = outward::session(queue, deadlines) else { continue };
             if superseded.contains(&id) {
                 session.client_id = outward::superseded_name(part, id);
                 session.expiry_s = Some(0);
@@ -239,7 +238,7 @@ impl<'w> Writer<'w> {
             session.served =
                 outward::replica_note(queue).filter(|_| part.is_some()).map(|note| (note.epoch, note.served_ms));
             left_out += nonsense;
-            self.session(deadlines.session(session));
+            self.session(session);
         }
         left_out
     }
@@ -247,11 +246,10 @@ impl<'w> Writer<'w> {
     /// Writes all queues. Returns the number of invalid entries.
     fn queues(&mut self, state: &StoreState) -> u64 {
         let mut left_out = 0;
-        let deadlines = Deadlines::of(state);
         for (queue, nonsense) in queue_outward::queues(state) {
             left_out += nonsense;
             self.done.queues += 1;
-            self.write(&Line::Queue(deadlines.queue(queue)));
+            self.write(&Line::Queue(queue));
         }
         left_out
     }

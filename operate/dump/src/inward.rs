@@ -16,7 +16,7 @@ use primer_broker::{
     access::Identity,
     schema::{self, IdentityRecord, SubscriptionRecord, WillRecord},
 };
-use primer_core::{text, topic};
+use primer_core::{text, time::SteadyTime, topic};
 use primer_mqtt::{
     codec::{
         packet::{PacketId, QoS},
@@ -27,6 +27,7 @@ use primer_mqtt::{
 
 use super::{
     DumpError,
+    deadlines::in_new_store,
     format::{Destination, Message, Properties, Session, Will},
     queue_inward,
 };
@@ -131,7 +132,7 @@ impl Inward {
         let expiry_s = session.expiry_s.unwrap_or(SESSION_NEVER_EXPIRES);
         entries.push((schema::EXPIRY.into(), expiry_s.to_le_bytes().into()));
         if let Some(gone_unix_ms) = session.gone_unix_ms {
-            entries.push((schema::GONE_AT.into(), gone_unix_ms.to_le_bytes().into()));
+            entries.push((schema::GONE_AT.into(), in_new_store(gone_unix_ms).to_le_bytes().into()));
         }
         if let Some(by) = &session.by {
             entries.push((schema::USER.into(), schema::identity(&identity(by)?).into()));
@@ -181,7 +182,8 @@ impl Inward {
         }
         let head = schema::content_head(topic, &properties);
         let parts: [&[u8]; 4] = [&head, topic.as_bytes(), &properties, &message.payload.0];
-        self.draft.message(ticket, &destinations, message.expires_unix_ms, &parts);
+        let expires_at = message.expires_unix_ms.map(in_new_store);
+        self.draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &parts);
         changes.into_iter().for_each(|change| self.change(change));
         Ok(())
     }

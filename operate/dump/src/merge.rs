@@ -29,10 +29,9 @@ pub(super) type Queues = BTreeMap<String, Queue>;
 /// of all messages.
 pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Result<Queues, OpenError> {
     let mut queues = Queues::new();
-    let deadlines = Deadlines::of(existing.state());
     for (queue, nonsense) in queue_outward::queues(existing.state()) {
         restored.left_out += nonsense;
-        queues.insert(queue.name.clone(), deadlines.queue(queue));
+        queues.insert(queue.name.clone(), queue);
     }
     existing.visit(&mut |state, stored| {
         let name = state.queue(stored.queue).and_then(queue_outward::name);
@@ -57,9 +56,8 @@ pub(super) fn merge(
     let mut replaced: HashSet<String> = HashSet::new();
     let deadlines = Deadlines::of(existing.state());
     for (_, queue) in existing.state().queues() {
-        let Some((session, nonsense)) = outward::session(queue) else { continue };
+        let Some((session, nonsense)) = outward::session(queue, deadlines) else { continue };
         restored.left_out += nonsense;
-        let session = deadlines.session(session);
         if inward.has_session(&session.client_id) {
             replaced.insert(session.client_id);
         } else if inward.session(&session).is_ok() {
@@ -92,8 +90,7 @@ pub(super) fn merge(
         }
     }
     let mut failed = None;
-    let mut take = |message: Message<'_>| {
-        let mut message = deadlines.message(message);
+    let mut take = |mut message: Message<'_>| {
         let is_newer = topics.contains(&*message.topic);
         message.to.retain(|one| match one {
             Destination::Session { client_id, .. } => !replaced.contains(client_id),
@@ -109,7 +106,7 @@ pub(super) fn merge(
         }
         failed = inward.write().err();
     };
-    let mut gathering = Gathering::default();
+    let mut gathering = Gathering::new(deadlines, None, HashSet::new());
     let visited = existing.visit(&mut |state, stored| gathering.take(state, &stored, &mut take));
     gathering.end(&mut take);
     restored.left_out += gathering.left_out;

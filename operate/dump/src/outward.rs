@@ -12,26 +12,28 @@ use primer::internal::{
     log::FoundBatches,
 };
 use primer_broker::schema::{self, IdentityRecord, Ids, ReplicaNote, SubscriptionRecord, WillRecord};
-use primer_core::{message::NEVER_MS, topic};
+use primer_core::{message::NEVER_MS, time::SteadyTime, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
 use super::{
+    deadlines::Deadlines,
     format::{Base64, Destination, Message, Properties, Session, Share, Will},
     queue_outward,
 };
 
 /// Returns a session of the store, and its number of invalid entries; `None` if the queue is not a session.
-pub(super) fn session(queue: &QueueState) -> Option<(Session<'static>, u64)> {
+pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Session<'static>, u64)> {
     // A connection whose session ended with it may still have a will to publish, like an expired session.
     let of_connection = queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
     let expiry_s = if of_connection.is_some() { 0 } else { SESSION_NEVER_EXPIRES };
     let client_id = of_connection.or_else(|| client_id(queue))?.to_owned();
     let number = |key: &[u8]| queue.entries.get(key).map(schema::ValueReader);
     let expiry_s = number(schema::EXPIRY).and_then(|mut value| value.u32()).unwrap_or(expiry_s);
+    let gone_at = number(schema::GONE_AT).and_then(|mut value| value.u64()).map(SteadyTime::from_ms);
     let mut session = Session {
         client_id,
         expiry_s: (expiry_s != SESSION_NEVER_EXPIRES).then_some(expiry_s),
-        gone_unix_ms: number(schema::GONE_AT).and_then(|mut value| value.u64()),
+        gone_unix_ms: gone_at.map(|at| deadlines.unix_ms(at)),
         by: None,
         subscriptions: BTreeMap::new(),
         will: None,
@@ -123,7 +125,7 @@ fn will(value: &[u8]) -> Option<Will<'static>> {
 }
 
 /// Returns a destination of a record, or `None` if the destination is invalid.
-pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Destination> {
+pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: Deadlines) -> Option<Destination> {
     let queue = state.queue(stored.queue)?;
     let position = stored.position;
     match &*queue.name {
@@ -131,7 +133,9 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>) -> Option<Des
             let qos = stored.note.first().copied().and_then(schema::qos_of)? as u8;
             Some(Destination::Retained { position, qos, stamp: None })
         }
-        [queues::QUEUE, ..] => queue_outward::place(queue_outward::name(queue)?, stored).map(Destination::Queue),
+        [queues::QUEUE, ..] => {
+            queue_outward::place(queue_outward::name(queue)?, stored, deadlines).map(Destination::Queue)
+        }
         _ => {
             let client_id = client_id(queue)?.to_owned();
             let mut note = schema::read_note(stored.note)?;
@@ -230,6 +234,7 @@ impl<'a> Properties<'a> {
 pub(super) struct Gathering {
     pub(super) of_logs: FoundBatches,
     pub(super) rows: FoundRows,
+    deadlines: Deadlines,
     /// Number of the part, in a backup of a cluster.
     part: Option<usize>,
     superseded: HashSet<QueueId>,
@@ -242,8 +247,8 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    pub(super) fn new(part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
-        Self { part, superseded, ..Self::default() }
+    pub(super) fn new(deadlines: Deadlines, part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
+        Self { deadlines, part, superseded, ..Self::default() }
     }
 
     /// Adds a destination. If a new record begins, passes the previous record to `whole`.
@@ -254,11 +259,12 @@ impl Gathering {
         if stored.sequence != self.sequence {
             self.end(whole);
             self.sequence = stored.sequence;
-            self.expires_unix_ms = stored.expires_unix_ms;
+            let expires_at = stored.expires_steady_ms.map(SteadyTime::from_ms);
+            self.expires_unix_ms = expires_at.map(|at| self.deadlines.unix_ms(at));
             self.content.clear();
             self.content.extend_from_slice(stored.content);
         }
-        let Some((mut to, queue)) = destination(state, stored).zip(state.queue(stored.queue)) else {
+        let Some((mut to, queue)) = destination(state, stored, self.deadlines).zip(state.queue(stored.queue)) else {
             self.left_out += 1;
             return;
         };

@@ -16,6 +16,7 @@ use primer_core::limits::{GROUPS_MAX, PRIORITY_MAX};
 
 use super::{
     DumpError,
+    deadlines::in_new_store,
     inward::{Inward, Wrong, wrong},
     queue_lines::{GroupLine, Identifier, Queue, QueuePlace, Sent, Text},
 };
@@ -150,7 +151,7 @@ impl Inward {
             self.change(Change::Put { queue, key: key.into(), value });
         }
         for Identifier { id, until_unix_ms, position } in &line.ids {
-            let value = queues::IdRecord { until_steady_ms: *until_unix_ms, position: *position }.to_bytes();
+            let value = queues::IdRecord::new(in_new_store(*until_unix_ms), *position).to_bytes();
             self.change(Change::Put { queue, key: queues::id_key(&id.0), value });
             self.write()?;
         }
@@ -271,8 +272,8 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, Wrong> {
         publisher: place.publisher.as_deref().map(Into::into),
         key: place.key.as_ref().map(|key| key.0.clone()),
         id: place.id.as_ref().map(|id| id.0.clone()),
-        due_unix_ms: place.due_unix_ms,
-        expires_unix_ms: place.expires_unix_ms,
+        due_at: place.due_unix_ms.map(in_new_store),
+        expires_at: place.expires_unix_ms.map(in_new_store),
         dead: dead.transpose()?,
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {

@@ -7,7 +7,10 @@ use primer::internal::journal::{
     queues::{self, GroupRecord, IdRecord},
 };
 
-use super::queue_lines::{Dead, GroupLine, Identifier, Queue, QueuePlace, Sent, Text};
+use super::{
+    deadlines::Deadlines,
+    queue_lines::{Dead, GroupLine, Identifier, Queue, QueuePlace, Sent, Text},
+};
 
 /// Returns the name of a named queue; `None` for sessions and other queues of the store.
 pub(super) fn name(queue: &QueueState) -> Option<&str> {
@@ -22,13 +25,14 @@ pub(super) fn queues(state: &StoreState) -> impl Iterator<Item = (Queue, u64)> {
             groups.entry(queue).or_default().push((name, group));
         }
     }
+    let deadlines = Deadlines::of(state);
     state.queues().filter_map(move |(id, queue)| {
         let name = name(queue)?;
-        Some(queue_of(name, queue, groups.get(&id).map_or(&[][..], Vec::as_slice)))
+        Some(queue_of(name, queue, groups.get(&id).map_or(&[][..], Vec::as_slice), deadlines))
     })
 }
 
-fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (Queue, u64) {
+fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], deadlines: Deadlines) -> (Queue, u64) {
     let next = state.next_free();
     let mut queue = Queue { name: name.to_owned(), next, ..Queue::default() };
     let mut left_out = 0;
@@ -42,8 +46,9 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)]) -> (
             }
             (_, Some((&queues::ID, id))) if !id.is_empty() => {
                 let known = IdRecord::read(value);
-                known.map(|IdRecord { until_steady_ms, position }| {
-                    queue.ids.push(Identifier { id: Text(id.into()), until_unix_ms: until_steady_ms, position });
+                known.map(|known| {
+                    let until_unix_ms = deadlines.unix_ms(known.until());
+                    queue.ids.push(Identifier { id: Text(id.into()), until_unix_ms, position: known.position });
                 })
             }
             _ => None,
@@ -97,7 +102,7 @@ fn deliveries(queue: &QueueState, group: &QueueState) -> Vec<(u64, u16)> {
 }
 
 /// Returns the position of a message in the queue `name`, or `None` if the message's note is invalid.
-pub(super) fn place(name: &str, stored: &Stored<'_>) -> Option<QueuePlace> {
+pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Option<QueuePlace> {
     let queues::Note { priority, time_unix_ms, extra, .. } = queues::read_note(stored.note)?;
     let text = |bytes: Box<[u8]>| Text(bytes);
     Some(QueuePlace {
@@ -105,8 +110,8 @@ pub(super) fn place(name: &str, stored: &Stored<'_>) -> Option<QueuePlace> {
         position: stored.position,
         priority,
         published_unix_ms: time_unix_ms,
-        due_unix_ms: extra.due_unix_ms,
-        expires_unix_ms: extra.expires_unix_ms,
+        due_unix_ms: extra.due_at.map(|at| deadlines.unix_ms(at)),
+        expires_unix_ms: extra.expires_at.map(|at| deadlines.unix_ms(at)),
         publisher: extra.publisher.map(|publisher| (*publisher).to_owned()),
         key: extra.key.map(text),
         id: extra.id.map(text),

@@ -10,7 +10,7 @@ use primer::internal::{
 use primer_broker::schema;
 use serde::Serialize;
 
-use super::{DumpError, format::Destination, keyed, outward, queue_outward, tables};
+use super::{DumpError, deadlines::Deadlines, format::Destination, keyed, outward, queue_outward, tables};
 
 /// Figures of a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -139,6 +139,7 @@ pub fn survey(
     let mut batches = FoundBatches::default();
     let mut rows = FoundRows::default();
     let mut row_records = 0;
+    let deadlines = Deadlines::of(reading.state());
     let visited = reading.visit(&mut |state, stored| {
         let is_row = rows.take(state, &stored);
         row_records += u64::from(is_row);
@@ -146,7 +147,7 @@ pub fn survey(
             return;
         }
         let name = || name_of(state, stored.queue);
-        let to = outward::destination(state, &stored);
+        let to = outward::destination(state, &stored, deadlines);
         let topic = schema::parts(stored.content, 0).map(|parts| parts.topic);
         let (Some(to), Some(topic)) = (to, topic) else {
             survey.records_damaged += 1;

@@ -28,5 +28,6 @@ pub mod scope;
 pub mod shares;
 pub mod stable_hash;
 pub mod text;
+pub mod time;
 pub mod topic;
 pub mod trie;

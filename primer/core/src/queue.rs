@@ -58,6 +58,7 @@ use crate::{
     commit::{Accepted, Refused},
     limits::PEEK_MAX,
     shares::PartyId,
+    time::SteadyTime,
 };
 
 /// Message that a queue can hold. Each delivery clones the message.
@@ -439,10 +440,10 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Returns the groups without a consumer. [`Idle::since_ms`] is the time of the first call that found
+    /// Returns the groups without a consumer. [`Idle::since`] is the time of the first call that found
     /// the group idle.
-    pub fn idle_groups(&mut self, now_ms: u64) -> impl Iterator<Item = Idle> {
-        self.tracker.groups.idle(now_ms)
+    pub fn idle_groups(&mut self, now: SteadyTime) -> impl Iterator<Item = Idle> {
+        self.tracker.groups.idle(now)
     }
 
     /// Returns the group with this name.

@@ -17,8 +17,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::message::NEVER_MS;
+use primer_core::{message::NEVER_MS, time::SteadyTime};
 use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
+use prost::Message as _;
 
 /// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
 const OFF_MS_MAX: u64 = primer_mesh::limits::OFF_MS_MAX;
@@ -64,22 +65,31 @@ struct Boot {
     wall_ms: u64,
 }
 
-/// A moment by all clocks, in milliseconds since 1970. The next process continues from the stamp in the store.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+/// A moment by all clocks. The next process continues from the stamp in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     /// Steady time.
-    #[prost(uint64, tag = "1")]
-    pub steady_ms: u64,
-    /// Time of the wall clock.
-    #[prost(uint64, tag = "2")]
+    pub steady_time: SteadyTime,
+    /// Time of the wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
     /// Cluster time.
-    #[prost(uint64, tag = "3")]
     pub cluster_ms: u64,
     /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, has
     /// been set back since, or is behind the cluster. Its correction must not count as time without a process.
-    #[prost(uint64, tag = "4")]
     pub lag_ms: u64,
+}
+
+/// A [`Stamp`] in the store.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct StampRecord {
+    #[prost(uint64, tag = "1")]
+    steady_ms: u64,
+    #[prost(uint64, tag = "2")]
+    wall_ms: u64,
+    #[prost(uint64, tag = "3")]
+    cluster_ms: u64,
+    #[prost(uint64, tag = "4")]
+    lag_ms: u64,
 }
 
 impl Clock {
@@ -118,14 +128,24 @@ impl Clock {
 
     /// Converts a time of this clock to steady time, as stored; `None` for never.
     #[must_use]
-    pub fn to_steady_ms(&self, at_ms: u64) -> Option<u64> {
-        (at_ms != NEVER_MS).then(|| self.shared.steady_ms.load(Ordering::Relaxed).saturating_add(at_ms))
+    pub fn to_steady(&self, at_ms: u64) -> Option<SteadyTime> {
+        (at_ms != NEVER_MS).then(|| self.steady_start().plus_ms(at_ms))
     }
 
     /// Converts steady time to a time of this clock. Times before the start become 0.
     #[must_use]
-    pub fn from_steady_ms(&self, steady_ms: Option<u64>) -> u64 {
-        steady_ms.map_or(NEVER_MS, |steady_ms| steady_ms.saturating_sub(self.shared.steady_ms.load(Ordering::Relaxed)))
+    pub fn from_steady(&self, time: Option<SteadyTime>) -> u64 {
+        time.map_or(NEVER_MS, |time| time.ms_since(self.steady_start()))
+    }
+
+    /// Returns the present steady time.
+    #[must_use]
+    pub fn steady_time(&self) -> SteadyTime {
+        self.stamp().steady_time
+    }
+
+    fn steady_start(&self) -> SteadyTime {
+        SteadyTime::from_ms(self.shared.steady_ms.load(Ordering::Relaxed))
     }
 
     /// Returns the cluster time, in milliseconds. It orders writes, and need not be the time since 1970.
@@ -222,15 +242,15 @@ impl Clock {
 
     /// Returns the last steady time that an earlier process has stored; 0 without one.
     #[must_use]
-    pub fn stored_steady_ms(&self) -> u64 {
-        self.shared.boot.lock().map_or(0, |boot| boot.last.steady_ms)
+    pub fn stored_steady_time(&self) -> SteadyTime {
+        self.shared.boot.lock().map_or(SteadyTime::ZERO, |boot| boot.last.steady_time)
     }
 
     /// Continues the times of an earlier process. Call this before converting any time.
     pub(crate) fn go_on_from(&self, last: Stamp) {
-        let steady_ms = last.steady_ms.saturating_add(off_ms(last, wall_ms()));
+        let steady_time = last.steady_time.plus_ms(off_ms(last, wall_ms()));
         let cluster_ms = cluster_ms_after(last, wall_ms());
-        self.shared.steady_ms.store(steady_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
+        self.shared.steady_ms.store(steady_time.minus_ms(self.now_ms()).as_ms(), Ordering::Relaxed);
         self.shared.cluster_ms.store(cluster_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
         let wall_ms = wall_ms().saturating_sub(self.now_ms());
         self.shared.earliest_wall_ms.store(wall_ms.max(last.probable_wall_ms()), Ordering::Relaxed);
@@ -240,7 +260,7 @@ impl Clock {
     /// Returns the current moment by all clocks.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
-        let steady_ms = self.to_steady_ms(self.now_ms()).unwrap_or(u64::MAX);
+        let steady_time = self.to_steady(self.now_ms()).unwrap_or(SteadyTime::MAX);
         let wall_ms = wall_ms();
         let now_ms = self.now_ms();
         let earliest_ms = self.shared.earliest_wall_ms.load(Ordering::Relaxed).saturating_add(now_ms);
@@ -253,7 +273,7 @@ impl Clock {
             WallTime::InDoubt(_) => None,
         };
         let lag_ms = own_lag_ms.max(behind_cluster_ms.unwrap_or(0));
-        Stamp { steady_ms, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
+        Stamp { steady_time, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
     }
 
     /// Handles a wall clock that was set back from the far future, and perhaps too far. Returns its lag behind the
@@ -308,11 +328,23 @@ fn lag_ms(expected_ms: u64, wall_ms: u64) -> Option<u64> {
 }
 
 impl Stamp {
+    /// Decodes a stamp; `None` if the bytes are invalid.
+    pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
+        let StampRecord { steady_ms, wall_ms, cluster_ms, lag_ms } = StampRecord::decode(bytes).ok()?;
+        Some(Self { steady_time: SteadyTime::from_ms(steady_ms), wall_ms, cluster_ms, lag_ms })
+    }
+
+    /// Encodes the stamp.
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        let Self { steady_time, wall_ms, cluster_ms, lag_ms } = self;
+        StampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms, lag_ms }.encode_to_vec()
+    }
+
     /// Converts steady time to the wall clock of this stamp, for other machines. A known lag of that clock is added,
     /// or the deadlines in a backup would have passed already.
     #[must_use]
-    pub const fn to_wall_ms(self, steady_ms: u64) -> u64 {
-        steady_ms.saturating_add(self.probable_wall_ms()).saturating_sub(self.steady_ms)
+    pub const fn to_wall_ms(self, time: SteadyTime) -> u64 {
+        time.plus_ms(self.probable_wall_ms()).ms_since(self.steady_time)
     }
 
     const fn probable_wall_ms(self) -> u64 {
@@ -321,7 +353,7 @@ impl Stamp {
 
     /// Returns true if the wall clock, its lag or the cluster time has jumped between two stamps of one process.
     pub(crate) const fn is_set_since(self, last: Self) -> bool {
-        let ran_ms = self.steady_ms.abs_diff(last.steady_ms);
+        let ran_ms = self.steady_time.as_ms().abs_diff(last.steady_time.as_ms());
         last.wall_ms.saturating_add(ran_ms).abs_diff(self.wall_ms) > DRIFT_MS_MAX
             || last.lag_ms.abs_diff(self.lag_ms) >= CLOCKS_APART_MS
             || last.cluster_ms.saturating_add(ran_ms).abs_diff(self.cluster_ms) > DRIFT_MS_MAX
@@ -353,7 +385,7 @@ mod tests {
     const TODAY_MS: u64 = 1_790_000_000_000;
 
     const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
-        Stamp { steady_ms, wall_ms, cluster_ms: steady_ms + 9, lag_ms: 0 }
+        Stamp { steady_time: SteadyTime::from_ms(steady_ms), wall_ms, cluster_ms: steady_ms + 9, lag_ms: 0 }
     }
 
     #[test]
@@ -388,11 +420,11 @@ mod tests {
     fn a_deadline_is_the_same_after_the_clock_goes_on_from_an_earlier_one() {
         let clock = Clock::start();
         clock.go_on_from(stamp(77 * HOUR_MS, 5));
-        let due_ms = clock.from_steady_ms(Some(78 * HOUR_MS));
+        let due_ms = clock.from_steady(Some(SteadyTime::from_ms(78 * HOUR_MS)));
         assert!((HOUR_MS - 1000..=HOUR_MS + 1000).contains(&(due_ms - clock.now_ms())), "{due_ms}");
-        assert_eq!(clock.to_steady_ms(due_ms), Some(78 * HOUR_MS));
-        assert_eq!(clock.from_steady_ms(Some(HOUR_MS)), 0);
-        assert_eq!((clock.to_steady_ms(NEVER_MS), clock.from_steady_ms(None)), (None, NEVER_MS));
+        assert_eq!(clock.to_steady(due_ms), Some(SteadyTime::from_ms(78 * HOUR_MS)));
+        assert_eq!(clock.from_steady(Some(SteadyTime::from_ms(HOUR_MS))), 0);
+        assert_eq!((clock.to_steady(NEVER_MS), clock.from_steady(None)), (None, NEVER_MS));
     }
 
     /// Returns a clock whose start has shown the time of the last stamp, five hours ago.
@@ -462,6 +494,6 @@ mod tests {
         assert!(later(TODAY_MS).is_set_since(last) && later(0).is_set_since(last));
         assert!(Stamp { lag_ms: HOUR_MS, ..last }.is_set_since(last), "the cluster has shown that the clock is late");
         let stamp = later(TODAY_MS);
-        assert_eq!(stamp.to_wall_ms(3 * HOUR_MS), TODAY_MS + HOUR_MS);
+        assert_eq!(stamp.to_wall_ms(SteadyTime::from_ms(3 * HOUR_MS)), TODAY_MS + HOUR_MS);
     }
 }

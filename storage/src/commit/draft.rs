@@ -6,7 +6,7 @@ use crate::{
     format::{
         change::{Change, Move, QueueId},
         cost::row_cost,
-        message::{self, Destination, NEVER_UNIX_MS},
+        message::{self, Destination, NEVER_STEADY_MS},
         record::{self, HEADER_BYTES, Kind},
         ticket::Ticket,
     },
@@ -203,25 +203,25 @@ impl Draft {
     }
 
     /// Adds a message. The parts of `content` are returned as one piece; the last part counts as the payload. Without
-    /// `expires_unix_ms`, the message does not expire.
+    /// `expires_steady_ms`, the message does not expire.
     pub fn message(
         &mut self,
         ticket: Arc<Ticket>,
         destinations: &Destinations,
-        expires_unix_ms: Option<u64>,
+        expires_steady_ms: Option<u64>,
         content: &[&[u8]],
     ) {
-        let expires_unix_ms = expires_unix_ms.unwrap_or(NEVER_UNIX_MS);
+        let expires_steady_ms = expires_steady_ms.unwrap_or(NEVER_STEADY_MS);
         let content_len: usize = content.iter().map(|part| part.len()).sum();
         let rows = if destinations.bytes.len() + content_len + 32 <= PART_BYTES {
             self.memory.reserve(HEADER_BYTES + destinations.bytes.len() + content_len + 32);
             record::begin(&mut self.memory, Kind::Message);
-            message::put_head(&mut self.memory, expires_unix_ms, destinations.count, &destinations.bytes);
+            message::put_head(&mut self.memory, expires_steady_ms, destinations.count, &destinations.bytes);
             content.iter().for_each(|part| self.memory.extend_from_slice(part));
             1
         } else {
             let mut body = Vec::with_capacity(destinations.bytes.len() + content_len + 32);
-            message::put_head(&mut body, expires_unix_ms, destinations.count, &destinations.bytes);
+            message::put_head(&mut body, expires_steady_ms, destinations.count, &destinations.bytes);
             content.iter().for_each(|part| body.extend_from_slice(part));
             if body.len() <= PART_BYTES { self.whole(&body) } else { self.split(&body) }
         };

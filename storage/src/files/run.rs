@@ -31,7 +31,7 @@ pub struct Outline {
     /// Writer and number of the message in a cluster. The numbers of a run count up from this one.
     pub message_id: Option<(u64, u64)>,
     /// Expiry in steady milliseconds; the latest one of a run.
-    pub expires_unix_ms: Option<u64>,
+    pub expires_steady_ms: Option<u64>,
 }
 
 /// Messages at consecutive positions of a queue.
@@ -105,19 +105,19 @@ impl Run {
             return None;
         }
         let at_most = |value: u64, max: u16| u16::try_from(value).ok().filter(|value| *value <= max);
-        let expiry_slack_ms = match (self.outline.expires_unix_ms, next.outline.expires_unix_ms) {
+        let expiry_slack_ms = match (self.outline.expires_steady_ms, next.outline.expires_steady_ms) {
             (None, None) => 0,
             (Some(own), Some(other)) => own.max(other) - other.min(own - u64::from(self.expiry_slack_ms)),
             _ => return None,
         };
         let party = if self.outline.party == next.outline.party { self.outline.party } else { 0 };
-        let expires_unix_ms = self.outline.expires_unix_ms.max(next.outline.expires_unix_ms);
+        let expires_steady_ms = self.outline.expires_steady_ms.max(next.outline.expires_steady_ms);
         Some(Self {
             count: at_most(count + 1, RUN_MESSAGES_MAX)?,
             slack: at_most(next.sequence.checked_sub(self.sequence + count)?, RUN_SLACK_MAX)?,
             len: self.len.checked_add(next.len)?,
             content_len: self.content_len.checked_add(next.content_len).filter(|len| *len <= RUN_CONTENT_BYTES_MAX)?,
-            outline: Outline { party, expires_unix_ms, ..self.outline },
+            outline: Outline { party, expires_steady_ms, ..self.outline },
             expiry_slack_ms: at_most(expiry_slack_ms, RUN_EXPIRY_SLACK_MS_MAX)?,
             ..*self
         })
@@ -140,12 +140,13 @@ mod tests {
             for (position, (distance, shape, expiry)) in (0..).zip(steps) {
                 sequence += distance;
                 let queue = QueueId(1);
-                let stored = Stored { queue, position, sequence, len: 9, expires_unix_ms: None, note: &[], content: &[] };
+                let stored =
+                    Stored { queue, position, sequence, len: 9, expires_steady_ms: None, note: &[], content: &[] };
                 let outline = Outline {
                     priority: u8::from(shape == 0),
                     party: 1 + u32::from(shape == 1),
                     message_id: Some((u64::from(shape == 2), position + u64::from(shape == 3))),
-                    expires_unix_ms: (shape != 4).then_some(expiry),
+                    expires_steady_ms: (shape != 4).then_some(expiry),
                 };
                 singles.push(Run::of(&stored, outline));
             }
@@ -160,8 +161,8 @@ mod tests {
                 prop_assert!((part.sequence..=part.sequence + u64::from(part.slack)).contains(&sequence));
                 prop_assert_eq!((part.outline.priority, part.outline.message_id), (outline.priority, outline.message_id));
                 prop_assert!([0, outline.party].contains(&part.outline.party));
-                let earliest = part.outline.expires_unix_ms.map(|latest| latest - u64::from(part.expiry_slack_ms));
-                prop_assert!((earliest..=part.outline.expires_unix_ms).contains(&outline.expires_unix_ms));
+                let earliest = part.outline.expires_steady_ms.map(|latest| latest - u64::from(part.expiry_slack_ms));
+                prop_assert!((earliest..=part.outline.expires_steady_ms).contains(&outline.expires_steady_ms));
             }
         }
     }

@@ -189,8 +189,8 @@ impl Entry {
                 return varint::put_bytes(out, &record.body);
             }
         };
-        let Outline { priority, party, message_id, expires_unix_ms } = run.outline;
-        out.push(IS_RUN | message_id.map_or(0, |_| HAS_MESSAGE_ID) | expires_unix_ms.map_or(0, |_| EXPIRES));
+        let Outline { priority, party, message_id, expires_steady_ms } = run.outline;
+        out.push(IS_RUN | message_id.map_or(0, |_| HAS_MESSAGE_ID) | expires_steady_ms.map_or(0, |_| EXPIRES));
         out.push(priority);
         varint::put(out, run.position);
         let small = [run.count, run.slack, run.expiry_slack_ms].map(u32::from);
@@ -200,7 +200,7 @@ impl Entry {
             varint::put(out, writer);
             varint::put(out, number);
         }
-        expires_unix_ms.into_iter().for_each(|expiry| varint::put(out, expiry));
+        expires_steady_ms.into_iter().for_each(|expiry| varint::put(out, expiry));
     }
 
     fn decode(reader: &mut VarintReader<'_>) -> Option<Self> {
@@ -227,7 +227,7 @@ impl Entry {
                 priority,
                 party: reader.small()?,
                 message_id: if flags & HAS_MESSAGE_ID == 0 { None } else { Some((reader.number()?, reader.number()?)) },
-                expires_unix_ms: if flags & EXPIRES == 0 { None } else { Some(reader.number()?) },
+                expires_steady_ms: if flags & EXPIRES == 0 { None } else { Some(reader.number()?) },
             },
         }))
     }

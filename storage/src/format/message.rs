@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Expiry of a message that never expires.
-pub(crate) const NEVER_UNIX_MS: u64 = u64::MAX;
+pub(crate) const NEVER_STEADY_MS: u64 = u64::MAX;
 
 const EXPIRES: u8 = 1;
 
@@ -42,7 +42,7 @@ pub struct Stored<'a> {
     /// Length of the record in bytes.
     pub len: u32,
     /// Expiry in steady milliseconds; `None` if the message does not expire.
-    pub expires_unix_ms: Option<u64>,
+    pub expires_steady_ms: Option<u64>,
     /// The note of this destination.
     pub note: &'a [u8],
     /// Content of the message.
@@ -73,11 +73,11 @@ impl Record<'_> {
 
     /// Passes the message to `visit` once for each destination, held or not. Returns false for a malformed body.
     pub(crate) fn each_destination(&self, mut visit: impl FnMut(Stored<'_>)) -> bool {
-        let Some((expires_unix_ms, content)) = split(&self.body, |_| {}) else { return false };
-        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+        let Some((expires_steady_ms, content)) = split(&self.body, |_| {}) else { return false };
+        let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
         let len = self.len();
         split(&self.body, |Destination { queue, position, note }| {
-            visit(Stored { queue, position, sequence: self.sequence, len, expires_unix_ms, note, content });
+            visit(Stored { queue, position, sequence: self.sequence, len, expires_steady_ms, note, content });
         });
         true
     }
@@ -123,12 +123,12 @@ pub(crate) fn put_destination(out: &mut Vec<u8>, destination: &Destination<'_>) 
 }
 
 /// Appends the part of the body before the content.
-pub(crate) fn put_head(out: &mut Vec<u8>, expires_unix_ms: u64, count: u32, destinations: &[u8]) {
-    if expires_unix_ms == NEVER_UNIX_MS {
+pub(crate) fn put_head(out: &mut Vec<u8>, expires_steady_ms: u64, count: u32, destinations: &[u8]) {
+    if expires_steady_ms == NEVER_STEADY_MS {
         out.push(0);
     } else {
         out.push(EXPIRES);
-        varint::put(out, expires_unix_ms);
+        varint::put(out, expires_steady_ms);
     }
     varint::put(out, u64::from(count));
     out.extend_from_slice(destinations);
@@ -138,12 +138,12 @@ pub(crate) fn put_head(out: &mut Vec<u8>, expires_unix_ms: u64, count: u32, dest
 pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) -> Option<(u64, &'a [u8])> {
     let mut reader = VarintReader::new(bytes);
     let flags = reader.byte()?;
-    let expires_unix_ms = if flags & EXPIRES == 0 { NEVER_UNIX_MS } else { reader.number()? };
+    let expires_steady_ms = if flags & EXPIRES == 0 { NEVER_STEADY_MS } else { reader.number()? };
     for _ in 0..reader.number()? {
         let queue = QueueId(reader.small()?);
         take(Destination { queue, position: reader.number()?, note: reader.bytes()? });
     }
-    Some((expires_unix_ms, reader.rest()))
+    Some((expires_steady_ms, reader.rest()))
 }
 
 /// Returns the part of a record's body that a sound row has; `None` unless the row is the first of a record.

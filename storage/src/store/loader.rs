@@ -16,7 +16,7 @@ use crate::{
     },
     format::{
         change::QueueId,
-        message::{self, NEVER_UNIX_MS},
+        message::{self, NEVER_STEADY_MS},
         record::{self, Kind, Row, Seal},
     },
     limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS},
@@ -66,7 +66,7 @@ pub struct LoadedMessage<B = Vec<u8>> {
     /// Content of the message.
     pub content: B,
     /// Expiry in steady milliseconds; `None` if the message does not expire.
-    pub expires_unix_ms: Option<u64>,
+    pub expires_steady_ms: Option<u64>,
 }
 
 impl LoadedMessage<&[u8]> {
@@ -76,7 +76,7 @@ impl LoadedMessage<&[u8]> {
             len: self.len,
             note: self.note.to_vec(),
             content: self.content.to_vec(),
-            expires_unix_ms: self.expires_unix_ms,
+            expires_steady_ms: self.expires_steady_ms,
         }
     }
 }
@@ -334,11 +334,11 @@ impl<M> Lookup<'_, '_, M> {
     fn take(&mut self, sequence: u64, body: &[u8], rows: u32) {
         let mut found = Vec::new();
         let parts = self.answers(sequence, body, |index, note| found.push((index, note)));
-        let Some((expires_unix_ms, content)) = parts else { return };
-        let expires_unix_ms = (expires_unix_ms != NEVER_UNIX_MS).then_some(expires_unix_ms);
+        let Some((expires_steady_ms, content)) = parts else { return };
+        let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
         let len = record::record_len(body.len(), rows);
         for (index, note) in found {
-            let message = (self.decode)(index, LoadedMessage { sequence, len, note, content, expires_unix_ms });
+            let message = (self.decode)(index, LoadedMessage { sequence, len, note, content, expires_steady_ms });
             self.unanswered -= usize::from(self.loaded[index].message.replace(message).is_none());
         }
     }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use primer::{Node, Table};
+use primer::{Node, Table, internal::frontend::SteadyTime};
 use primer_access::{Grant, Hash, Kind, Scratch, limits::ARGON2_SALT_BYTES};
 use ring::{
     digest, hmac,
@@ -59,9 +59,16 @@ enum Job {
 
 #[derive(Serialize, Deserialize)]
 struct Entry {
-    at_ms: u64,
+    #[serde(rename = "at_ms")]
+    steady_ms: u64,
     hash: String,
     grant: Grant,
+}
+
+impl Entry {
+    const fn answered_at(&self) -> SteadyTime {
+        SteadyTime::from_ms(self.steady_ms)
+    }
 }
 
 impl Login {
@@ -169,11 +176,11 @@ impl Keeper {
     }
 
     fn remember(&mut self, login: &Login, grant: Grant, known: Option<Entry>) -> Option<()> {
-        let at_ms = self.now_ms();
+        let now = self.now();
         let hash = match known.filter(|known| self.matches(&known.hash, &login.password)) {
             // A device that reconnects all day must not wear out the flash memory.
             Some(known)
-                if known.grant == grant && at_ms.saturating_sub(known.at_ms) < self.keep_ms / RENEWALS_PER_KEEP =>
+                if known.grant == grant && now.ms_since(known.answered_at()) < self.keep_ms / RENEWALS_PER_KEEP =>
             {
                 return Some(());
             }
@@ -186,7 +193,7 @@ impl Keeper {
             }
         };
         let table = self.node.table(TABLE);
-        let value = serde_json::to_vec(&Entry { at_ms, hash, grant }).ok()?;
+        let value = serde_json::to_vec(&Entry { steady_ms: now.as_ms(), hash, grant }).ok()?;
         if table.check(&login.key, Some(&value)).is_err() {
             self.make_room(&table);
         }
@@ -222,8 +229,8 @@ impl Keeper {
     }
 
     fn make_room(&self, table: &Table) {
-        let at_ms = |value: &[u8]| self.read(value).map_or(0, |entry| entry.at_ms);
-        let evicted = evicted(table.entries("").into_iter().map(|(key, value)| (key, at_ms(&value))).collect());
+        let time = |value: &[u8]| self.read(value).map_or(SteadyTime::ZERO, |entry| entry.answered_at());
+        let evicted = evicted(table.entries("").into_iter().map(|(key, value)| (key, time(&value))).collect());
         tracing::warn!("The table of remembered logins is full; {} logins are forgotten", evicted.len());
         evicted.iter().for_each(|key| remove(&self.node, key));
     }
@@ -232,12 +239,12 @@ impl Keeper {
     fn read(&self, value: &[u8]) -> Option<Entry> {
         serde_json::from_slice(value)
             .ok()
-            .filter(|entry: &Entry| self.now_ms().saturating_sub(entry.at_ms) < self.keep_ms)
+            .filter(|entry: &Entry| self.now().ms_since(entry.answered_at()) < self.keep_ms)
     }
 
     /// Returns the steady time, because a gateway without a network often has a wrong wall clock.
-    fn now_ms(&self) -> u64 {
-        self.node.backend().clock().stamp().steady_ms
+    fn now(&self) -> SteadyTime {
+        self.node.backend().clock().steady_time()
     }
 }
 
@@ -250,11 +257,11 @@ fn remove(node: &Node, key: &str) {
 
 /// Chooses the keys to remove from a full table: first the old entries of the users with the most entries. A user with
 /// ever new client identifiers then displaces no other user.
-fn evicted(mut entries: Vec<(String, u64)>) -> Vec<String> {
+fn evicted(mut entries: Vec<(String, SteadyTime)>) -> Vec<String> {
     let count = entries.len().div_ceil(EVICTED_SHARE);
-    entries.sort_by_key(|(_, at_ms)| std::cmp::Reverse(*at_ms));
+    entries.sort_by_key(|(_, answered_at)| std::cmp::Reverse(*answered_at));
     let mut counts: HashMap<String, usize> = HashMap::new();
-    let rank = |(key, _): (String, u64)| {
+    let rank = |(key, _): (String, SteadyTime)| {
         let newer = counts.entry(key.split('/').next().unwrap_or_default().to_owned()).or_default();
         *newer += 1;
         (*newer, key)
@@ -278,8 +285,8 @@ mod tests {
 
     #[test]
     fn the_user_with_the_most_entries_gives_up_the_oldest() {
-        let devices = (0..10).map(|number| (format!("device{number}/c"), number));
-        let churn = (0..10).map(|number| (format!("script/{number}"), 100 + number));
+        let devices = (0..10).map(|number| (format!("device{number}/c"), SteadyTime::from_ms(number)));
+        let churn = (0..10).map(|number| (format!("script/{number}"), SteadyTime::from_ms(100 + number)));
         assert_eq!(evicted(devices.clone().chain(churn).collect()), ["script/0", "script/1"]);
         assert_eq!(evicted(devices.collect()), ["device0/c"]);
     }

@@ -17,6 +17,7 @@ use primer::internal::{
 use primer_core::{
     commit::PendingAck,
     message::{Message, Run},
+    time::SteadyTime,
 };
 use primer_mqtt::codec::packet::QoS;
 
@@ -285,8 +286,8 @@ impl<'b> Batch<'b> {
                 }
                 let head = schema::content_head(one.topic, one.forward);
                 let content = [&head[..], one.topic.as_bytes(), one.forward, one.payload];
-                let expires_unix_ms = journal.to_steady_ms(one.expires_at_ms);
-                self.draft.message(ticket, &stored.destinations, expires_unix_ms, &content);
+                let expires_at = journal.to_steady(one.expires_at_ms);
+                self.draft.message(ticket, &stored.destinations, expires_at.map(SteadyTime::as_ms), &content);
             }
         }
     }

@@ -11,7 +11,7 @@ use primer::{
     error::QueueError,
     internal::{cluster::Cluster, frontend::name},
 };
-use primer_core::commit::Refused;
+use primer_core::{commit::Refused, time::SteadyTime};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -119,14 +119,14 @@ fn bytes_of(deliveries: &[Delivery]) -> usize {
 
 /// Sorts messages by their due times. A message that was due on arrival has none, and overtakes no earlier message.
 fn by_due_time(due: Vec<Delivery>) -> Vec<Delivery> {
-    let mut latest_ms = 0;
+    let mut latest = SteadyTime::ZERO;
     let mut timed = Vec::with_capacity(due.len());
     for delivery in due {
-        let due_ms = delivery.due_unix_ms().unwrap_or(latest_ms);
-        latest_ms = latest_ms.max(due_ms);
-        timed.push((due_ms, delivery));
+        let due_at = delivery.due_at().unwrap_or(latest);
+        latest = latest.max(due_at);
+        timed.push((due_at, delivery));
     }
-    timed.sort_by_key(|(due_ms, _)| *due_ms);
+    timed.sort_by_key(|(due_at, _)| *due_at);
     timed.into_iter().map(|(_, delivery)| delivery).collect()
 }
 

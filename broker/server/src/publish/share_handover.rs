@@ -48,7 +48,7 @@ pub(crate) fn end(
 /// Marks a stored session as expired, for a process that finds it before its queue is deleted.
 pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
     draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
-    draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: 0_u64.to_le_bytes().into() });
+    draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: schema::ENDED.to_le_bytes().into() });
 }
 
 fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {

@@ -15,7 +15,7 @@ use primer::internal::{
     },
     journal::Change,
 };
-use primer_core::backlog::Position;
+use primer_core::{backlog::Position, time::SteadyTime};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) ->
     let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
     let clock = &plane.clock;
     let replica = state.replica.as_mut()?;
-    replica.exchanges.report(replica.note.served_ms, clock.to_steady_ms(clock.now_ms()).unwrap_or(0), open)
+    replica.exchanges.report(replica.note.served_ms, clock.to_steady(clock.now_ms()).unwrap_or(SteadyTime::ZERO), open)
 }
 
 /// Returns the exchanges that are open at this node. Publishes at QoS 1 are included only with `is_whole`.

@@ -52,7 +52,7 @@ use primer::internal::{
     frontend::Clock,
     journal::LoadedMessage,
 };
-use primer_core::{address::SHARE, backlog::Stub, message::Message};
+use primer_core::{address::SHARE, backlog::Stub, message::Message, time::SteadyTime};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 use prost::Message as _;
 
@@ -73,6 +73,8 @@ pub const CONNECTION: u8 = b'c';
 pub const EXPIRY: &[u8] = b"e";
 /// Key of the time at which the last connection ended.
 pub const GONE_AT: &[u8] = b"g";
+/// Value of [`GONE_AT`] that marks a session that has ended.
+pub const ENDED: SteadyTime = SteadyTime::ZERO;
 /// Key of the will.
 pub const WILL: &[u8] = b"w";
 /// Key of the identity of the current or last client.
@@ -423,7 +425,7 @@ pub(crate) fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, Option<Identi
 
 /// Decodes the message that the store has loaded for a stub.
 pub(crate) fn loaded_message(clock: &Clock, stub: &Stub, loaded: &LoadedMessage) -> Option<Message> {
-    message(&loaded.content, stub.deadline_ms(clock.from_steady_ms(loaded.expires_unix_ms)))
+    message(&loaded.content, stub.deadline_ms(clock.from_steady(loaded.expires_steady_ms.map(SteadyTime::from_ms))))
 }
 
 #[cfg(test)]

@@ -159,7 +159,7 @@ impl SessionState {
         if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
             self.active.queue.page_out();
             durable.detach();
-            let gone_at = journal.to_steady_ms(now_ms).unwrap_or(0);
+            let gone_at = journal.to_steady(now_ms).unwrap_or(schema::ENDED);
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
             durable.put(schema::EXPIRY.into(), self.lifetime.expiry_s().to_le_bytes().into());
             durable.note(journal);
@@ -195,9 +195,9 @@ impl SessionState {
     /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
     pub(crate) fn store_terms(&mut self, plane: &Plane, absent_ms: Option<u64>) {
         let (Some(durable), Some(journal)) = (&mut self.durable, plane.journal()) else { return };
-        let steady_ms = journal.to_steady_ms(plane.clock.now_ms());
-        // A time of 0 would mark a session that has ended.
-        match absent_ms.zip(steady_ms).map(|(absent_ms, steady_ms)| steady_ms.saturating_sub(absent_ms).max(1)) {
+        let now = journal.to_steady(plane.clock.now_ms());
+        let earliest = schema::ENDED.plus_ms(1);
+        match absent_ms.zip(now).map(|(absent_ms, now)| now.minus_ms(absent_ms).max(earliest)) {
             Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
             None => durable.remove(schema::GONE_AT.into()),
         }

@@ -13,6 +13,7 @@ use primer::{
         journal::{Destinations, Draft, Ticket, Whereabouts},
     },
 };
+use primer_core::time::SteadyTime;
 use primer_mqtt::{
     codec::packet::QoS,
     session::{Delivery, Sent},
@@ -142,7 +143,8 @@ fn push_retained(
     let message = &kept.message;
     let head = schema::content_head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
-    draft.message(ticket, &destinations, journal.to_steady_ms(message.expires_at_ms()), &content);
+    let expires_at = journal.to_steady(message.expires_at_ms());
+    draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &content);
     if qos == QoS::ExactlyOnce {
         journal.store().submit(draft);
     } else {

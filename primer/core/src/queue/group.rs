@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::time::SteadyTime;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
@@ -65,7 +66,7 @@ pub struct Idle {
     /// Identifier of the group.
     pub group: GroupId,
     /// Time at which the group was first seen without a consumer.
-    pub since_ms: u64,
+    pub since: SteadyTime,
     /// True if the group has ever acknowledged a message.
     pub has_worked: bool,
 }
@@ -136,7 +137,7 @@ pub(super) struct ConsumerGroup {
     /// Number of deliveries in previous runs, by position.
     pub(super) attempts_before: BTreeMap<u64, u32>,
     /// Time at which the group was first seen without a consumer.
-    idle_since_ms: Option<u64>,
+    idle_since: Option<SteadyTime>,
     has_worked: bool,
 }
 
@@ -157,7 +158,7 @@ impl ConsumerGroup {
             draining: Vec::new(),
             keys: (options.order == Order::ByKey).then(Box::default),
             attempts_before: BTreeMap::new(),
-            idle_since_ms: None,
+            idle_since: None,
             has_worked: false,
         }
     }
@@ -256,7 +257,7 @@ impl ConsumerGroup {
 
     /// Adds a consumer, whose identifier is higher than all others.
     pub(super) fn attach(&mut self, id: ConsumerId, credit: Credit) {
-        self.idle_since_ms = None;
+        self.idle_since = None;
         assert!(self.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
         self.consumers.push(Consumer {
             id,
@@ -310,17 +311,17 @@ impl ConsumerGroup {
         self.has_worked = true;
     }
 
-    /// Returns the state of a group without a consumer. The first such call sets [`Idle::since_ms`].
-    pub(super) fn idle(&mut self, group: GroupId, now_ms: u64) -> Option<Idle> {
+    /// Returns the state of a group without a consumer. The first such call sets [`Idle::since`].
+    pub(super) fn idle(&mut self, group: GroupId, now: SteadyTime) -> Option<Idle> {
         if !self.consumers.is_empty() {
             return None;
         }
-        let since_ms = *self.idle_since_ms.get_or_insert(now_ms);
-        Some(Idle { group, since_ms, has_worked: self.has_worked })
+        let since = *self.idle_since.get_or_insert(now);
+        Some(Idle { group, since, has_worked: self.has_worked })
     }
 
     pub(super) fn restore_idle(&mut self, idle: Idle) {
-        self.idle_since_ms = Some(idle.since_ms);
+        self.idle_since = Some(idle.since);
         self.has_worked = idle.has_worked;
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{ConsumerId, Credit, GroupId, Idle, group::ConsumerGroup, keys::Keys, name::DEFAULT_GROUP};
-use crate::limits::GROUPS_MAX;
+use crate::{limits::GROUPS_MAX, time::SteadyTime};
 
 const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group has a bit in an entry");
 
@@ -48,9 +48,9 @@ impl Groups {
     }
 
     /// Returns the groups without a consumer.
-    pub(super) fn idle(&mut self, now_ms: u64) -> impl Iterator<Item = Idle> {
+    pub(super) fn idle(&mut self, now: SteadyTime) -> impl Iterator<Item = Idle> {
         let groups = self.slots.iter_mut().enumerate();
-        groups.filter_map(move |(slot, group)| group.as_mut()?.idle(GroupId(slot as u8), now_ms))
+        groups.filter_map(move |(slot, group)| group.as_mut()?.idle(GroupId(slot as u8), now))
     }
 
     #[inline]

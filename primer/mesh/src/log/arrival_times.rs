@@ -9,6 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::SteadyTime;
+
 use super::{
     limits::{MOVE_MS, RETENTION_STEPS},
     wire::LogId,
@@ -18,7 +20,7 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
     offset: u64,
-    steady_ms: u64,
+    at: SteadyTime,
 }
 
 /// Marks of all logs, the oldest first.
@@ -26,7 +28,7 @@ struct Mark {
 pub struct ArrivalTimes {
     marks: BTreeMap<LogId, Vec<Mark>>,
     /// Steady time at which the marks have to be stored; `None` if the store has them.
-    store_at_ms: Option<u64>,
+    store_at: Option<SteadyTime>,
 }
 
 /// Offsets of one log at this node.
@@ -46,42 +48,41 @@ impl ArrivalTimes {
         let (numbers, _) = bytes.as_chunks();
         for entry in numbers.as_chunks::<3>().0 {
             let [log, offset, steady_ms] = entry.map(u64::from_le_bytes);
-            arrivals.marks.entry(log).or_default().push(Mark { offset, steady_ms });
+            arrivals.marks.entry(log).or_default().push(Mark { offset, at: SteadyTime::from_ms(steady_ms) });
         }
         arrivals
     }
 
     /// Notes the end of a log. Returns the offset below which records may be removed for their dates. Records from
     /// before the first mark are among them, because nothing else is known of them.
-    pub fn old_end(&mut self, steady_ms: u64, log: LogId, ends: Ends, age_ms: u64) -> u64 {
+    pub fn old_end(&mut self, now: SteadyTime, log: LogId, ends: Ends, age_ms: u64) -> u64 {
         let marks = self.marks.entry(log).or_insert_with(|| {
-            self.store_at_ms = Some(steady_ms);
-            vec![Mark { offset: ends.restored, steady_ms }]
+            self.store_at = Some(now);
+            vec![Mark { offset: ends.restored, at: now }]
         });
-        let is_outdated =
-            |last: &Mark| last.offset != ends.present && steady_ms >= last.steady_ms + age_ms / RETENTION_STEPS;
+        let is_outdated = |last: &Mark| last.offset != ends.present && now >= last.at.plus_ms(age_ms / RETENTION_STEPS);
         if let Some(last) = marks.last().copied().filter(is_outdated) {
-            marks.push(Mark { offset: ends.present, steady_ms });
+            marks.push(Mark { offset: ends.present, at: now });
             // If a crash takes this mark, its records only stay longer. The wait counts from the mark before, so that
             // a box that never runs for long stores marks too.
-            self.store_at_ms.get_or_insert(last.steady_ms + MOVE_MS);
+            self.store_at.get_or_insert(last.at.plus_ms(MOVE_MS));
         }
-        let newest_old = marks.iter().rposition(|mark| steady_ms >= mark.steady_ms.saturating_add(age_ms));
+        let newest_old = marks.iter().rposition(|mark| now >= mark.at.plus_ms(age_ms));
         marks.drain(..newest_old.unwrap_or(0));
         marks.first().map_or(0, |mark| mark.offset)
     }
 
     /// Returns the marks of the logs that still exist, if it is time to store them. Without them, the next process
     /// trusts the dates.
-    pub fn take_unstored(&mut self, steady_ms: u64, exists: impl Fn(LogId) -> bool) -> Option<Vec<u8>> {
-        self.store_at_ms.take_if(|at_ms| *at_ms <= steady_ms)?;
+    pub fn take_unstored(&mut self, now: SteadyTime, exists: impl Fn(LogId) -> bool) -> Option<Vec<u8>> {
+        self.store_at.take_if(|at| *at <= now)?;
         self.marks.retain(|log, _| exists(*log));
         Some(self.to_bytes())
     }
 
     fn to_bytes(&self) -> Vec<u8> {
         let all = self.marks.iter().flat_map(|(log, marks)| marks.iter().map(move |mark| (*log, mark)));
-        all.flat_map(|(log, mark)| [log, mark.offset, mark.steady_ms]).flat_map(u64::to_le_bytes).collect()
+        all.flat_map(|(log, mark)| [log, mark.offset, mark.at.as_ms()]).flat_map(u64::to_le_bytes).collect()
     }
 }
 
@@ -96,7 +97,8 @@ mod tests {
         let mut arrivals = ArrivalTimes::default();
         // The start has found ten records, and one more comes in each millisecond.
         for now_ms in 0..3 * AGE_MS {
-            let old_end = arrivals.old_end(now_ms, 1, Ends { restored: 10, present: 10 + now_ms }, AGE_MS);
+            let ends = Ends { restored: 10, present: 10 + now_ms };
+            let old_end = arrivals.old_end(SteadyTime::from_ms(now_ms), 1, ends, AGE_MS);
             let exact_end = 10 + now_ms.saturating_sub(AGE_MS);
             assert!(old_end <= exact_end && exact_end < old_end + AGE_MS / RETENTION_STEPS, "at {now_ms} ms");
         }

@@ -10,6 +10,8 @@
 //! u8 version 1, i64 offset; after a leap also i64 offset before it, u64 its steady time
 //! ```
 
+use primer_core::time::SteadyTime;
+
 use super::limits::{CLOCK_SET_FROM_UNIX_MS, CLOCK_SETTLED_MS};
 use crate::limits::OFF_MS_MAX;
 
@@ -19,7 +21,7 @@ const VERSION: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Leap {
     offset_before_ms: i64,
-    steady_ms: u64,
+    at: SteadyTime,
 }
 
 /// Stored knowledge about the time of day.
@@ -35,7 +37,7 @@ struct History {
 pub struct RetentionClock {
     history: History,
     /// Steady time since which the clock has been far behind the history.
-    behind_since_ms: Option<u64>,
+    behind_since: Option<SteadyTime>,
     has_changed: bool,
 }
 
@@ -43,7 +45,7 @@ pub struct RetentionClock {
 #[derive(Debug, Clone, Copy)]
 pub struct ClockReading {
     unix_ms: u64,
-    steady_ms: u64,
+    now: SteadyTime,
     leap: Option<Leap>,
     /// True if this reading has found the leap.
     pub has_leapt: bool,
@@ -62,19 +64,19 @@ impl RetentionClock {
     }
 
     /// Takes a reading of the clocks on which the members agree.
-    pub fn handle_time(&mut self, unix_ms: u64, steady_ms: u64) -> ClockReading {
+    pub fn handle_time(&mut self, unix_ms: u64, now: SteadyTime) -> ClockReading {
         let before = self.history;
-        let offset_ms = unix_ms.cast_signed().saturating_sub_unsigned(steady_ms);
+        let offset_ms = unix_ms.cast_signed().saturating_sub_unsigned(now.as_ms());
         let step_ms = offset_ms.abs_diff(self.history.offset_ms);
         let is_far = step_ms > OFF_MS_MAX;
-        let behind_since_ms = self.behind_since_ms.take().unwrap_or(steady_ms);
+        let behind_since = self.behind_since.take().unwrap_or(now);
         if unix_ms < CLOCK_SET_FROM_UNIX_MS {
             // The clock has not been set, and says nothing.
         } else if is_far && offset_ms > self.history.offset_ms {
-            self.history.add_leap(offset_ms, steady_ms);
-        } else if is_far && steady_ms < behind_since_ms + CLOCK_SETTLED_MS {
+            self.history.add_leap(offset_ms, now);
+        } else if is_far && now < behind_since.plus_ms(CLOCK_SETTLED_MS) {
             // A box without a clock battery boots with the date of its image. The return from there is no leap.
-            self.behind_since_ms = Some(behind_since_ms);
+            self.behind_since = Some(behind_since);
         } else if is_far {
             self.history = History { offset_ms, leap: None };
         } else if step_ms > CLOCK_SETTLED_MS {
@@ -83,7 +85,7 @@ impl RetentionClock {
         }
         self.has_changed |= self.history != before;
         let leap = self.history.leap;
-        ClockReading { unix_ms, steady_ms, leap, has_leapt: leap.is_some() && leap != before.leap }
+        ClockReading { unix_ms, now, leap, has_leapt: leap.is_some() && leap != before.leap }
     }
 }
 
@@ -91,21 +93,21 @@ impl ClockReading {
     /// Returns the time of day for a log whose records have the maximum age `age_ms`.
     #[must_use]
     pub fn unix_ms_for(self, age_ms: u64) -> u64 {
-        match self.leap.filter(|leap| self.steady_ms < leap.steady_ms.saturating_add(age_ms)) {
-            Some(leap) => self.unix_ms.min(self.steady_ms.saturating_add_signed(leap.offset_before_ms)),
+        match self.leap.filter(|leap| self.now < leap.at.plus_ms(age_ms)) {
+            Some(leap) => self.unix_ms.min(unix_ms_at(self.now, leap.offset_before_ms)),
             None => self.unix_ms,
         }
     }
 }
 
 impl History {
-    fn add_leap(&mut self, offset_ms: i64, steady_ms: u64) {
+    fn add_leap(&mut self, offset_ms: i64, now: SteadyTime) {
         let offset_before_ms = std::mem::replace(&mut self.offset_ms, offset_ms);
-        let is_first_setting = steady_ms.saturating_add_signed(offset_before_ms) < CLOCK_SET_FROM_UNIX_MS;
+        let is_first_setting = unix_ms_at(now, offset_before_ms) < CLOCK_SET_FROM_UNIX_MS;
         // The leaps of one week count as one. Otherwise, a box that is off most of the time would never age a record.
-        let has_recent_leap = self.leap.is_some_and(|leap| steady_ms < leap.steady_ms.saturating_add(OFF_MS_MAX));
+        let has_recent_leap = self.leap.is_some_and(|leap| now < leap.at.plus_ms(OFF_MS_MAX));
         if !is_first_setting && !has_recent_leap {
-            self.leap = Some(Leap { offset_before_ms, steady_ms });
+            self.leap = Some(Leap { offset_before_ms, at: now });
         }
     }
 
@@ -114,7 +116,7 @@ impl History {
         bytes.extend(self.offset_ms.to_le_bytes());
         if let Some(leap) = self.leap {
             bytes.extend(leap.offset_before_ms.to_le_bytes());
-            bytes.extend(leap.steady_ms.to_le_bytes());
+            bytes.extend(leap.at.to_le_bytes());
         }
         bytes
     }
@@ -124,10 +126,15 @@ impl History {
         let (offset, rest) = numbers.split_first()?;
         let leap = rest.first_chunk().map(|[offset_before, steady]| Leap {
             offset_before_ms: i64::from_le_bytes(*offset_before),
-            steady_ms: u64::from_le_bytes(*steady),
+            at: SteadyTime::from_le_bytes(*steady),
         });
         Some(Self { offset_ms: i64::from_le_bytes(*offset), leap })
     }
+}
+
+/// Returns the time of day at a steady time, by an offset.
+const fn unix_ms_at(time: SteadyTime, offset_ms: i64) -> u64 {
+    time.as_ms().saturating_add_signed(offset_ms)
 }
 
 #[cfg(test)]
@@ -140,7 +147,8 @@ mod tests {
 
     /// Returns the day by which records age, after a box has run for some days and its clock shows another day.
     fn aging_day(aging: &mut RetentionClock, days_run: u64, day_shown: u64) -> u64 {
-        let reading = aging.handle_time(TODAY_MS + day_shown * DAY_MS, TODAY_MS + days_run * DAY_MS);
+        let reading =
+            aging.handle_time(TODAY_MS + day_shown * DAY_MS, SteadyTime::from_ms(TODAY_MS + days_run * DAY_MS));
         (reading.unix_ms_for(AGE_MS) - TODAY_MS) / DAY_MS
     }
 
@@ -172,21 +180,21 @@ mod tests {
         for boot_ms in [5, TODAY_MS - 400 * DAY_MS] {
             let mut aging = RetentionClock::default();
             for day in 1..30 {
-                let steady_ms = TODAY_MS + day * DAY_MS / 3;
-                aging.handle_time(boot_ms, steady_ms);
-                assert_eq!(aging.handle_time(TODAY_MS + day * DAY_MS, steady_ms).leap, None);
+                let now = SteadyTime::from_ms(TODAY_MS + day * DAY_MS / 3);
+                aging.handle_time(boot_ms, now);
+                assert_eq!(aging.handle_time(TODAY_MS + day * DAY_MS, now).leap, None);
             }
         }
     }
 
     #[test]
     fn the_first_setting_of_a_clock_is_no_leap() {
-        assert_eq!(RetentionClock::default().handle_time(TODAY_MS, 5).leap, None);
+        assert_eq!(RetentionClock::default().handle_time(TODAY_MS, SteadyTime::from_ms(5)).leap, None);
     }
 
     #[test]
     fn a_history_is_read_as_written() {
-        for leap in [None, Some(Leap { offset_before_ms: -3, steady_ms: 4 })] {
+        for leap in [None, Some(Leap { offset_before_ms: -3, at: SteadyTime::from_ms(4) })] {
             let history = History { offset_ms: -5, leap };
             assert_eq!(History::from_bytes(&history.to_bytes()), Some(history));
         }

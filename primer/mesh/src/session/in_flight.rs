@@ -18,6 +18,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_core::time::SteadyTime;
+
 use super::{
     MessageId, Replica,
     wire::{Exchanges, SentPublish},
@@ -69,12 +71,12 @@ pub enum Learned<'r> {
 }
 
 impl ExchangeReplica {
-    /// Creates the replica from a disk whose last commit had the steady time `stored_ms`. `stored` is the last value of
+    /// Creates the replica from a disk whose last commit was at `stored_at`. `stored` is the last value of
     /// [`Learned::Store`].
     #[must_use]
-    pub fn restore(served_ms: u64, stored_ms: u64, stored: Option<Exchanges>) -> Self {
+    pub fn restore(served_ms: u64, stored_at: SteadyTime, stored: Option<Exchanges>) -> Self {
         // The last report of that millisecond may not have reached the disk.
-        let version = version_at(stored_ms).saturating_sub(1);
+        let version = version_at(stored_at).saturating_sub(1);
         let restored = (served_ms > 0).then_some(Restored { claim_ms: served_ms, version });
         let mut replica = Self { restored, is_later_in_doubt: true, ..Self::default() };
         match stored {
@@ -90,15 +92,14 @@ impl ExchangeReplica {
         *self == Self::default()
     }
 
-    /// Returns the latest known exchanges for a report. `open` are the local ones, with their orphans. `steady_ms` is
-    /// a time that rises over a restart.
-    pub fn report(&mut self, served_ms: u64, steady_ms: u64, open: Exchanges) -> Option<Exchanges> {
+    /// Returns the latest known exchanges for a report. `open` are the local ones, with their orphans.
+    pub fn report(&mut self, served_ms: u64, now: SteadyTime, open: Exchanges) -> Option<Exchanges> {
         if self.later.is_some() || served_ms == 0 {
             return self.later.as_deref().map(|later| Exchanges { orphans: open.orphans, ..later.clone() });
         }
         self.version = match self.restored {
             Some(restored) if restored.claim_ms == served_ms => restored.version,
-            _ => (self.version + 1).max(version_at(steady_ms)),
+            _ => (self.version + 1).max(version_at(now)),
         };
         Some(Exchanges { claim_ms: served_ms, version: self.version, settled: self.settled.clone(), ..open })
     }
@@ -280,8 +281,8 @@ const fn message_id_of(sent: &SentPublish) -> MessageId {
 }
 
 /// Returns the lowest version of exchanges at a steady time. The low bits count the reports within a millisecond.
-const fn version_at(steady_ms: u64) -> u64 {
-    steady_ms << 10
+const fn version_at(time: SteadyTime) -> u64 {
+    time.as_ms() << 10
 }
 
 /// Returns the packet identifiers that the client may hold for messages at QoS 2, ascending.
@@ -327,11 +328,12 @@ mod tests {
 
     #[test]
     fn a_restored_leader_takes_each_higher_version_of_its_own_claim_and_overrides_none() {
-        let mut leader = ExchangeReplica::restore(5, 100, None);
-        let [before, former, present] = [99, 101, 102].map(|steady_ms| released(5, version_at(steady_ms), 1));
+        let mut leader = ExchangeReplica::restore(5, SteadyTime::from_ms(100), None);
+        let [before, former, present] =
+            [99, 101, 102].map(SteadyTime::from_ms).map(|time| released(5, version_at(time), 1));
         assert_eq!(leader.learn(5, before), Learned::Nothing);
         assert_eq!(leader.learn(5, former.clone()), Learned::Own(former));
-        assert!(leader.report(5, 200, Exchanges::default()).unwrap().version < present.version);
+        assert!(leader.report(5, SteadyTime::from_ms(200), Exchanges::default()).unwrap().version < present.version);
         assert_eq!(leader.learn(5, present.clone()), Learned::Own(present.clone()));
         assert_eq!(leader.learn(5, present), Learned::Nothing);
     }
@@ -345,7 +347,7 @@ mod tests {
             leader.add_orphans(former.check_orphans(&open).unwrap());
             assert_eq!(leader.settle_orphans(true), expected);
         }
-        former.learn(1, leader.report(2, 100, Exchanges::default()).unwrap());
+        former.learn(1, leader.report(2, SteadyTime::from_ms(100), Exchanges::default()).unwrap());
         assert_eq!(former.check_orphans(&open), None);
     }
 }

@@ -615,12 +615,12 @@ impl Cluster {
     /// Writes the rows that the last process has saved. Deletions get a part of the node's memory limit.
     pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
         let (found, writers) = saved.lock().take_found();
-        let steady_ms = self.0.clock.stamp().steady_ms;
+        let steady_time = self.0.clock.steady_time();
         self.0.act_now(|endpoint, now_ms| {
             endpoint.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
             writers.into_iter().for_each(|writer| endpoint.mesh.restore_writer(writer));
-            for SavedRow { key, value, stamp, saved_steady_ms } in found {
-                endpoint.mesh.restore(now_ms, &key, value, stamp, steady_ms.saturating_sub(saved_steady_ms));
+            for SavedRow { key, value, stamp, saved_at } in found {
+                endpoint.mesh.restore(now_ms, &key, value, stamp, steady_time.ms_since(saved_at));
             }
         });
     }
@@ -631,7 +631,7 @@ impl Cluster {
         let mut saved = saved.lock();
         let changes = self.0.endpoint.lock().mesh.take_unsaved();
         if let Some(journal) = journal {
-            saved.save(journal, self.0.clock.stamp().steady_ms, changes);
+            saved.save(journal, self.0.clock.steady_time(), changes);
         }
     }
 
@@ -878,7 +878,7 @@ impl Shared {
     fn compare_clocks(&self, endpoint: &mut NodeEndpoint, now_ms: u64) {
         let now = self.clock.stamp();
         endpoint.mesh.handle_wall_clock(now_ms, now.wall_ms);
-        self.clock.set_wall_time(endpoint.mesh.wall_time(now_ms, now.steady_ms));
+        self.clock.set_wall_time(endpoint.mesh.wall_time(now_ms, now.steady_time));
     }
 
     fn act_now<R>(self: &Arc<Self>, input: impl FnOnce(&mut NodeEndpoint, u64) -> R) -> R {

@@ -3,6 +3,7 @@
 //! The feed decides which rows there are, and when a deletion is forgotten. This module follows it, and decides
 //! nothing. The rows are the entries of one queue of the store, in the format of [`SavedRow`].
 
+use primer_core::time::SteadyTime;
 use primer_mesh::{
     id::Stamp,
     link::endpoint::{
@@ -59,7 +60,7 @@ impl SavedRows {
     }
 
     /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.
-    pub(super) fn save(&mut self, journal: &Journal, steady_ms: u64, mut changes: Vec<Unsaved<Common>>) {
+    pub(super) fn save(&mut self, journal: &Journal, now: SteadyTime, mut changes: Vec<Unsaved<Common>>) {
         changes.retain(|change| match change {
             Unsaved::Row { key, .. } | Unsaved::Gone(key) => !self.skipped.iter().any(|prefix| key.starts_with(prefix)),
             Unsaved::Writer(_) => true,
@@ -81,7 +82,7 @@ impl SavedRows {
                     if key.first() != Some(&RETAINED) {
                         draft.sync_soon();
                     }
-                    let row = SavedRow { key: (*key).into(), value, stamp, saved_steady_ms: steady_ms };
+                    let row = SavedRow { key: (*key).into(), value, stamp, saved_at: now };
                     let (key, value) = row.into_entry();
                     draft.change(Change::Put { queue, key, value });
                 }

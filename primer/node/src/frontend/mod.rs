@@ -45,7 +45,7 @@ pub use crate::{
     },
 };
 use crate::{commands::write_json, node::Node};
-pub use primer_core::queue::name;
+pub use primer_core::{queue::name, time::SteadyTime};
 pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 
 /// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.

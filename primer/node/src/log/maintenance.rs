@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
+use primer_core::time::SteadyTime;
 use primer_mesh::{
     log::{
         TRIM,
@@ -70,12 +71,12 @@ pub(super) async fn run(logs: Arc<Logs>) {
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // All logs together keep a small part of the memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&host)) / 32 / all.len().max(1) as u64;
-        let steady_ms = host.services.clock.stamp().steady_ms;
+        let now = host.services.clock.steady_time();
         for log in &all {
-            let expiry = expiry(log, reading, &mut arrivals, steady_ms);
+            let expiry = expiry(log, reading, &mut arrivals, now);
             chores.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
-        store(&host, ARRIVALS, arrivals.take_unstored(steady_ms, |id| chores.contains_key(&id)));
+        store(&host, ARRIVALS, arrivals.take_unstored(now, |id| chores.contains_key(&id)));
         make_room(&host, all.clone()).await;
         let is_full = is_full(&host);
         for log in &all {
@@ -97,7 +98,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
 fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockReading> {
     let clock = &host.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
-    let reading = aging.handle_time(unix_ms, clock.stamp().steady_ms);
+    let reading = aging.handle_time(unix_ms, clock.steady_time());
     if reading.has_leapt {
         tracing::warn!(
             "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box was \
@@ -120,12 +121,12 @@ fn expiry(
     log: &SharedLog,
     reading: Option<ClockReading>,
     arrivals: &mut ArrivalTimes,
-    steady_ms: u64,
+    now: SteadyTime,
 ) -> Option<Expiry> {
     let state = log.state.lock();
     let age_ms = millis(log.definition().max_age?);
     let ends = Ends { restored: state.restored_end, present: state.committed.offset };
-    let old_end = arrivals.old_end(steady_ms, log.id, ends, age_ms);
+    let old_end = arrivals.old_end(now, log.id, ends, age_ms);
     Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
 }
 

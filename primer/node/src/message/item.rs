@@ -8,6 +8,7 @@ use primer_core::{
     properties::Properties,
     queue::Content,
     shares::PartyId,
+    time::SteadyTime,
 };
 use primer_mesh::queue::replicated::Replicable;
 use primer_storage::Whereabouts;
@@ -95,10 +96,10 @@ pub struct Extra {
     pub key: Option<Box<[u8]>>,
     /// Identifier for duplicate detection.
     pub id: Option<Box<[u8]>>,
-    /// Earliest delivery, in steady time (see `Clock`).
-    pub due_unix_ms: Option<u64>,
-    /// Expiry by the queue's definition, if earlier than the expiry of the message itself; in steady time.
-    pub expires_unix_ms: Option<u64>,
+    /// Earliest delivery.
+    pub due_at: Option<SteadyTime>,
+    /// Expiry by the queue's definition, if earlier than the expiry of the message itself.
+    pub expires_at: Option<SteadyTime>,
     /// Origin and reason of a dead letter.
     pub dead: Option<DeadLetter>,
     /// User name of the publisher.
@@ -187,12 +188,12 @@ impl PushOptions {
 
 impl Extra {
     fn is_empty(&self) -> bool {
-        let Self { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent, is_tapped: _ } = self;
+        let Self { publisher, key, id, due_at, expires_at, dead, user, sent, is_tapped: _ } = self;
         publisher.is_none()
             && key.is_none()
             && id.is_none()
-            && due_unix_ms.is_none()
-            && expires_unix_ms.is_none()
+            && due_at.is_none()
+            && expires_at.is_none()
             && dead.is_none()
             && user.is_none()
             && *sent == Sent::default()
@@ -236,8 +237,8 @@ impl Item {
         if self.is_topic_key { Some(self.message.topic_bytes()) } else { self.rare.as_ref()?.key.as_deref() }
     }
 
-    pub(crate) fn due_unix_ms(&self) -> Option<u64> {
-        self.rare.as_ref()?.due_unix_ms
+    pub(crate) fn due_at(&self) -> Option<SteadyTime> {
+        self.rare.as_ref()?.due_at
     }
 
     pub(crate) fn published_at(&self) -> SystemTime {

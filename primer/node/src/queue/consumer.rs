@@ -523,8 +523,8 @@ impl Delivery {
         let state = self.lease.place.shared_queue.state.lock();
         let named = state.machine.groups().find(|(group, ..)| *group == self.lease.place.group);
         extra.id = None;
-        extra.due_unix_ms = None;
-        extra.expires_unix_ms = None;
+        extra.due_at = None;
+        extra.expires_at = None;
         extra.dead = Some(DeadLetter {
             queue: Arc::clone(&self.lease.place.shared_queue.name),
             group: named.map_or("", |(_, name, _)| name).into(),

@@ -133,7 +133,7 @@ impl PendingDeadLetter {
     pub(crate) fn attempt(self, queues: &Arc<Queues>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
         let mut extra = self.item.extra();
         extra.id = None;
-        extra.due_unix_ms = None;
+        extra.due_at = None;
         extra.dead = Some(self.letter.clone());
         let options = PushOptions { priority: self.item.priority, extra, ..PushOptions::default() };
         let message = with_reason(&self.item.message, self.why.as_deref());

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::SystemTime};
 use primer_core::{
     properties::{Properties, Property},
     queue::Position,
+    time::SteadyTime,
 };
 use serde::de::DeserializeOwned;
 
@@ -145,14 +146,13 @@ impl Envelope {
         self.item.sent
     }
 
-    /// Returns the time at which a delayed message is due, in milliseconds since 1970. Changes of the wall clock since
-    /// the creation of the store shift this time.
+    /// Returns the time at which a delayed message is due.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
     #[must_use]
-    pub fn due_unix_ms(&self) -> Option<u64> {
-        self.item.due_unix_ms()
+    pub fn due_at(&self) -> Option<SteadyTime> {
+        self.item.due_at()
     }
 
     /// Returns true if the expiry of the [message](Self::message) is that of its queue, and not of its publisher.
@@ -161,7 +161,7 @@ impl Envelope {
     #[doc(hidden)]
     #[must_use]
     pub fn expires_by_queue(&self) -> bool {
-        self.item.rare.as_ref().is_some_and(|rare| rare.expires_unix_ms.is_some())
+        self.item.rare.as_ref().is_some_and(|rare| rare.expires_at.is_some())
     }
 
     /// Returns the first value of a header.

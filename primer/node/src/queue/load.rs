@@ -24,7 +24,7 @@ pub(super) fn decode(
     last: &mut Option<Arc<str>>,
 ) -> Option<Item> {
     let note = record::read_note_after(loaded.note.as_ref(), last)?;
-    let expires_at_ms = stub.deadline_ms(clock.from_steady_ms(note.expires_unix_ms(loaded.expires_unix_ms)));
+    let expires_at_ms = stub.deadline_ms(clock.from_steady(note.expires_at(loaded.expires_steady_ms)));
     let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
     let at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
     Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))

@@ -22,12 +22,15 @@
 //!   at the end, in a cluster: message ID (u64 writer, u64 number)
 //! ```
 //! The records are in the encoding of Protocol Buffers. Notes are packed by hand, because each message has one: numbers
-//! are little-endian, and a string is preceded by its length (u32). Steady time is explained in [`crate::clock`].
+//! are little-endian, and a string is preceded by its length (u32). Steady time is explained in [`SteadyTime`].
 //! [`crate::store::content`] specifies the content of a message.
 
 use std::sync::Arc;
 
-use primer_core::queue::{GroupOptions, Mode, Order};
+use primer_core::{
+    queue::{GroupId, GroupOptions, Idle, Mode, Order},
+    time::SteadyTime,
+};
 use primer_mesh::session::MessageId;
 use prost::Message as _;
 
@@ -102,13 +105,25 @@ pub fn id_key(id: &[u8]) -> Box<[u8]> {
 pub struct IdRecord {
     /// Time at which the queue forgets the identifier.
     #[prost(uint64, tag = "1")]
-    pub until_steady_ms: u64,
+    until_steady_ms: u64,
     /// Current or former position of the message.
     #[prost(uint64, tag = "2")]
     pub position: u64,
 }
 
 impl IdRecord {
+    /// Creates the record of an identifier that is known until a time.
+    #[must_use]
+    pub const fn new(until: SteadyTime, position: u64) -> Self {
+        Self { until_steady_ms: until.as_ms(), position }
+    }
+
+    /// Returns the time at which the queue forgets the identifier.
+    #[must_use]
+    pub const fn until(self) -> SteadyTime {
+        SteadyTime::from_ms(self.until_steady_ms)
+    }
+
     /// Decodes a record; `None` if the bytes are invalid.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
@@ -166,13 +181,23 @@ impl GroupRecord {
 pub(crate) struct IdleRecord {
     /// Time since which the group has had no consumer.
     #[prost(uint64, tag = "1")]
-    pub(crate) since_steady_ms: u64,
+    since_steady_ms: u64,
     /// True if the group has ever acknowledged a message.
     #[prost(bool, tag = "2")]
-    pub(crate) has_worked: bool,
+    has_worked: bool,
 }
 
 impl IdleRecord {
+    /// Creates the record of a group.
+    pub(crate) const fn new(idle: Idle) -> Self {
+        Self { since_steady_ms: idle.since.as_ms(), has_worked: idle.has_worked }
+    }
+
+    /// Returns the state of the group that has this record.
+    pub(crate) const fn idle(self, group: GroupId) -> Idle {
+        Idle { group, since: SteadyTime::from_ms(self.since_steady_ms), has_worked: self.has_worked }
+    }
+
     /// Decodes a record; `None` if the bytes are invalid.
     pub(crate) fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok()
@@ -195,17 +220,17 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
     out.clear();
     out.extend_from_slice(&[priority, 0]);
     out.extend_from_slice(&time_unix_ms.to_le_bytes());
-    let Some(Extra { publisher, key, id, due_unix_ms, expires_unix_ms, dead, user, sent, is_tapped }) = extra else {
+    let Some(Extra { publisher, key, id, due_at, expires_at, dead, user, sent, is_tapped }) = extra else {
         return;
     };
     let mut flags = 0;
-    if let Some(due_unix_ms) = due_unix_ms {
+    if let Some(due_at) = due_at {
         flags |= DUE;
-        out.extend_from_slice(&due_unix_ms.to_le_bytes());
+        out.extend_from_slice(&due_at.to_le_bytes());
     }
-    if let Some(expires_unix_ms) = expires_unix_ms {
+    if let Some(expires_at) = expires_at {
         flags |= EXPIRES;
-        out.extend_from_slice(&expires_unix_ms.to_le_bytes());
+        out.extend_from_slice(&expires_at.to_le_bytes());
     }
     let publisher = publisher.as_ref().map(|publisher| publisher.as_bytes());
     for (flag, text) in [(PUBLISHER, publisher), (KEY, key.as_deref()), (HAS_ID, id.as_deref())] {
@@ -252,10 +277,10 @@ pub struct Note {
 }
 
 impl Note {
-    /// Returns the expiry of the message, in steady milliseconds. The record has the expiry of the message itself, and
-    /// the note that of the queue, if earlier.
-    pub(crate) fn expires_unix_ms(&self, of_record: Option<u64>) -> Option<u64> {
-        self.extra.expires_unix_ms.or(of_record)
+    /// Returns the expiry of the message. The record has the expiry of the message itself, and the note that of the
+    /// queue, if earlier.
+    pub(crate) fn expires_at(&self, record_steady_ms: Option<u64>) -> Option<SteadyTime> {
+        self.extra.expires_at.or(record_steady_ms.map(SteadyTime::from_ms))
     }
 }
 
@@ -273,10 +298,10 @@ pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Opti
     let time_unix_ms = reader.u64()?;
     let mut extra = Extra::default();
     if flags & DUE != 0 {
-        extra.due_unix_ms = Some(reader.u64()?);
+        extra.due_at = Some(SteadyTime::from_ms(reader.u64()?));
     }
     if flags & EXPIRES != 0 {
-        extra.expires_unix_ms = Some(reader.u64()?);
+        extra.expires_at = Some(SteadyTime::from_ms(reader.u64()?));
     }
     if flags & PUBLISHER != 0 {
         let name = reader.bytes()?;
@@ -366,8 +391,8 @@ mod tests {
             publisher: Some("pump".into()),
             key: Some(b"k"[..].into()),
             id: Some(b"id-7"[..].into()),
-            due_unix_ms: Some(77),
-            expires_unix_ms: Some(88),
+            due_at: Some(SteadyTime::from_ms(77)),
+            expires_at: Some(SteadyTime::from_ms(88)),
             dead: Some(DeadLetter {
                 queue: "jobs".into(),
                 group: "default".into(),
@@ -381,8 +406,8 @@ mod tests {
         let mut bytes = Vec::new();
         note(&mut bytes, 7, 5, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()).extra(), None);
         let read = read_note(&bytes).unwrap();
-        assert_eq!((read.priority, read.time_unix_ms, read.extra.due_unix_ms), (7, 5, Some(77)));
-        assert_eq!(read.extra.expires_unix_ms, Some(88));
+        assert_eq!((read.priority, read.time_unix_ms, read.extra.due_at), (7, 5, Some(SteadyTime::from_ms(77))));
+        assert_eq!(read.extra.expires_at, Some(SteadyTime::from_ms(88)));
         assert_eq!((read.extra.publisher, read.extra.key), (extra.publisher, extra.key));
         assert_eq!((read.extra.id, read.extra.dead), (extra.id, extra.dead));
         assert_eq!((read.extra.user, read.extra.sent), (extra.user, extra.sent));

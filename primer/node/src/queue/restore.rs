@@ -9,6 +9,7 @@ use std::{
 use primer_core::{
     queue::{GroupId, Idle, Position, Queue},
     shares::PartyId,
+    time::SteadyTime,
 };
 use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
 
@@ -119,7 +120,7 @@ impl FoundMessages {
     /// Returns the outline of a message of a queue, unless the message is delayed.
     pub(crate) fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
         name.first().filter(|kind| **kind == record::QUEUE)?;
-        let note = note_of(stored).filter(|note| note.extra.due_unix_ms.is_none())?;
+        let note = note_of(stored).filter(|note| note.extra.due_at.is_none())?;
         Some(outline_of(stored, &note))
     }
 
@@ -139,7 +140,7 @@ impl FoundMessages {
             self.left_out += 1;
             return;
         };
-        let due_ms = note.extra.due_unix_ms.map(|due| clock.from_steady_ms(Some(due)));
+        let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
         let run = Run::of(stored, outline_of(stored, &note));
         self.found(state, stored.queue).take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
     }
@@ -189,7 +190,7 @@ fn outline_of(stored: &Stored<'_>, note: &Note) -> Outline {
         priority: note.priority,
         party: PartyId::of_user(note.extra.user.as_deref()).to_bits(),
         message_id: note.message_id.map(|id| (id.writer, id.number)),
-        expires_unix_ms: note.expires_unix_ms(stored.expires_unix_ms),
+        expires_steady_ms: note.expires_at(stored.expires_steady_ms).map(SteadyTime::as_ms),
     }
 }
 
@@ -226,31 +227,32 @@ fn restore_one(
     let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
     let next = of_groups.fold(machine.next_position().0.max(known.next_free()), u64::max);
     machine.skip_to(Position(next));
-    let steady_ms = queues.services.clock.stamp().steady_ms;
+    let now = queues.services.clock.steady_time();
     shared_queue.with(queues, |state, now_ms| {
         machine.set_terms(*state.machine.terms());
         state.machine = machine;
         let mut kept = StoredQueue::new(kept_id, next);
         for (group, FoundGroup { id: queue, .. }, known) in groups() {
             kept.groups.insert(group, *queue);
-            let idle = known.entries.get(record::IDLE).and_then(IdleRecord::read);
-            let Some(IdleRecord { since_steady_ms, has_worked }) = idle else {
+            let Some(stored) = known.entries.get(record::IDLE).and_then(IdleRecord::read) else {
                 // The group had a consumer until the process ended, or shortly before.
-                state.machine.restore_idle(Idle { group, since_ms: steady_ms, has_worked: true });
+                state.machine.restore_idle(Idle { group, since: now, has_worked: true });
                 continue;
             };
             // A wall clock that is ahead must not end a group with its messages.
-            let since_ms = since_steady_ms + queues.services.clock.doubtful_off_ms();
-            if since_ms != since_steady_ms {
-                let value = IdleRecord { since_steady_ms: since_ms, has_worked }.to_bytes();
+            let off_ms = queues.services.clock.doubtful_off_ms();
+            let mut idle = stored.idle(group);
+            if off_ms > 0 {
+                idle.since = idle.since.plus_ms(off_ms);
+                let value = IdleRecord::new(idle).to_bytes();
                 state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
             }
-            state.machine.restore_idle(Idle { group, since_ms, has_worked });
+            state.machine.restore_idle(idle);
             kept.noted.insert(group);
         }
         for (key, value) in known.entries.iter() {
             if let Some((&record::ID, id)) = key.split_first()
-                && let Some(IdRecord { until_steady_ms, position }) = IdRecord::read(value)
+                && let Some(stored @ IdRecord { position, .. }) = IdRecord::read(value)
                 && key.len() > 1
             {
                 let is_here = finished.contains(position) || state.machine.get(Position(position)).is_some();
@@ -260,7 +262,7 @@ fn restore_one(
                     state.draft.change(Change::Remove { queue: kept_id, key: key.into() });
                     continue;
                 }
-                let until_ms = now_ms.saturating_add(until_steady_ms.saturating_sub(steady_ms));
+                let until_ms = now_ms.saturating_add(stored.until().ms_since(now));
                 state.machine.restore_id(until_ms, id, Position(position));
             }
         }

@@ -245,7 +245,7 @@ impl SharedQueue {
         };
         let PushOptions { priority, delay_ms, ttl_ms, mut extra } = offer.options;
         let due_ms = (delay_ms > 0).then(|| now_ms.saturating_add(delay_ms));
-        extra.due_unix_ms = due_ms.and_then(|due_ms| queues.services.clock.to_steady_ms(due_ms));
+        extra.due_at = due_ms.and_then(|due_ms| queues.services.clock.to_steady(due_ms));
         let at = match (&state.kept, offer.ticket) {
             (Some(_), Some(ticket)) => {
                 state.make_room_on_disk(queues, offer.is_own, overflow)?;
@@ -256,7 +256,7 @@ impl SharedQueue {
         let expires_at_ms = offer.message.expires_at_ms();
         let message = state.bounded(now_ms, offer.message, ttl_ms);
         let is_bounded = message.expires_at_ms() < expires_at_ms;
-        extra.expires_unix_ms = queues.services.clock.to_steady_ms(message.expires_at_ms()).filter(|_| is_bounded);
+        extra.expires_at = queues.services.clock.to_steady(message.expires_at_ms()).filter(|_| is_bounded);
         let time_unix_ms = offer.time_unix_ms.unwrap_or(offer.unix_ms);
         let mut note = Vec::new();
         if state.kept.is_some() {
@@ -316,13 +316,13 @@ impl SharedQueue {
             let options = options.unwrap_or_else(|| state.definition.group());
             let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
             if needs_place && state.has_share_of_groups(party) {
-                state.remove_unused_group(&self.name, queues.services.clock.stamp().steady_ms, Some(party))?;
+                state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(party))?;
             }
             let added = state.machine.add_group(name, options, from_now);
             let (group, is_new) = match added {
                 Some(added) => added,
                 None => {
-                    state.remove_unused_group(&self.name, queues.services.clock.stamp().steady_ms, None)?;
+                    state.remove_unused_group(&self.name, queues.services.clock.steady_time(), None)?;
                     state.machine.add_group(name, options, from_now)?
                 }
             };
@@ -549,7 +549,7 @@ impl SharedQueue {
             unique_id: unique_id.as_deref(),
             window_ms: copy.window_ms,
             delay_ms: copy.delay_ms,
-            due_unix_ms: item.due_unix_ms(),
+            due_at: item.due_at(),
             published_unix_ms: item.time_unix_ms,
         };
         let Some(Admission { delay_ms, finished }) = replicated.handle_copy(now_ms, &mut state.machine, from, &arrival)

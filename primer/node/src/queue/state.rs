@@ -18,6 +18,7 @@ use primer_core::{
         Queue, Receipt, Role, Stale, Verdict,
     },
     shares::{PartyId, has_share_of},
+    time::SteadyTime,
 };
 use primer_mesh::{
     id::NodeId,
@@ -796,12 +797,12 @@ impl QueueState {
 impl QueueState {
     /// Makes room for another group by removing the group that has been idle for the longest time among those that
     /// never acknowledged a message. With `of`, only the groups of that party count. Returns `None` if there is none.
-    pub(super) fn remove_unused_group(&mut self, queue: &str, steady_ms: u64, of: Option<PartyId>) -> Option<()> {
+    pub(super) fn remove_unused_group(&mut self, queue: &str, now: SteadyTime, of: Option<PartyId>) -> Option<()> {
         self.definition.group_expiry?; // idle groups are never removed
-        let unused = self.machine.idle_groups(steady_ms).filter(|idle| !idle.has_worked);
+        let unused = self.machine.idle_groups(now).filter(|idle| !idle.has_worked);
         let is_eligible = |idle: &Idle| of.is_none_or(|party| self.group_creators.get(&idle.group) == Some(&party));
-        let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since_ms)?;
-        self.end_idle_group(queue, oldest, steady_ms);
+        let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since)?;
+        self.end_idle_group(queue, oldest, now);
         Some(())
     }
 
@@ -813,9 +814,9 @@ impl QueueState {
         has_share_of(party, GROUPS_MAX, creators)
     }
 
-    fn end_idle_group(&mut self, queue: &str, idle: Idle, steady_ms: u64) {
+    fn end_idle_group(&mut self, queue: &str, idle: Idle, now: SteadyTime) {
         let group = self.machine.groups().find(|(id, ..)| *id == idle.group).map_or("", |(_, name, _)| name);
-        let hours = steady_ms.saturating_sub(idle.since_ms) / 3_600_000;
+        let hours = now.ms_since(idle.since) / 3_600_000;
         tracing::info!(queue, group, "The group ends: it has had no consumer for {hours} hours");
         self.remove_group(idle.group, &mut Vec::new());
     }
@@ -823,26 +824,24 @@ impl QueueState {
     /// Removes groups that have had no consumer for too long, and records in the store since when the others have been
     /// idle.
     pub(crate) fn look_at_groups(&mut self, name: &str, queues: &Queues) {
-        let now_ms = queues.services.clock.stamp().steady_ms; // steady time, because groups outlive the process
+        let now = queues.services.clock.steady_time(); // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
-        let idle: Vec<Idle> = self.machine.idle_groups(now_ms).collect();
+        let idle: Vec<Idle> = self.machine.idle_groups(now).collect();
         if self.replicated.is_some() && queues.services.lacks_members() {
             // An absent node may have consumers.
-            return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since_ms: now_ms, ..one }));
+            return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since: now, ..one }));
         }
         for one in &idle {
-            let idle_ms = now_ms.saturating_sub(one.since_ms);
+            let idle_ms = now.ms_since(one.since);
             if idle_ms >= expiry_ms {
-                self.end_idle_group(name, *one, now_ms);
+                self.end_idle_group(name, *one, now);
             }
         }
         let Some(kept) = &mut self.kept else { return };
         for (group, id) in &kept.groups {
             let idle = idle.iter().find(|idle| idle.group == *group);
-            let is_noted = |idle: &&Idle| now_ms.saturating_sub(idle.since_ms) >= NOTED_MS;
-            let value = idle.filter(is_noted).map(|idle| {
-                record::IdleRecord { since_steady_ms: idle.since_ms, has_worked: idle.has_worked }.to_bytes()
-            });
+            let is_noted = |idle: &&Idle| now.ms_since(idle.since) >= NOTED_MS;
+            let value = idle.filter(is_noted).map(|idle| record::IdleRecord::new(*idle).to_bytes());
             let queue = *id;
             let key = record::IDLE.into();
             match value {
@@ -917,9 +916,8 @@ impl QueueState {
     /// durable.
     pub(super) fn keep_id(&mut self, queues: &Queues, now_ms: u64, id: &[u8], position: Position) {
         if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
-            let until_steady_ms =
-                queues.services.clock.to_steady_ms(now_ms.saturating_add(left_ms)).unwrap_or(u64::MAX);
-            let value = record::IdRecord { until_steady_ms, position: position.0 }.to_bytes();
+            let until = queues.services.clock.to_steady(now_ms.saturating_add(left_ms)).unwrap_or(SteadyTime::MAX);
+            let value = record::IdRecord::new(until, position.0).to_bytes();
             self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
         }
     }
@@ -945,7 +943,7 @@ mod tests {
     /// Advances the clock by `hours`.
     fn later(node: &Node, hours: u64) {
         let now = node.parts.services.clock.stamp();
-        node.parts.services.clock.go_on_from(Stamp { steady_ms: now.steady_ms + hours * HOUR_MS, ..now });
+        node.parts.services.clock.go_on_from(Stamp { steady_time: now.steady_time.plus_ms(hours * HOUR_MS), ..now });
     }
 
     /// Runs the removal and returns the remaining groups.

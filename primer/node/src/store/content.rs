@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use primer_core::message::Message;
 pub use primer_core::message_bytes::{head, message, parts};
+use primer_core::{message::Message, time::SteadyTime};
 
 use super::{Destinations, Draft, Journal, QueueId, Ticket};
 
@@ -21,5 +21,6 @@ pub(crate) fn write(
     destinations.push(queue, position, note);
     let head = head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
-    draft.message(ticket, &destinations, journal.to_steady_ms(message.expires_at_ms()), &content);
+    let expires_at = journal.to_steady(message.expires_at_ms());
+    draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &content);
 }

@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use primer_core::{
     backlog::{Position, Span, Stub, Tolerance},
     commit::{Durable, Refused},
+    time::SteadyTime,
 };
 use primer_mesh::disk_stall::StallDetector;
 use primer_storage::Refusal;
-use prost::Message as _;
 
 use crate::{
     budget::Budget,
@@ -122,7 +122,7 @@ pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
         reference: run.sequence,
         len: run.len,
         cost: run.content_len.saturating_add(u32::from(run.count) * overhead_bytes),
-        expires_at_ms: clock.from_steady_ms(run.outline.expires_unix_ms),
+        expires_at_ms: clock.from_steady(run.outline.expires_steady_ms.map(SteadyTime::from_ms)),
         tolerance: Tolerance { references: run.slack, expiry_ms: run.expiry_slack_ms },
     };
     Span { all, count: run.count }
@@ -316,10 +316,10 @@ impl Journal {
         self.store.is_read_only()
     }
 
-    /// Converts a deadline of the node for the store; see [`Clock::to_steady_ms`].
+    /// Converts a deadline of the node for the store; see [`Clock::to_steady`].
     #[must_use]
-    pub fn to_steady_ms(&self, at_ms: u64) -> Option<u64> {
-        self.clock.to_steady_ms(at_ms)
+    pub fn to_steady(&self, at_ms: u64) -> Option<SteadyTime> {
+        self.clock.to_steady(at_ms)
     }
 
     /// Records in the store that the wall clock was set, because the next process uses the recorded time. Call this
@@ -349,14 +349,14 @@ impl Journal {
 const TIME: &[u8] = b"t";
 
 fn stamp(queue: QueueId, now: Stamp) -> Change {
-    Change::Put { queue, key: TIME.into(), value: now.encode_to_vec().into() }
+    Change::Put { queue, key: TIME.into(), value: now.to_bytes().into() }
 }
 
 /// Returns the time at which the store was last written, if recorded.
 #[must_use]
 pub fn stamp_of(state: &StoreState) -> Option<Stamp> {
     let (_, own) = state.queues().find(|(_, queue)| &*queue.name == RETAINED)?;
-    Stamp::decode(own.entries.get(TIME)?).ok()
+    Stamp::read(own.entries.get(TIME)?)
 }
 
 /// Name of the internal queue of retained messages.

@@ -7,6 +7,7 @@
 //!
 //! Beside them, each [`SavedWriter`] is under a zero byte and the writer (u32, little-endian).
 
+use primer_core::time::SteadyTime;
 use prost::Message as _;
 
 use super::content::Common;
@@ -24,8 +25,8 @@ pub struct SavedRow {
     pub value: Option<Common>,
     /// Time and writer of the change.
     pub stamp: Stamp,
-    /// Steady time at which the row was saved, in milliseconds.
-    pub saved_steady_ms: u64,
+    /// Time at which the row was saved.
+    pub saved_at: SteadyTime,
 }
 
 impl SavedRow {
@@ -38,13 +39,13 @@ impl SavedRow {
         let (stamp, rest) = Stamp::read(entry)?;
         let (saved, encoded) = rest.split_first_chunk()?;
         let value = if encoded.is_empty() { None } else { Some(Common::decode(0, encoded)?) };
-        Some(Self { key: key.into(), value, stamp, saved_steady_ms: u64::from_le_bytes(*saved) })
+        Some(Self { key: key.into(), value, stamp, saved_at: SteadyTime::from_le_bytes(*saved) })
     }
 
     /// Returns the key and the value of the entry.
     #[must_use]
     pub fn into_entry(self) -> (Box<[u8]>, Box<[u8]>) {
-        let mut entry = [&self.stamp.to_bytes()[..], &self.saved_steady_ms.to_le_bytes()].concat();
+        let mut entry = [&self.stamp.to_bytes()[..], &self.saved_at.to_le_bytes()].concat();
         if let Some(value) = &self.value {
             value.encode(0, &mut entry);
         }
@@ -77,7 +78,7 @@ mod tests {
     fn entries_are_read_as_written_and_never_as_the_other_kind() {
         for value in [None, Some(Common::Session([1, 2].into()))] {
             let stamp = Stamp { unix_ms: 5, node: NodeId(6) };
-            let row = SavedRow { key: (*b"spump").into(), value, stamp, saved_steady_ms: 7 };
+            let row = SavedRow { key: (*b"spump").into(), value, stamp, saved_at: SteadyTime::from_ms(7) };
             let (key, entry) = row.clone().into_entry();
             assert_eq!(SavedRow::read(&key, &entry), Some(row));
             assert_eq!(read_writer(&key, &entry), None);

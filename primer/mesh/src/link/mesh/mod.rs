@@ -23,7 +23,7 @@ mod wall_clocks;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer_core::{scope::Scope, shares::PartyId};
+use primer_core::{scope::Scope, shares::PartyId, time::SteadyTime};
 
 use self::{
     connections::Connections,
@@ -592,11 +592,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Returns the time of day. Without an agreement, the guess is the wall clock that is closest to `expected_ms`, the
+    /// Returns the time of day. Without an agreement, the guess is the wall clock that is closest to `expected`, the
     /// time that the node would have if no clock had ever jumped.
     #[must_use]
-    pub fn wall_time(&self, now_ms: u64, expected_ms: u64) -> WallTime {
-        self.wall_clocks.time(&self.links, now_ms, expected_ms)
+    pub fn wall_time(&self, now_ms: u64, expected: SteadyTime) -> WallTime {
+        self.wall_clocks.time(&self.links, now_ms, expected)
     }
 
     /// Returns the cluster time, in milliseconds.
@@ -1144,10 +1144,10 @@ mod tests {
         let mut mesh = node_with(NEXT_YEAR_MS);
         meet(&mut mesh, 2, right);
         mesh.handle_wall_clock(0, NEXT_YEAR_MS);
-        assert_eq!(mesh.wall_time(0, TODAY_MS), WallTime::InDoubt(TODAY_MS));
+        assert_eq!(mesh.wall_time(0, SteadyTime::from_ms(TODAY_MS)), WallTime::InDoubt(TODAY_MS));
         meet(&mut mesh, 3, right);
         mesh.handle_wall_clock(0, NEXT_YEAR_MS);
-        assert_eq!(mesh.wall_time(7, NEXT_YEAR_MS), WallTime::Agreed(TODAY_MS + 7));
+        assert_eq!(mesh.wall_time(7, SteadyTime::from_ms(NEXT_YEAR_MS)), WallTime::Agreed(TODAY_MS + 7));
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! A wall clock orders nothing. It gives records the time that people read, and it counts only while most members have
 //! the same time.
 
+use primer_core::time::SteadyTime;
+
 use super::{links::Links, peer::Presence};
 use crate::{
     limits::AGREEMENT_MS,
@@ -48,13 +50,15 @@ impl WallClocks {
     }
 
     /// See [`Mesh::wall_time`](super::Mesh::wall_time).
-    pub(super) fn time<V, C: Clone>(&self, links: &Links<V, C>, now_ms: u64, expected_ms: u64) -> WallTime {
+    pub(super) fn time<V, C: Clone>(&self, links: &Links<V, C>, now_ms: u64, expected: SteadyTime) -> WallTime {
         if links.peers.is_empty() {
             return WallTime::Agreed(self.own.at(now_ms));
         }
         if let Some(agreed) = self.agreed {
             return WallTime::Agreed(agreed.at(now_ms));
         }
+        // Steady time has begun at a wall clock, and follows none of its jumps.
+        let expected_ms = expected.as_ms();
         let times = self.all(links).map(|clock| clock.at(now_ms));
         WallTime::InDoubt(times.min_by_key(|wall_ms| wall_ms.abs_diff(expected_ms)).unwrap_or(expected_ms))
     }

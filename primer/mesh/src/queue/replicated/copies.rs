@@ -1,6 +1,9 @@
 //! Arguments and results of the calls that send and receive copies of messages.
 
-use primer_core::queue::{GroupId, Position};
+use primer_core::{
+    queue::{GroupId, Position},
+    time::SteadyTime,
+};
 
 use crate::{queue::Changes, session::MessageId};
 
@@ -48,7 +51,7 @@ pub struct Arrival<'a> {
     /// See [`QueueMessage::delay_ms`](crate::queue::wire::QueueMessage::delay_ms).
     pub delay_ms: u64,
     /// Due time by the sender's clock.
-    pub due_unix_ms: Option<u64>,
+    pub due_at: Option<SteadyTime>,
     /// Publishing time, in milliseconds since 1970.
     pub published_unix_ms: u64,
 }

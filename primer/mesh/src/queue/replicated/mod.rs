@@ -1105,9 +1105,9 @@ impl<C> CopyStream<C> {
     /// Returns the delay of a message of the peer. Evens out the time on the way, so that messages with equal delays
     /// stay in order. Never shortens a delay.
     fn delay_ms(&mut self, now_ms: u64, arrival: &Arrival<'_>) -> u64 {
-        let Arrival { delay_ms, due_unix_ms, published_unix_ms, .. } = *arrival;
-        let Some(theirs) = due_unix_ms.filter(|_| delay_ms > 0) else { return delay_ms };
-        let offset_ms = i128::from(now_ms) + i128::from(delay_ms) - i128::from(theirs);
+        let Arrival { delay_ms, due_at, published_unix_ms, .. } = *arrival;
+        let Some(theirs) = due_at.filter(|_| delay_ms > 0) else { return delay_ms };
+        let offset_ms = i128::from(now_ms) + i128::from(delay_ms) - i128::from(theirs.as_ms());
         // An earlier slow message counts the less, the longer ago it was published.
         let faded = |last: Delayed| last.offset_ms - i128::from(published_unix_ms.abs_diff(last.published_unix_ms) / 2);
         let least_ms = self.last_delayed.map_or(offset_ms, faded);

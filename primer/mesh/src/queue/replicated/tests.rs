@@ -4,6 +4,7 @@ use primer_core::{
     message::NEVER_MS,
     queue::{Event, Overflow, Position, Pushed, Terms},
     shares::PartyId,
+    time::SteadyTime,
 };
 
 use super::*;
@@ -74,7 +75,7 @@ fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
 }
 
 fn arrival(unique_id: Option<&[u8]>) -> Arrival<'_> {
-    Arrival { message_id: THEIRS, unique_id, window_ms: 60_000, delay_ms: 0, due_unix_ms: None, published_unix_ms: 0 }
+    Arrival { message_id: THEIRS, unique_id, window_ms: 60_000, delay_ms: 0, due_at: None, published_unix_ms: 0 }
 }
 
 fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Order>) {
@@ -111,7 +112,8 @@ fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
     let (mut replicated, mut queue, _) = with_one_order();
     let mut due_ms = |now_ms, number| {
         let message_id = MessageId { number, ..THEIRS };
-        let delayed = Arrival { message_id, delay_ms: 1_000, due_unix_ms: Some(1_000 + number), ..arrival(None) };
+        let delayed =
+            Arrival { message_id, delay_ms: 1_000, due_at: Some(SteadyTime::from_ms(1_000 + number)), ..arrival(None) };
         now_ms + replicated.handle_copy(now_ms, &mut queue, OTHER, &delayed).unwrap().delay_ms
     };
     assert!(due_ms(500, 1) < due_ms(500, 2));

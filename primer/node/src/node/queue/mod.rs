@@ -599,7 +599,7 @@ impl Queue {
         let mut extra = item.extra();
         extra.id = None;
         extra.is_tapped = false;
-        extra.due_unix_ms = None;
+        extra.due_at = None;
         if !target.name.starts_with(name::DEAD) {
             extra.dead = None;
         }

@@ -37,7 +37,7 @@ impl Encoder {
         Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
         let mut content = self.take_encoded();
         let note = content.split_to(note_len);
-        let due_ms = item.due_unix_ms().map(|due| queues.services.clock.from_steady_ms(Some(due)));
+        let due_ms = item.due_at().map(|due| queues.services.clock.from_steady(Some(due)));
         QueueMessage { note, content, delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms), window_ms: 0 }
     }
 
